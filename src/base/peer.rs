@@ -44,6 +44,8 @@ pub(crate) struct PeerSettings {
     pub(crate) avoid_source: Vec<IpAddr>,
     /// The address families advertised in the OPEN.
     pub(crate) families: BTreeSet<Family>,
+    /// Whether no setting names the families. vipcast then chooses them; see [`Self::chooses_families`].
+    pub(crate) has_default_families: bool,
     /// Whether to reject a peer that does not support all of `families` (RFC 5492 §5).
     pub(crate) require_families: bool,
     /// Whether we offer IPv4 routes with an IPv6 next hop (RFC 8950).
@@ -101,6 +103,7 @@ impl PeerSettings {
             source: LocalEnd::Any,
             avoid_source: Vec::new(),
             families: [Family::Ipv4Unicast, Family::Ipv6Unicast].into(),
+            has_default_families: true,
             require_families: false,
             extended_next_hop,
             next_hop_v4: None,
@@ -115,6 +118,18 @@ impl PeerSettings {
             names: PeerNames::default(),
             overrides: None,
         }
+    }
+
+    /// Whether vipcast may offer fewer or other families than `families`.
+    #[cfg(feature = "daemon")]
+    pub(crate) const fn chooses_families(&self) -> bool {
+        self.has_default_families && !self.require_families && self.overrides.is_none()
+    }
+
+    /// The family of the peer's address. An unnumbered peer is reached over IPv6.
+    #[cfg(feature = "daemon")]
+    pub(crate) fn transport(&self) -> Family {
+        self.host.address().map_or(Family::Ipv6Unicast, |address| Family::of(address.into()))
     }
 
     /// The key that identifies this peer.

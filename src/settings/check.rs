@@ -197,6 +197,7 @@ fn assemble(reader: &mut Reader<'_>, command: Command) -> Validated<Config> {
         table: table?,
         provider: select_provider(reader, annotations?, metal?),
         eip,
+        has_file: reader.raw.file().is_some(),
         depends_on_labels: reader.raw.file().is_some_and(|file| file.depends_on_labels),
         election: election?,
         lease_store: store?,

@@ -167,7 +167,8 @@ pub(super) static KEYS: &[Key] = &[
         .help("GTSM (RFC 5082): maximum number of hops to the peer; 1 if no value is given"),
     peer_key(NEXT_HOP, "self or ADDRESS …", parse_next_hop)
         .help("next hop, at most one address per family; `self` is the session's local address"),
-    peer_key(FAMILIES, "ipv4 ipv6", parse_families).help("address families to offer; both by default"),
+    peer_key(FAMILIES, "ipv4 ipv6", parse_families)
+        .help("address families to offer; by default that of the peer, and the other if an address may need it"),
     peer_key(REQUIRE_FAMILIES, "BOOL", |text| parse_switch(text).map(Setting::RequireFamilies))
         .implied_value("true")
         .help("reject a peer that does not support all offered families (RFC 5492)"),

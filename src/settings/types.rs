@@ -46,6 +46,8 @@ pub(crate) struct Config {
     pub(crate) eip: Option<MetalConfig>,
     /// Whether the configuration depends on this node's labels.
     pub(crate) depends_on_labels: bool,
+    /// Whether there is a configuration file, whose reload can add VIPs.
+    pub(crate) has_file: bool,
     /// The control-plane lease. Without one, every node announces the VIPs.
     pub(crate) election: Option<LeaseConfig>,
     /// The lease store.

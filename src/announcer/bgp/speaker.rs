@@ -28,6 +28,9 @@ pub(crate) fn settings(config: &Config, router_id: Ipv4Addr) -> SpeakerConfig {
     let mut peers = config.bgp.peers.clone();
     for peer in &mut peers {
         peer.avoid_source.clone_from(&vips);
+        if needs_one_family(config, peer) {
+            peer.families = [peer.transport()].into();
+        }
     }
     SpeakerConfig {
         local_as: config.bgp.local_as,
@@ -37,6 +40,17 @@ pub(crate) fn settings(config: &Config, router_id: Ipv4Addr) -> SpeakerConfig {
         listen_port: config.bgp.listen_port,
         peers,
     }
+}
+
+/// Whether the session can only ever carry the family of the peer's address. It then offers no other, like kube-vip's.
+/// Adding a family later would reset the session.
+fn needs_one_family(config: &Config, peer: &PeerSettings) -> bool {
+    let Some(address) = peer.host.address() else { return false };
+    let may_gain_addresses = config.services.is_some() || config.names.is_some() || config.has_file;
+    let has_other_vip = config.vips.iter().any(|vip| vip.address().is_ipv4() != address.is_ipv4());
+    // kube-vip offers both with `mpbgp_nexthop`.
+    let has_other_next_hop = if address.is_ipv4() { peer.next_hop_v6.is_some() } else { peer.next_hop_v4.is_some() };
+    peer.chooses_families() && !may_gain_addresses && !has_other_vip && !has_other_next_hop
 }
 
 /// Passes the declared peers to the speaker. `vips` are those of the control plane, which no session may use as source.
@@ -225,5 +239,29 @@ mod tests {
         let ipvs = Link::new("kube-ipvs0", false, &["10.96.0.1/32".parse().unwrap()]);
         let links = [(1, Link::new("eth0", true, &[own])), (2, ipvs)].into();
         assert_eq!(host_addresses(&links), [("eth0".to_owned(), vec![own])].into());
+    }
+
+    #[test]
+    fn a_session_offers_the_other_family_only_if_it_may_carry_it() {
+        use crate::wire::bgp::Family::{Ipv4Unicast as V4, Ipv6Unicast as V6};
+        let offered = |flags: &[(&str, &str)]| {
+            let speaker = settings(&crate::settings::tests::config(flags, &[]), Ipv4Addr::LOCALHOST);
+            Vec::from_iter(speaker.peers[0].families.clone())
+        };
+        let over_ipv6 = ("bgppeers", "[fd00::1]:65001");
+        assert_eq!(offered(&[]), [V4]);
+        assert_eq!(offered(&[over_ipv6, ("address", "fd88::40")]), [V6]);
+        assert_eq!(offered(&[("bgpPeerOptions", "*;families=ipv6")]), [V6]);
+        for flag in [
+            over_ipv6,
+            ("address", "10.88.0.40,fd88::40"),
+            ("services", "true"),
+            ("bgppeers", "unnumbered:eth0"),
+            ("bgpPeerOptions", "*;families=ipv4 ipv6"),
+            ("bgpPeerOptions", "*;require-families"),
+            ("bgpPeerOptions", "*;next-hop=fd00::9"),
+        ] {
+            assert_eq!(offered(&[flag]), [V4, V6], "{flag:?}");
+        }
     }
 }

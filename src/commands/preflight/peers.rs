@@ -124,7 +124,8 @@ async fn probe(subject: String, peer: &PeerSettings, speaker: &SpeakerConfig, de
         return PeerCheck::not_probed(subject, "unnumbered peer, discovered at run time");
     }
 
-    let deadline = now() + IDLE_HOLD_TIME;
+    let mut attempt = peer.clone();
+    let mut deadline = now() + IDLE_HOLD_TIME;
     let outcome = loop {
         // This precedes every attempt, because a speaker may have connected during the pause.
         match connected_speaker(peer, speaker) {
@@ -143,7 +144,14 @@ async fn probe(subject: String, peer: &PeerSettings, speaker: &SpeakerConfig, de
         if peer.connect == Connect::Passive {
             return PeerCheck::not_probed(subject, "passive peer, which connects once vipcast is running");
         }
-        match reach(peer, speaker, depth, CONNECT_TIMEOUT).await {
+        let may_fall_back = peer.chooses_families() && attempt.families == peer.families;
+        match reach(&attempt, speaker, depth, CONNECT_TIMEOUT).await {
+            // A session would offer other families too.
+            Ok(Reach::Mismatch(Mismatch::Capabilities(objection))) if may_fall_back => {
+                attempt.families = objection.next_offer(&peer.families, peer.transport());
+                deadline = now() + IDLE_HOLD_TIME;
+                sleep(RETRY_INTERVAL).await;
+            }
             Ok(Reach::Closes) if now() < deadline => sleep(RETRY_INTERVAL).await,
             outcome => break outcome,
         }

@@ -66,7 +66,7 @@ convert_fields! {
         require_families, extended_next_hop, next_hop_v4, next_hop_v6, attributes, bfd, shutdown_text,
         graceful_shutdown, loopback_next_hop
     ],
-    newer: |peer| { ..bgp::PeerSettings::new(peer.host.clone(), peer.port, peer.asn) }
+    newer: |peer| { has_default_families: false, ..bgp::PeerSettings::new(peer.host.clone(), peer.port, peer.asn) }
 }
 
 impl PeerSettings {

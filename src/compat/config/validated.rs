@@ -148,6 +148,7 @@ convert_fields! {
         arp_burst_rate: ARP_BURST_RATE,
         graceful_restart: None,
         bgp_origin: None,
+        has_file: false,
         symmetric_return_path: false,
         selects_interface: false,
         honors_exclude_label: false,

@@ -18,6 +18,7 @@
 //! The state machine does not handle routes.
 
 mod expected;
+mod fallback;
 mod negotiation;
 mod peering;
 mod recovery;
@@ -32,10 +33,15 @@ use std::fmt;
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
+#[cfg(feature = "daemon")]
+pub(crate) use fallback::Objection;
 pub use negotiation::Negotiated;
+#[cfg(feature = "daemon")]
+pub(super) use negotiation::families_of;
 pub use peering::{Admission, Peering};
 pub use side::{BySide, Side};
 
+use self::fallback::Fallback;
 use self::recovery::Recovery;
 use crate::base::backoff::{Backoff, Jitter};
 use crate::base::time::Instant;
@@ -317,6 +323,8 @@ pub struct Fsm {
     /// A fixed pause between attempts, which replaces the backoff.
     connect_retry: Option<Duration>,
     recovery: Recovery,
+    /// Changes `config.families` if the router rejects them. `None` if they are fixed.
+    fallback: Option<Fallback>,
     jitter: Jitter,
     actions: VecDeque<Action>,
 }
@@ -335,6 +343,7 @@ impl Fsm {
             backoff: Backoff::default(),
             connect_retry: None,
             recovery: Recovery::default(),
+            fallback: None,
             jitter,
             actions: VecDeque::new(),
         }

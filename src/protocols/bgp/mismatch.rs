@@ -1,7 +1,10 @@
 //! Explains a rejected OPEN: the setting on which this node and the router disagree.
 
+use std::collections::BTreeSet;
+
+use super::fsm::Objection;
 use crate::base::findings::{Code, Finding, Kind};
-use crate::wire::bgp::{Notification, error};
+use crate::wire::bgp::{Family, Notification, error};
 
 const WRONG_LOCAL_AS: Code = Code::new("wrong_local_as");
 const WRONG_PEER_AS: Code = Code::new("wrong_peer_as");
@@ -18,17 +21,17 @@ pub(crate) enum Mismatch {
     },
     RouterId,
     HoldTime,
-    Capabilities,
+    Capabilities(Objection),
 }
 
 impl Mismatch {
-    /// What the router objects to. The Data field is of no use: routers echo the value that they received, if anything.
-    pub(super) const fn reported_by(notification: &Notification, local_as: u32) -> Option<Self> {
+    /// What the router objects to in an OPEN with this AS and the `offered` families.
+    pub(super) fn reported_by(notification: &Notification, local_as: u32, offered: &BTreeSet<Family>) -> Option<Self> {
         match notification.error() {
             error::BAD_PEER_AS => Some(Self::LocalAs(local_as)),
             error::BAD_IDENTIFIER => Some(Self::RouterId),
             error::UNACCEPTABLE_HOLD_TIME => Some(Self::HoldTime),
-            error::UNSUPPORTED_CAPABILITY => Some(Self::Capabilities),
+            error::UNSUPPORTED_CAPABILITY => Some(Self::Capabilities(Objection::of(notification, offered))),
             _ => None,
         }
     }
@@ -41,7 +44,15 @@ impl Mismatch {
             Self::PeerAs { actual, expected: None } => format!("is in AS {actual}, which is not an external AS"),
             Self::RouterId => "rejects this node's router ID".to_owned(),
             Self::HoldTime => "rejects this node's hold time".to_owned(),
-            Self::Capabilities => "requires an address family or capability that this node does not offer".to_owned(),
+            Self::Capabilities(Objection::Rejects(family)) => {
+                format!("does not accept the address family {}, which this node offers", name(family))
+            }
+            Self::Capabilities(Objection::Requires(family)) => {
+                format!("requires the address family {}, which this node does not offer", name(family))
+            }
+            Self::Capabilities(Objection::Unspecified) => {
+                "requires other address families or capabilities than this node offers".to_owned()
+            }
         }
     }
 
@@ -58,9 +69,20 @@ impl Mismatch {
             Self::HoldTime => {
                 (OPEN_REJECTED, "raise --bgpHoldTimer, or holdTime in a BGPPeer, to the router's minimum")
             }
-            Self::Capabilities => (OPEN_REJECTED, "enable the same address families on both sides"),
+            Self::Capabilities(_) => (
+                OPEN_REJECTED,
+                "set families in --bgpPeerOptions, or dualStackAddressFamily in a BGPPeer, to match the router, or turn \
+                 off its strict capability check",
+            ),
         };
         Finding::error(code, Kind::Peer.named(peer), self.cause(), remedy)
+    }
+}
+
+const fn name(family: Family) -> &'static str {
+    match family {
+        Family::Ipv4Unicast => "IPv4",
+        Family::Ipv6Unicast => "IPv6",
     }
 }
 
@@ -74,11 +96,25 @@ mod tests {
             (error::BAD_PEER_AS, Some(Mismatch::LocalAs(4_200_000_000))),
             (error::BAD_IDENTIFIER, Some(Mismatch::RouterId)),
             (error::UNACCEPTABLE_HOLD_TIME, Some(Mismatch::HoldTime)),
-            (error::UNSUPPORTED_CAPABILITY, Some(Mismatch::Capabilities)),
+            (error::UNSUPPORTED_CAPABILITY, Some(Mismatch::Capabilities(Objection::Unspecified))),
             (error::CEASE_COLLISION, None),
         ];
         for (code, expected) in cases {
-            assert_eq!(Mismatch::reported_by(&Notification::plain(code), 4_200_000_000), expected);
+            assert_eq!(Mismatch::reported_by(&Notification::plain(code), 4_200_000_000, &BTreeSet::new()), expected);
         }
+    }
+
+    #[test]
+    fn a_listed_family_is_rejected_if_it_was_offered_and_required_if_not() {
+        let cause = |data: &[u8], offered: &[Family]| {
+            let notification =
+                Notification { data: data.to_vec(), ..Notification::plain(error::UNSUPPORTED_CAPABILITY) };
+            Mismatch::reported_by(&notification, 65000, &offered.iter().copied().collect()).unwrap().cause()
+        };
+        let ipv6 = [1, 4, 0, 2, 0, 1];
+        let both = [Family::Ipv4Unicast, Family::Ipv6Unicast];
+        assert_eq!(cause(&ipv6, &both), "does not accept the address family IPv6, which this node offers");
+        assert_eq!(cause(&ipv6, &both[..1]), "requires the address family IPv6, which this node does not offer");
+        assert_eq!(cause(&ipv6[..5], &both), "requires other address families or capabilities than this node offers");
     }
 }

@@ -43,7 +43,6 @@ use self::password::{ProbeRound, Rotation};
 use self::report::{Reporter, Transition};
 use self::restart::Restart;
 use self::stop::{DEFAULT_STOP_TIMEOUT, Shutdown, StopCause};
-use super::RouteSet;
 use super::fsm::{self, Action, BySide, Input, Peering, Reason, Reset, Side, StateName};
 use super::listener::ListenerKeys;
 use super::md5::ProbeResult;
@@ -52,6 +51,7 @@ use super::other_speaker::Endpoints;
 use super::settings::{Connect, Passwords, PeerSettings};
 use super::socket::Target;
 use super::watchdog::Watchdog;
+use super::{Mismatch, RouteSet};
 use crate::base::clock::{self, Timer};
 use crate::base::publish;
 use crate::base::time::Instant;
@@ -150,6 +150,9 @@ impl Peer {
         let bfd = Bfd::new(context.bfd.as_ref(), &settings, clock::now());
         let mut fsm = Peering::new(fsm_config.clone(), settings.connect);
         fsm.set_connect_retry(settings.connect_retry);
+        if settings.chooses_families() {
+            fsm.enable_fallback(settings.transport());
+        }
         Ok(Self {
             local_as: fsm_config.local_as,
             ibgp: fsm_config.is_ibgp(),
@@ -346,7 +349,11 @@ impl Peer {
 
         if let Some(mismatch) = self.reporter.mismatch(reason, self.local_as, self.settings.asn) {
             text = format!("{text}; the peer {}", mismatch.cause());
-            self.context.status.update(|status| status.mismatch = Some(mismatch));
+            if matches!(mismatch, Mismatch::Capabilities(_)) && self.fsm.is_falling_back(side) {
+                text = format!("{text}; retrying with other address families");
+            } else {
+                self.context.status.update(|status| status.mismatch = Some(mismatch));
+            }
         } else if to == StateName::Established || *reason == Reason::ConfigChanged {
             self.context.status.update(|status| status.mismatch = None);
         }

@@ -126,7 +126,7 @@ async fn classify_connection(
         };
         let is_first_open = match message {
             Some(Message::Notification(notification)) => {
-                return Ok(match Mismatch::reported_by(&notification, config.local_as) {
+                return Ok(match Mismatch::reported_by(&notification, config.local_as, &peer.families) {
                     Some(mismatch) if probe == Probe::Open => Reach::Mismatch(mismatch),
                     Some(_) | None => Reach::Rejects(notification.to_string()),
                 });

@@ -67,6 +67,7 @@ impl PeerSettings {
             source,
             avoid_source: _,
             families,
+            has_default_families,
             require_families,
             extended_next_hop,
             next_hop_v4,
@@ -93,6 +94,7 @@ impl PeerSettings {
             && password.is_some() == other.password.is_some();
         let is_same_open = *asn == other.asn
             && *families == other.families
+            && *has_default_families == other.has_default_families
             && *require_families == other.require_families
             && *extended_next_hop == other.extended_next_hop
             && self.requests_graceful_restart() == other.requests_graceful_restart();

@@ -255,7 +255,10 @@ fn apply_setting(peer: &mut PeerSettings, setting: Setting, vips: &[Vip]) -> Res
             peer.next_hop_v4 = v4;
             peer.next_hop_v6 = v6;
         }
-        Setting::Families(families) => peer.families = families,
+        Setting::Families(families) => {
+            peer.families = families;
+            peer.has_default_families = false;
+        }
         Setting::RequireFamilies(is_on) => peer.require_families = is_on,
         Setting::ExtendedNextHop(is_on) => peer.extended_next_hop = is_on,
         Setting::Connect(connect) => peer.connect = connect,

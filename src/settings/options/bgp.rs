@@ -122,7 +122,7 @@ options! { BGP_ROWS:
             "next hop mode: fixed, auto_sourceip or auto_sourceif; defaults to the node's addresses",
         )
         .kube_vip_since("v0.8.10")
-        .differs("also available as a flag; both address families are always offered")
+        .differs("also available as a flag; not needed for VIPs of the other address family")
         .kube_vip_keys(&["mpbgpNexthop", "bgpConfig.mpbgpNexthop"])
         .reloads(reload::bgp);
 

@@ -51,6 +51,7 @@ fn every_setting_applies_to_the_selected_peer() {
         next_hop_v4: Some(Ipv4Addr::new(10, 0, 0, 9)),
         next_hop_v6: Some(six),
         families: [Family::Ipv4Unicast].into(),
+        has_default_families: false,
         require_families: true,
         connect: Connect::Both,
         description: Some("leaf 1".to_owned()),

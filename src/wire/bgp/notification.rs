@@ -117,6 +117,12 @@ impl Notification {
         Self::with_data(error::UNSUPPORTED_CAPABILITY, capability::encode_all(missing))
     }
 
+    /// The capabilities in the Data field of an Unsupported Capability error. Empty if the field is malformed.
+    pub(crate) fn capabilities(&self) -> Vec<Capability> {
+        let mut capabilities = Vec::new();
+        capability::decode_all(&self.data, &mut capabilities, usize::MAX).map_or_else(Vec::new, |()| capabilities)
+    }
+
     /// Code and subcode.
     #[must_use]
     pub const fn error(&self) -> ErrorCode {

@@ -50,7 +50,7 @@ impl Config {
         // RFC 4271 §4.2: the smaller Hold Time applies, and zero disables the timers.
         let hold_time = self.hold_time.min(open.hold_time);
         let hold_time = if hold_time == 0 { None } else { Some(Duration::from_secs(hold_time.into())) };
-        let families = peer_families(open).intersection(&self.families).copied().collect();
+        let families = families_of(open).intersection(&self.families).copied().collect();
         let four_octet_as = open.capabilities.iter().any(|c| matches!(c, Capability::FourOctetAs(_)));
         // RFC 4271 §4.4: at most a third of the Hold Time.
         let keepalive = hold_time.map(|hold| (hold / KEEPALIVES_PER_HOLD_TIME).min(self.keepalive).max(MIN_KEEPALIVE));
@@ -92,7 +92,7 @@ impl Config {
         if !self.require_families {
             return Ok(());
         }
-        let supported = peer_families(open);
+        let supported = families_of(open);
         let missing: Vec<_> = self.families.difference(&supported).copied().map(Capability::Multiprotocol).collect();
         if missing.is_empty() { Ok(()) } else { Err(Notification::unsupported_capability(&missing)) }
     }
@@ -102,8 +102,8 @@ impl Config {
     }
 }
 
-/// The families that the peer supports: only IPv4 unicast if it sent no Multiprotocol capability (RFC 4760 §8).
-fn peer_families(open: &Open) -> BTreeSet<Family> {
+/// The families that the sender supports: only IPv4 unicast if it sent no Multiprotocol capability (RFC 4760 §8).
+pub(in crate::protocols::bgp) fn families_of(open: &Open) -> BTreeSet<Family> {
     if !open.capabilities.iter().any(is_multiprotocol) {
         return BTreeSet::from([Family::Ipv4Unicast]);
     }

@@ -62,6 +62,22 @@ impl Peering {
         self.machines.outgoing.connect_retry = pause;
     }
 
+    /// Lets the state machines offer other address families to a router that rejects theirs. `transport` is the family
+    /// of the peer's address.
+    #[cfg(feature = "daemon")]
+    pub(crate) fn enable_fallback(&mut self, transport: crate::wire::bgp::Family) {
+        for side in Side::ALL {
+            let first_offer = self.config.families.clone();
+            self.machines[side].fallback = Some(super::Fallback::new(first_offer, transport));
+        }
+    }
+
+    /// Whether the router has rejected the first offer of address families, and has yet to answer the second.
+    #[cfg(feature = "daemon")]
+    pub(crate) fn is_falling_back(&self, side: Side) -> bool {
+        self.machines[side].fallback.as_ref().is_some_and(super::Fallback::is_pending)
+    }
+
     /// Delivers a peer-wide event to both state machines: [`Input::Start`], [`Input::Stop`] or [`Input::Reset`].
     pub(crate) fn handle_both(&mut self, now: Instant, input: &Input) {
         for side in Side::ALL {

@@ -388,6 +388,11 @@ impl Fsm {
     }
 
     fn report_change(&mut self, from: StateName, to: StateName, reason: Reason) {
+        match &mut self.fallback {
+            Some(fallback) if from == StateName::Established => fallback.after_session(&mut self.config.families),
+            Some(fallback) => fallback.after_attempt(&reason, &mut self.config.families),
+            None => {}
+        }
         self.push_action(Action::Changed { from, to, reason });
     }
 

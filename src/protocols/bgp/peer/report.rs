@@ -1,5 +1,6 @@
 //! Logs, counts and publishes the state transitions, messages and routes of a peer.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
 use ipnetwork::IpNetwork;
@@ -9,10 +10,10 @@ use crate::base::keyed::{Change, Map};
 use crate::base::time::Instant;
 use crate::protocols::bgp::Mismatch;
 use crate::protocols::bgp::adj_out::{AdjOut, PendingUpdate, Unsendable};
-use crate::protocols::bgp::fsm::{Input, Reason, SessionState, Side, StateName};
+use crate::protocols::bgp::fsm::{Input, Reason, SessionState, Side, StateName, families_of};
 use crate::protocols::bgp::settings::{Connect, PeerSettings};
 use crate::wire::bgp::error::BAD_PEER_AS;
-use crate::wire::bgp::{Message, MessageType, Origin, Outcome, Outgoing, Route, Update};
+use crate::wire::bgp::{Family, Message, MessageType, Origin, Outcome, Outgoing, Route, Update};
 
 /// How many consecutive attempts with the same failure are logged.
 const LOGGED_REPEATS: u8 = 3;
@@ -26,11 +27,18 @@ pub(super) struct Reporter {
     status: StatusWriter,
     traffic: Traffic,
     repeated_failure: RepeatedFailure,
+    /// The address families in the last OPEN that was sent.
+    offered: BTreeSet<Family>,
 }
 
 impl Reporter {
     pub(super) fn new(status: StatusWriter) -> Self {
-        Self { traffic: status.traffic(), status, repeated_failure: RepeatedFailure::default() }
+        Self {
+            traffic: status.traffic(),
+            status,
+            repeated_failure: RepeatedFailure::default(),
+            offered: BTreeSet::new(),
+        }
     }
 
     /// Why either side has rejected an OPEN, if one has. `expected` is the configured AS of the peer.
@@ -43,7 +51,7 @@ impl Reporter {
             return Some(Mismatch::PeerAs { actual, expected });
         }
         let Reason::Received(notification) = reason else { return None };
-        Mismatch::reported_by(notification, local_as)
+        Mismatch::reported_by(notification, local_as, &self.offered)
     }
 
     pub(super) fn log_transition(&mut self, transition: &Transition, settings: &PeerSettings) {
@@ -153,7 +161,10 @@ impl Reporter {
     }
 
     /// Updates the counters and the status from a message of the state machine.
-    pub(super) fn record_sent(&self, now: Instant, message: &Outgoing, settings: &PeerSettings) {
+    pub(super) fn record_sent(&mut self, now: Instant, message: &Outgoing, settings: &PeerSettings) {
+        if let Outgoing::Open(open) = message {
+            self.offered = families_of(open);
+        }
         if let Outgoing::Notification(notification) = message {
             let record = StatusMessage { at: now, text: notification.to_string() };
             self.status.update(|status| status.last_sent = Some(record));
