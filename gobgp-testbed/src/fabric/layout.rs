@@ -34,6 +34,8 @@ pub struct Layout {
     pub hold: u16,
     /// Whether the routers have default timers instead, path filters and damping.
     pub has_ordinary_policy: bool,
+    /// Whether the leaves can restart gracefully.
+    pub restarts_gracefully: bool,
     /// BFD between the leaves and vipcast.
     pub bfd: Option<Bfd>,
     /// The rack of each node, from n1 on. There are three or four nodes.
@@ -154,6 +156,7 @@ impl Layout {
         kind: RouterKind::Bird,
         hold: DEFAULT_HOLD,
         has_ordinary_policy: false,
+        restarts_gracefully: false,
         bfd: None,
         racks: &[1, 2, 3],
         attachment: Attachment::RackSubnet,

@@ -72,7 +72,8 @@ pub(super) fn start_leaf(site: &mut Site, layout: &Layout, leaf: Leaf) -> Result
             neighbors.push(Neighbor { asn, multihop, ..Neighbor::new(layout.node_address(node).into()) });
         }
     }
-    site.router_on(&host, layout.kind, router_config(layout, leaf.asn(), Net::Data.v4(leaf.host_number()), neighbors))
+    let conf = router_config(layout, leaf.asn(), Net::Data.v4(leaf.host_number()), neighbors);
+    site.router_on(&host, layout.kind, RouterConfig { restarts_gracefully: layout.restarts_gracefully, ..conf })
 }
 
 /// Connects a leaf to the links of its nodes. Nodes that share a subnet share one link.

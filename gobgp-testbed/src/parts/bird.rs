@@ -6,6 +6,7 @@ mod output;
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::process::Command;
+use std::time::Duration;
 
 use anyhow::{Result, ensure};
 
@@ -27,12 +28,22 @@ fn control_socket(host: &Host) -> PathBuf {
 }
 
 pub(super) fn start(host: &Host, conf: &RouterConfig) -> Result<Process> {
+    spawn(host, &config::render(conf), &[])
+}
+
+/// Starts BIRD in recovery mode. It waits for its peers for at most `deferral`, and keeps the kernel's routes meanwhile.
+pub(super) fn recover(host: &Host, conf: &RouterConfig, deferral: Duration) -> Result<Process> {
+    let text = format!("graceful restart wait {};\n{}", deferral.as_secs(), config::render(conf));
+    spawn(host, &text, &["-R"])
+}
+
+fn spawn(host: &Host, text: &str, extra_args: &[&str]) -> Result<Process> {
     let file = host.file("bird.conf");
-    std::fs::write(&file, config::render(conf))?;
+    std::fs::write(&file, text)?;
     // A killed BIRD leaves its socket behind.
     let _ = std::fs::remove_file(control_socket(host));
     host.spawn("bird", &debian("/usr/sbin/bird", "bird2")?, |command| {
-        command.arg("-f").arg("-c").arg(file).arg("-s").arg(control_socket(host));
+        command.arg("-f").arg("-c").arg(file).arg("-s").arg(control_socket(host)).args(extra_args);
     })
 }
 

@@ -61,6 +61,14 @@ pub(super) fn start(host: &Host, conf: &RouterConfig) -> Result<Vec<Process>> {
     Ok(processes)
 }
 
+/// Starts bgpd beside a running zebra. It waits for its peers for at most `deferral` before it selects routes.
+pub(super) fn recover(host: &Host, conf: &RouterConfig, deferral: Duration) -> Result<Process> {
+    let seconds = deferral.as_secs();
+    let text = format!("bgp update-delay {seconds} {seconds}\n{}", config::bgpd(conf));
+    std::fs::write(directory(host).join("bgpd.conf"), text)?;
+    spawn_daemon(host, "bgpd", &["-p", &conf.port.to_string()])
+}
+
 /// The user or group ID of FRR's account, as `id` prints it with this flag.
 pub(crate) fn frr_id(flag: &str) -> Result<u32> {
     let output = capture(Command::new("id").args([flag, "frr"]))?;

@@ -19,6 +19,8 @@ pub struct Neighbor {
     pub multihop: Option<u8>,
     /// The enabled address families.
     pub families: Vec<Family>,
+    /// Reject a peer that offers other address families (FRR only).
+    pub has_strict_capabilities: bool,
     /// Accept IPv4 routes with an IPv6 next hop (RFC 8950). gobgpd always does, and `OpenBGPD` 7.7 never does.
     pub extended_next_hop: bool,
     /// The router's local address, which BIRD needs for multihop BFD.
@@ -48,6 +50,7 @@ impl Neighbor {
             password: None,
             multihop: None,
             families: Family::BOTH.to_vec(),
+            has_strict_capabilities: false,
             extended_next_hop: false,
             source: None,
             bfd: None,

@@ -9,7 +9,7 @@ mod conf;
 mod kind;
 
 use std::cell::{Ref, RefCell};
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
@@ -30,6 +30,9 @@ pub use kind::RouterKind;
 const START_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long a daemon may take to exit after SIGTERM.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A passive neighbor that never connects.
+const ABSENT_PEER: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 99);
 
 /// A running router.
 #[derive(Debug)]
@@ -155,6 +158,28 @@ impl Router {
     /// As [`Router::start`].
     pub fn restart(&self) -> Result<()> {
         self.launch().context(SetupFailed)
+    }
+
+    /// Kills only the BGP daemon. With [`RouterConfig::restarts_gracefully`], the host keeps forwarding.
+    pub fn crash_bgp(&self) {
+        self.processes.borrow_mut().pop();
+    }
+
+    /// Starts the BGP daemon after [`Router::crash_bgp`]. It defers route selection for `deferral`, because it waits for
+    /// a peer that is down.
+    ///
+    /// # Errors
+    /// If the router is neither BIRD nor FRR, or cannot be started.
+    pub fn recover(&self, deferral: Duration) -> Result<()> {
+        let mut conf = self.conf.borrow().clone();
+        conf.neighbors.push(Neighbor { multihop: Some(2), ..Neighbor::new(ABSENT_PEER.into()) });
+        let daemon = match self.kind {
+            RouterKind::Bird => bird::recover(&self.host, &conf, deferral)?,
+            RouterKind::Frr => frr::recover(&self.host, &conf, deferral)?,
+            RouterKind::Gobgpd | RouterKind::Openbgpd | RouterKind::Exabgp => bail!("{} cannot recover", self.kind),
+        };
+        self.processes.borrow_mut().push(daemon);
+        Ok(())
     }
 
     /// All paths to a prefix, if any.

@@ -7,6 +7,7 @@ mod degraded;
 mod fabric_upgrade;
 mod fixture;
 mod holdover;
+mod leaf_restart;
 mod no_failover;
 mod racks;
 mod setups;
@@ -20,6 +21,7 @@ mod upgrade;
 use self::fabric_upgrade::Fence;
 use super::{Run, Scenario};
 use crate::parts::release::Release;
+use crate::parts::router::RouterKind;
 
 pub(super) const FAST: &[Scenario] = &[
     Scenario {
@@ -95,6 +97,17 @@ pub(super) const FAST: &[Scenario] = &[
         name: "75-fabric-stale-bird",
         description: "a BIRD on each node, and leaves that keep its route for 240 s: traffic does not return to it",
         run: Run::Cluster(stale_routes::behind_host_router),
+    },
+    Scenario {
+        name: "75-fabric-restart-bird",
+        description: "the leader's leaf restarts gracefully: no client of the VIP or of a Service waits 1 s longer than \
+             with kube-vip",
+        run: Run::Cluster(|cluster| leaf_restart::run(cluster, RouterKind::Bird)),
+    },
+    Scenario {
+        name: "75-fabric-restart-frr",
+        description: "as above, with FRR",
+        run: Run::Cluster(|cluster| leaf_restart::run(cluster, RouterKind::Frr)),
     },
     Scenario {
         name: "75-fabric-leaf-down",

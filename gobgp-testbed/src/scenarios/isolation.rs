@@ -68,7 +68,7 @@ pub(super) fn cut_off(cluster: &mut Cluster) -> Result<()> {
     cluster.site.lab.cut(&node, Net::Management, Cut::Both)?;
     let deadline = Pair::wait_grant_deadline(cluster)?;
 
-    // At its deadline, n1 resets every session, gives up the lease and unbinds the VIP.
+    // At its deadline, n1 resets every session, and gives up the lease. It retains the VIP for its stale routes.
     for kind in RouterKind::ALL {
         let peer = peer_name(kind.address());
         let line = pair.n1.wait_log_since(mark, &session_reset().field("peer", peer), TIMEOUT)?;
@@ -76,14 +76,15 @@ pub(super) fn cut_off(cluster: &mut Cluster) -> Result<()> {
         expect_reset_by_session(&line)?;
     }
 
-    for (pattern, step) in [(event("lease_lost"), "lease lost"), (event("address_unbound"), "address unbound")] {
+    for (pattern, step) in [(event("lease_lost"), "lease lost"), (event("address_retained"), "address retained")] {
         let line = pair.n1.wait_log_since(mark, &pattern, TIMEOUT)?;
         let offset = Offset::of(log_time(&line)?, deadline);
         println!("    figure: {step} {offset} the grant deadline");
         offset.expect_within(LOG_TOLERANCE, step)?;
     }
 
-    node.expect_unbound(LO, VIP_ADDRESS)?;
+    // Its API server has lost etcd, and an unhealthy node retains nothing.
+    wait::until("n1 to unbind the VIP", TIMEOUT, || node.expect_unbound(LO, VIP_ADDRESS))?;
 
     let takeover = pair.wait_takeover(cluster)?;
     println!("    figure: outage {:.2?}", pair.probe.longest_gap(cut_at, takeover.first_reply)?);

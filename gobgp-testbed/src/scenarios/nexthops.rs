@@ -11,7 +11,7 @@ use super::expect::{MAIN_SLICE, NetworkChange, PREFIX6, SessionWatch, external, 
 use super::{Run, Scenario, TIMEOUT};
 use crate::cluster::Cluster;
 use crate::events::event;
-use crate::host::Host;
+use crate::host::{Host, capture};
 use crate::lab::{NODE_AS, Net, VIP, VIP6, node_address, node_address6};
 use crate::parts::api::NODES;
 use crate::parts::metallb::{Crds, Installation, object};
@@ -21,7 +21,7 @@ use crate::parts::service::{Service, ready_on};
 use crate::parts::vipcast::VipcastSpec;
 use crate::process::Process;
 use crate::site::{PREFIX, Site};
-use crate::{clock, wait};
+use crate::{clock, paths, wait};
 
 /// Scenarios for next hops and address families.
 pub(super) const NEXT_HOPS: &[Scenario] = &[
@@ -51,6 +51,11 @@ pub(super) const NEXT_HOPS: &[Scenario] = &[
         name: "37-required-families",
         description: "a router that lacks a required address family is refused with NOTIFICATION 2/7",
         run: Run::Site(required_families),
+    },
+    Scenario {
+        name: "37-strict-capabilities",
+        description: "FRR with strict-capability-match gets a session whichever families it has, unless they are pinned",
+        run: Run::Site(strict_capabilities),
     },
     Scenario {
         name: "37-ipv4-by-ipv6",
@@ -279,6 +284,39 @@ fn expect_refused(vipcast: &Process, router: &Router, line: &str) -> Result<()> 
     );
     router.log()?.wait_line(0, &[line], TIMEOUT)?;
     session.never_up()
+}
+
+/// Each node has a case of its own. A fourth one, in which nothing is left to choose, reuses node 1.
+fn strict_capabilities(site: &mut Site) -> Result<()> {
+    let strict = |node, families: &[Family]| Neighbor {
+        families: families.to_vec(),
+        has_strict_capabilities: true,
+        ..Neighbor::new(node_address(node))
+    };
+    let neighbors = vec![strict(1, &[Family::V4]), strict(2, &[Family::V4]), strict(3, &Family::BOTH)];
+    let frr = site.router(RouterKind::Frr, RouterConfig { neighbors, ..RouterConfig::new(RouterKind::Frr) })?;
+    let dual_stack = |site: &Site, node| site.spec(node, &[&frr]).flag("address", format!("{VIP},{VIP6}"));
+
+    // `check` falls back like a session.
+    let report = capture(site.node(2)?.command(paths::vipcast()?).args(dual_stack(site, 2).check().args()))?;
+    ensure!(report.contains("is reachable from"), "check has printed {report}");
+
+    // Like kube-vip, node 1 offers only IPv4. The others are rejected once, for too many families and for too few.
+    let ipv4_only = site.vipcast(1, &site.spec(1, &[&frr]))?;
+    let too_many = site.vipcast(2, &dual_stack(site, 2))?;
+    let too_few = site.vipcast(3, &site.spec(3, &[&frr]))?;
+    for node in 1..=3 {
+        frr.wait_established(node_address(node), TIMEOUT)?;
+    }
+    let failure = |cause| event("session_state").field_has("reason", cause);
+    ipv4_only.never_logged(&failure("Unsupported Capability"))?;
+    too_many.wait_log(&failure("does not accept the address family IPv6"), TIMEOUT)?;
+    too_few.wait_log(&failure("retrying with other address families"), TIMEOUT)?;
+
+    ipv4_only.terminate(TIMEOUT)?;
+    let pinned = site.vipcast(1, &site.spec(1, &[&frr]).flag("bgpPeerOptions", "*;families=ipv4 ipv6"))?;
+    pinned.wait_log(&failure("does not accept the address family IPv6"), TIMEOUT)?;
+    pinned.never_logged(&failure("retrying with other address families"))
 }
 
 /// OpenBGPD 7.7 does not accept IPv4 routes with an IPv6 next hop.

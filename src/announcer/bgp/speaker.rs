@@ -14,7 +14,7 @@ use crate::base::publish;
 use crate::base::tasks::Tasks;
 use crate::base::time::LogThrottle;
 use crate::host::net::{LinkWatch, Links};
-use crate::protocols::bgp::{HostAddresses, PeerKey, PeerStatus, SpeakerConfig, SpeakerHandle};
+use crate::protocols::bgp::{HostAddresses, PeerKey, PeerSettings, PeerStatus, SpeakerConfig, SpeakerHandle};
 use crate::settings::{Config, LeaseConfig, ROUTER_SLACK};
 
 /// The pause after the kernel did not list the links.

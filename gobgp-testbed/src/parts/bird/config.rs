@@ -24,6 +24,7 @@ pub(super) fn render(conf: &RouterConfig) -> String {
         return text.clone();
     }
     let merge_paths = if conf.multipath { "merge paths on;" } else { "" };
+    let recovery = if conf.restarts_gracefully { "graceful restart on; " } else { "" };
     let kernel_export = if conf.no_kernel_routes { "none" } else { "where source = RTS_BGP" };
     let mut text = format!(
         "\
@@ -31,8 +32,8 @@ log stderr all;
 router id {router_id};
 protocol device {{ scan time 1; }}
 protocol direct {{ ipv4; ipv6; }}
-protocol kernel {{ {merge_paths} ipv4 {{ import none; export {kernel_export}; }}; }}
-protocol kernel {{ {merge_paths} ipv6 {{ import none; export {kernel_export}; }}; }}
+protocol kernel {{ {recovery}{merge_paths} ipv4 {{ import none; export {kernel_export}; }}; }}
+protocol kernel {{ {recovery}{merge_paths} ipv6 {{ import none; export {kernel_export}; }}; }}
 {GRACEFUL_SHUTDOWN_FILTER}
 ",
         router_id = conf.router_id
@@ -95,7 +96,7 @@ local port {local_port} as {local_as};
 neighbor {address}{zone} port {peer_port} as {peer_as};
 {connect_mode} {ttl_options}
 {timers} connect delay time 1; {error_wait}
-{password} {bfd}
+{password} {bfd}{graceful_restart}
 {channels}}}
 ",
         local_port = conf.port,
@@ -107,6 +108,7 @@ neighbor {address}{zone} port {peer_port} as {peer_as};
         ttl_options = render_ttl_options(neighbor),
         error_wait = if conf.default_error_wait { "" } else { SHORT_ERROR_WAIT },
         bfd = render_bfd_options(neighbor),
+        graceful_restart = if conf.restarts_gracefully { " graceful restart on;" } else { "" },
         channels = render_channels(conf, neighbor),
     )
 }

@@ -50,6 +50,9 @@ router bgp {asn}
         router_id = conf.router_id,
     );
 
+    if conf.restarts_gracefully {
+        text += " bgp graceful-restart\n bgp graceful-restart preserve-fw-state\n";
+    }
     for (index, neighbor) in conf.neighbors.iter().enumerate() {
         text += &render_neighbor(conf, index, neighbor);
     }
@@ -115,6 +118,9 @@ fn render_neighbor(conf: &RouterConfig, index: usize, neighbor: &Neighbor) -> St
     if neighbor.bfd.is_some() {
         let _ = writeln!(text, "{peer} bfd");
         let _ = writeln!(text, "{peer} bfd profile n{index}");
+    }
+    if neighbor.has_strict_capabilities {
+        let _ = writeln!(text, "{peer} strict-capability-match");
     }
     if neighbor.extended_next_hop {
         let _ = writeln!(text, "{peer} capability extended-nexthop");

@@ -69,6 +69,8 @@ pub struct RouterConfig {
     pub has_ordinary_policy: bool,
     /// Make zebra install each route immediately, instead of batching them for 10 ms (FRR only).
     pub no_zebra_batching: bool,
+    /// Offer Graceful Restart as a restarting speaker (BIRD and FRR). See [`super::Router::crash_bgp`].
+    pub restarts_gracefully: bool,
     /// A literal configuration file that replaces the generated one.
     pub text: Option<String>,
 }
@@ -90,6 +92,7 @@ impl RouterConfig {
             default_error_wait: false,
             has_ordinary_policy: false,
             no_zebra_batching: false,
+            restarts_gracefully: false,
             text: None,
         }
     }

@@ -42,7 +42,7 @@ fn start(
 }
 
 /// Creates a Service at this address, with one endpoint. Its traffic policy is Cluster, so any node may own it.
-fn create_service(cluster: &Cluster, name: &str, address: IpAddr) -> Result<()> {
+pub(super) fn create_service(cluster: &Cluster, name: &str, address: IpAddr) -> Result<()> {
     let service = Service::at(&cluster.api(1)?, name, &address.to_string())?;
     service.set_endpoints(MAIN_SLICE, &[ready_on("n3")])
 }

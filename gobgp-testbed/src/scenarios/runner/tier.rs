@@ -65,6 +65,8 @@ const SECOND_TIER: &[&str] = &[
     "61-names",
     "62-dhcp-conflict",
     "72-table-frr",
+    "75-fabric-restart-bird",
+    "75-fabric-restart-frr",
     "80-services-ecmp",
     "80-services-graceful-restart",
     "80-services-health",

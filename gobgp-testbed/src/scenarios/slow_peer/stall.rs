@@ -65,8 +65,9 @@ pub(super) fn zero_window(cluster: &mut Cluster) -> Result<()> {
     let time_to_reset = clock::since(cut_at);
     print_timing("API partition to reset of a zero-window peer", time_to_reset);
 
-    // The healthy peer gets a withdrawal and keeps its session.
-    wait::until("the VIPs to be unbound", Duration::from_secs(2), || {
+    // The healthy peer gets a withdrawal and keeps its session. The other may still use its routes, so the VIPs are
+    // retained until the health check fails.
+    wait::until("the VIPs to be unbound", TIMEOUT, || {
         node.expect_unbound(LO, VIP_ADDRESS)?;
         node.expect_unbound(LO, IpAddr::V6(VIP6))
     })?;
