@@ -90,7 +90,7 @@ impl Network {
     fn add_peer(&self, spec: VipcastSpec, node: u8) -> VipcastSpec {
         match self {
             Self::OneRouter(router) => spec.plain_peer(router.kind().address(), router.asn()),
-            Self::ThreeRacks(fabric) => fabric.peered(spec, node),
+            Self::ThreeRacks(fabric) => fabric.peered(spec, node).flag("bgpFence", "origin"),
         }
     }
 }

@@ -29,7 +29,7 @@ use crate::parts::vipcast::VipcastSpec;
 use crate::site::{PREFIX, Site};
 use crate::wait;
 
-pub use layout::{Attachment, HostRouter, Layout, Leaf, Links, NodeAs, Side};
+pub use layout::{Attachment, HostPeer, HostRouter, Layout, Leaf, LeafAs, Links, NodeAs, Side};
 
 /// Timeout for the sessions between the fabric's routers.
 const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(20);
@@ -124,8 +124,9 @@ impl Fabric {
         }
 
         if layout.host_router == Some(HostRouter::OnlyPeer) {
-            let peer = format!("{}:{}", host_router::LISTEN, layout.external_as(node));
-            return spec.peer_text(peer).flag("sourceIP", host_router::SOURCE);
+            let (listen, source) = host_router::session_addresses(layout, node);
+            let peer = format!("{listen}:{}", layout.external_as(node));
+            return spec.peer_text(peer).flag("sourceIP", source);
         }
         self.peers(node).into_iter().fold(spec, VipcastSpec::peer_text)
     }
@@ -143,7 +144,7 @@ impl Fabric {
         let mut peers = Vec::new();
         for leaf in layout.leaves_in(layout.rack_of(node)) {
             let address = layout.link(node, leaf).gateway;
-            peers.push(format!("{address}:{}::false{bfd_fields}", leaf.asn()));
+            peers.push(format!("{address}:{}::false{bfd_fields}", layout.leaf_asn(leaf)));
         }
         peers
     }

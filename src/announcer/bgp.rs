@@ -23,7 +23,7 @@ use crate::base::observed::BackendStatus;
 use crate::base::publish;
 use crate::base::vip::{Announcement, Preference, Vip};
 use crate::protocols::bgp::{PeerKey, PeerStatus, RouteSet};
-use crate::settings::Config;
+use crate::settings::{Config, OriginSetting};
 use crate::wire::bgp::Origin;
 
 /// Just below the LOCAL_PREF that routers give to routes from eBGP peers.
@@ -134,17 +134,19 @@ pub(super) enum Overrides {
 impl Overrides {
     pub(super) const fn of(config: &Config) -> Self {
         match config.bgp_origin {
-            Some(origin) => Self::PinOrigin(origin),
+            OriginSetting::Pinned(origin) => Self::PinOrigin(origin),
             // A leader must not yield to another rack's standby route.
-            None if config.bgp.as_path_fence.is_some() && !config.bgp.standby => Self::YieldAtRest,
-            None => Self::None,
+            OriginSetting::Unset | OriginSetting::Auto if config.bgp.as_path_fence.is_some() && !config.bgp.standby => {
+                Self::YieldAtRest
+            }
+            OriginSetting::Unset | OriginSetting::Auto => Self::None,
         }
     }
 
     fn apply(self, preference: Preference) -> Preference {
         match self {
             Self::PinOrigin(origin) => Preference { origin, ..preference },
-            // Within one AS the ORIGIN is IGP, and the term's LOCAL_PREF is the fence.
+            // Within one AS the ORIGIN is IGP, and LOCAL_PREF is the fence.
             Self::YieldAtRest if preference.origin == Origin::Incomplete => {
                 let local_pref = preference.local_pref.min(Some(YIELDING_LOCAL_PREF));
                 Preference { local_pref, ..preference }
@@ -294,16 +296,16 @@ mod tests {
     fn only_a_resting_route_under_the_as_path_fence_yields_to_ebgp_routes() {
         let sent = |flags: &[(&str, &str)], origin| {
             let overrides = Overrides::of(&config(&[&[("leaderElection", "true")], flags].concat(), &[]));
-            let sent = overrides.apply(Preference::of_term(5000, FenceAttributes { prepend: 0, origin }));
+            let sent = overrides.apply(Preference::of(FenceAttributes { prepend: 0, origin, med: Some(7) }));
             (sent.origin, sent.local_pref.unwrap())
         };
         let fence = ("bgpASPathFence", "3");
-        assert_eq!(sent(&[], Origin::Incomplete), (Origin::Incomplete, 5000));
+        assert_eq!(sent(&[], Origin::Incomplete), (Origin::Incomplete, 101));
         assert_eq!(sent(&[fence], Origin::Incomplete), (Origin::Incomplete, 99));
-        assert_eq!(sent(&[fence], Origin::Egp), (Origin::Egp, 5000));
-        assert_eq!(sent(&[fence], Origin::Igp), (Origin::Igp, 5000));
-        assert_eq!(sent(&[fence, ("bgpStandby", "true")], Origin::Incomplete), (Origin::Incomplete, 5000));
-        assert_eq!(sent(&[fence, ("bgpOrigin", "igp")], Origin::Incomplete), (Origin::Igp, 5000));
-        assert_eq!(sent(&[fence, ("bgpOrigin", "incomplete")], Origin::Igp), (Origin::Incomplete, 5000));
+        assert_eq!(sent(&[fence], Origin::Egp), (Origin::Egp, 101));
+        assert_eq!(sent(&[fence], Origin::Igp), (Origin::Igp, 101));
+        assert_eq!(sent(&[fence, ("bgpStandby", "true")], Origin::Incomplete), (Origin::Incomplete, 101));
+        assert_eq!(sent(&[fence, ("bgpOrigin", "igp")], Origin::Incomplete), (Origin::Igp, 101));
+        assert_eq!(sent(&[fence, ("bgpOrigin", "incomplete")], Origin::Igp), (Origin::Incomplete, 101));
     }
 }

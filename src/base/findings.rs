@@ -38,6 +38,8 @@ pub(crate) enum Severity {
     Error,
     /// It works, but with a limitation, or not as intended.
     Warning,
+    /// Nothing is wrong, but another setting may serve better. It is no part of the metrics, Events or the headline.
+    Advice,
 }
 
 /// What a finding is about.
@@ -94,6 +96,10 @@ impl Finding {
         Self { command: Some(command.into()), ..self }
     }
 
+    pub(crate) fn is_advice(&self) -> bool {
+        self.severity == Severity::Advice
+    }
+
     /// The cause and the remedy, for a place that already names the object.
     pub(crate) fn message(&self) -> String {
         format!("{}; {}", self.cause, self.remedy)
@@ -105,6 +111,7 @@ impl Severity {
         match self {
             Self::Error => "error",
             Self::Warning => "warning",
+            Self::Advice => "advice",
         }
     }
 }

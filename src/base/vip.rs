@@ -18,7 +18,7 @@ mod role;
 mod via;
 
 pub use attributes::{Attributes, PeerHost};
-pub(crate) use attributes::{FenceAttributes, Preference};
+pub(crate) use attributes::{FenceAttributes, Preference, RESTING_MED};
 pub(crate) use claim::{Claim, Nodes};
 pub use claim::{Interface, Owner};
 pub(crate) use condition::{Condition, NodeHealth};

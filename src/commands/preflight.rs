@@ -92,7 +92,7 @@ impl Check {
     fn from_finding(findings::Finding { severity, object, cause, remedy, command, .. }: findings::Finding) -> Self {
         let verdict = match severity {
             Severity::Error => Verdict::Wrong,
-            Severity::Warning => Verdict::Warning,
+            Severity::Warning | Severity::Advice => Verdict::Warning,
         };
         Self { check: object.to_string(), verdict, finding: cause, remedy: Some(remedy), command }
     }

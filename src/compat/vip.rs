@@ -205,7 +205,7 @@ impl Released for Announcement {
             until: internal.until(&Deadlines::default()),
             term: internal.term,
             tenure: Tenure::from_internal(internal.tenure),
-            preference: Preference::from_internal(internal.preference),
+            preference: Preference::from_internal(internal.preference, internal.tenure),
             interface: internal.interface.clone(),
             attributes: internal.attributes.clone(),
         }
@@ -335,7 +335,7 @@ impl Mandate {
     pub(super) const fn from_grant(grant: Grant) -> Self {
         match grant {
             Grant::Advertise { until, term, tenure, preference } => {
-                let preference = Preference::from_internal(preference);
+                let preference = Preference::from_internal(preference, tenure);
                 Self::Speak { until, term, tenure: Tenure::from_internal(tenure), preference }
             }
             Grant::Bind { until } => Self::Bind { until },
@@ -402,7 +402,10 @@ pub struct Preference {
 
 /// The released type has no ORIGIN, and stands for IGP.
 impl Preference {
-    const fn from_internal(internal: vip::Preference) -> Self {
+    /// Only the worst preference tells holdover from the end of a leadership: see [`Tenure::to_internal`].
+    const fn from_internal(internal: vip::Preference, tenure: vip::Tenure) -> Self {
+        let is_holdover = matches!(tenure, vip::Tenure::Holdover);
+        let internal = if is_holdover { vip::Preference::worst(internal.prepend) } else { internal };
         Self { med: internal.med, local_pref: internal.local_pref, prepend: internal.prepend }
     }
 

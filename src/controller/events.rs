@@ -204,7 +204,7 @@ fn reason_of(finding: &Finding, verdict: &ServiceVerdict) -> &'static str {
         _ if [POOL_FULL, NO_USABLE_POOL].contains(&finding.code) => NO_ADDRESS,
         Severity::Error if verdict.addresses.is_empty() => NO_ADDRESS,
         Severity::Error => NOT_SERVED,
-        Severity::Warning => MISCONFIGURED,
+        Severity::Warning | Severity::Advice => MISCONFIGURED,
     }
 }
 

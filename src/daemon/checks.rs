@@ -165,7 +165,7 @@ impl Checks {
 
             let finding = missing.finding(&config);
             delay = match finding.as_ref().map(|finding| finding.severity) {
-                None => REVIEW_INTERVAL,
+                None | Some(Severity::Advice) => REVIEW_INTERVAL,
                 Some(Severity::Warning) => REVIEW_INTERVAL_AFTER_WARNING,
                 Some(Severity::Error) => REVIEW_INTERVAL_AFTER_ERROR,
             };

@@ -48,11 +48,17 @@ fn summarize_peering(default_local_as: u32, peers: &BTreeMap<PeerKey, PeerStatus
     for (key, status) in peers {
         let Some(router_as) = status.remote_as() else { continue };
         peering.router_as.insert(router_as);
-        if key.host.is_loopback() {
+        if is_on_this_host(key, status) {
             peering.has_local_router = true;
         }
     }
     peering
+}
+
+/// Whether the peer is a routing daemon on this node: at a loopback address, or at the node's own.
+pub(crate) fn is_on_this_host(key: &PeerKey, status: &PeerStatus) -> bool {
+    let source = status.local.map(|local| local.ip());
+    key.host.is_loopback() || source.is_some_and(|source| source.is_loopback() || Some(source) == key.host.address())
 }
 
 /// Follows the number of established sessions whose router has fallen silent.
@@ -93,5 +99,26 @@ async fn publish_silent_count(
             result = peers.changed() => if result.is_err() { return },
             () = sleep(wait.unwrap_or_default()), if wait.is_some() => {}
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocols::bgp::PeerHost;
+
+    #[test]
+    fn a_routing_daemon_on_the_node_is_recognized_at_any_address_that_proves_it() {
+        let is_local = |(peer, source): (&str, Option<&str>)| {
+            let key = PeerKey { host: PeerHost::Address(peer.parse().unwrap()), port: 179 };
+            let local = source.map(|source| source.parse().unwrap());
+            is_on_this_host(
+                &key,
+                &PeerStatus { local, ..PeerStatus::unknown(Instant::from_boot(Duration::ZERO), false) },
+            )
+        };
+        let local = [("::1", None), ("10.0.0.1", Some("10.0.0.1:9")), ("10.0.0.1", Some("127.0.0.2:9"))];
+        assert_eq!(local.map(is_local), [true; 3]);
+        assert_eq!([("10.0.0.1", None), ("10.0.0.1", Some("10.0.0.2:9"))].map(is_local), [false; 2]);
     }
 }

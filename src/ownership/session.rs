@@ -32,17 +32,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::base::time::Instant;
-use crate::base::vip::{Rank, RoleGrant, Tenure, WITHDRAW_LEAD};
+use crate::base::vip::{FenceAttributes, Rank, RoleGrant, Tenure, WITHDRAW_LEAD};
 use crate::ownership::liveness::{
     AnnounceMode, Contact, Evidence, Group, Guard, Holdover, Interest, Protection, StoreHealth,
 };
 use crate::settings::LeaseConfig;
 
 use absence::AbsenceTracker;
+#[cfg(all(test, feature = "daemon"))]
+pub(crate) use fence::MedFence;
 pub(crate) use fence::{BACKUP_PREPEND, Fences, SPREAD_TIME};
 pub use fence::{DEFAULT_STEP, LONGEST_STEP, MARGIN, standby_prepend};
 #[cfg(feature = "daemon")]
-pub(crate) use fence::{STALE_ROUTE_LIFETIME, configured_standby_prepend, holdover_prepend};
+pub(crate) use fence::{STALE_ROUTE_LIFETIME, configured_standby_prepend};
 use flap_damping::{FlapDamping, Heartbeats};
 pub(crate) use instance::{Relation, is_same_holder, is_same_host};
 
@@ -70,8 +72,8 @@ pub(crate) enum HoldoverPolicy {
 pub(crate) struct Announcement {
     /// Whether the addresses are served for the first time, are settled on this node, or are being handed over.
     pub(crate) tenure: Tenure,
-    /// The prepend count once the Lease no longer protects the owner.
-    pub(crate) holdover_prepend: u8,
+    /// The route's attributes once the Lease no longer protects the owner.
+    pub(crate) holdover: FenceAttributes,
     /// When the announcement ends, even if the session lasts longer.
     pub(crate) limit: Option<Instant>,
 }

@@ -114,6 +114,7 @@ fn validate(reader: &mut Reader<'_>, command: Command) -> Validated<Config> {
 
     // These checks combine several options, so they need a complete configuration.
     timings::warn_of_slow_timers(reader, &config);
+    fences::reject_contradictions(reader, &config);
     fences::warn_if_ineffective(reader, &config);
     failover::check_graceful_restart(reader, &config);
     failover::restrict_holdover(reader, &mut config);
@@ -165,6 +166,7 @@ fn assemble(reader: &mut Reader<'_>, command: Command) -> Validated<Config> {
 
     // Failover, and the optional features. Errors are reported in the order of these calls.
     let arp_burst_rate = reader.number(&ARP_BURST_RATE);
+    let bgp_fence = fences::parse_mode(reader);
     let bgp_origin = fences::parse_origin(reader);
     let graceful_restart = failover::parse_graceful_restart(reader);
     let kube_proxy_health = services::parse_kube_proxy_health(reader);
@@ -214,6 +216,7 @@ fn assemble(reader: &mut Reader<'_>, command: Command) -> Validated<Config> {
         log: log?,
         arp_burst_rate: arp_burst_rate?,
         graceful_restart: graceful_restart?,
+        bgp_fence: bgp_fence?,
         bgp_origin: bgp_origin?,
         symmetric_return_path: symmetric_return_path?,
         selects_interface: services::selects_interface(reader),

@@ -7,6 +7,7 @@ mod bfd;
 mod capabilities;
 mod check;
 mod egress;
+mod fence;
 mod file;
 mod finding;
 mod health;
@@ -39,14 +40,15 @@ pub use capabilities::Capability;
 pub use check::Command;
 pub(crate) use check::{Checked, HostFacts, check, is_valid_vip, virtual_ip};
 pub(crate) use egress::{EgressConfig, KeepConnectionsConfig};
+pub(crate) use fence::{FenceMode, OriginFence, OriginSetting};
 pub use file::{File, FileOptions, Place, schema};
 pub use finding::{ConfigErrors, Finding};
 pub use health::{HealthConfig, HealthTarget};
 pub use metal::{MetalConfig, MetalDevice, MetalProject};
-#[cfg(feature = "daemon")]
-pub(crate) use outages::describe_outages;
 pub(crate) use outages::outages;
 pub use outages::{Failure, Outage, OutageEstimate, ROUTER_SLACK, outage_table};
+#[cfg(feature = "daemon")]
+pub(crate) use outages::{advise_on_med, describe_outages};
 pub(crate) use password::password_rules;
 pub use password::{FilePassword, password_files};
 pub use peer::asn;

@@ -16,6 +16,8 @@ mod lan;
 use std::fmt;
 use std::time::Duration;
 
+#[cfg(feature = "daemon")]
+pub(crate) use bgp::advise_on_med;
 pub(super) use detection::{Detection, node_detection, router_detection};
 #[cfg(feature = "daemon")]
 pub(crate) use early::describe_outages;

@@ -67,6 +67,8 @@ mod tests {
             _ if spec.kind == Kind::Switch => &["true", "false"],
             _ if spec.rules().range.is_some() => &["2", "4", "2000"],
             "PATH" | "COMMAND" => &["/a/b"],
+            "FENCE" => &["none"],
+            "ORIGIN" => &["egp"],
             "URL" => &["https://h:1"],
             "IP" | "IPV4" | "CIDR" | "IP|CIDR" => &["10.0.0.7"],
             _ => &["24", "3", "dual", "json", "PUT", "0xf0", "10.0.0.7:7"],

@@ -11,9 +11,9 @@ use super::scalar::host_port;
 use super::{
     EgressConfig, HealthConfig, KeepConnectionsConfig, MetalConfig, ProviderConfig, RuntimeInputs, ServicesConfig,
 };
+use super::{FenceMode, OriginSetting};
 use crate::base::peer::PeerSettings;
 use crate::base::vip::{Attributes, ObjectName, Vip};
-use crate::wire::bgp::Origin;
 
 /// The validated configuration of the daemon.
 #[derive(Clone, Debug)]
@@ -81,8 +81,10 @@ pub(crate) struct Config {
     pub(crate) arp_burst_rate: u32,
     /// The restart time of BGP Graceful Restart (RFC 4724), if it is enabled.
     pub(crate) graceful_restart: Option<Duration>,
-    /// The ORIGIN of all routes, if the operator has pinned it. That turns the ORIGIN fence off.
-    pub(crate) bgp_origin: Option<Origin>,
+    /// The attributes by which an elected route beats stale ones.
+    pub(crate) bgp_fence: FenceMode,
+    /// The ORIGIN of all routes, if the operator has pinned it. See [`Self::origin_fence`].
+    pub(crate) bgp_origin: OriginSetting,
     /// Whether replies leave through the network on which the request arrived.
     pub(crate) symmetric_return_path: bool,
     /// Whether Service addresses go on the interface that is attached to their subnet.
@@ -294,8 +296,7 @@ pub(crate) struct BgpConfig {
     pub(crate) listen_port: u16,
     /// Whether followers advertise less preferred standby routes.
     pub(crate) standby: bool,
-    /// The number of prepends removed at each takeover, 1 to 10. If `None`, fencing is enabled only when needed, such
-    /// as between leaders in different ASes.
+    /// The number of prepends removed at each takeover, 1 to 10. `None` turns the AS-path fence off.
     pub(crate) as_path_fence: Option<u8>,
     /// The peers. Empty only if BGP is off or run-time data is pending.
     pub(crate) peers: Vec<PeerSettings>,
@@ -305,6 +306,10 @@ impl BgpConfig {
     /// Whether `peer` is in the local AS.
     pub(super) fn is_ibgp(&self, peer: &PeerSettings) -> bool {
         peer.asn == Some(self.local_as)
+    }
+
+    pub(crate) fn has_ibgp_peer(&self) -> bool {
+        self.peers.iter().any(|peer| self.is_ibgp(peer))
     }
 }
 

@@ -56,7 +56,7 @@ impl Defect {
     pub(super) fn can_show_in(self, topology: &Topology) -> bool {
         match self {
             Self::NoMedFence => topology.protocol == Protocol::Bgp,
-            Self::NoOriginFence => topology.fabric == Fabric::LeafSpine,
+            Self::NoOriginFence => topology.fabric == Fabric::LeafSpine && topology.has_origin_fence,
             Self::NoPathFence => topology.has_path_fence,
             Self::ShortStandbyPath | Self::NoStandbyDeadline => topology.has_standby,
             Self::NoWatchdog => {

@@ -100,7 +100,8 @@ pub(super) fn wrong_hops(
             compares_med && topology.fabric != Fabric::Ibgp
         } else {
             // A leader with the best attributes may have exhausted the margin. ORIGIN does not reach the failed rack.
-            compares_med || newest.preference.prepend > 0 || (router == 0 && newest.preference.origin != Origin::Igp)
+            let Preference { med, prepend, origin, .. } = newest.preference;
+            (compares_med && med > Some(0)) || prepend > 0 || (router == 0 && origin != Origin::Igp)
         }
     });
     fenced_hops.map(|(_, node)| node).collect()

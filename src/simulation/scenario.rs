@@ -127,6 +127,8 @@ pub(super) struct Topology {
     pub(super) router_delay: Duration,
     /// Whether each node also has a session with a router that the clients do not use.
     pub(super) has_second_router: bool,
+    /// `--bgpFence origin`.
+    pub(super) has_origin_fence: bool,
     pub(super) has_path_fence: bool,
     pub(super) has_standby: bool,
     pub(super) defect: Option<Defect>,
@@ -152,6 +154,7 @@ impl Topology {
             router_timeout: None,
             router_delay: Duration::ZERO,
             has_second_router: false,
+            has_origin_fence: false,
             has_path_fence: false,
             has_standby: false,
             defect: None,
@@ -223,6 +226,7 @@ impl Scenario {
         if is_bgp {
             let fabrics = [Fabric::Router, Fabric::Ibgp, Fabric::MixedAs, Fabric::LeafSpine, Fabric::LeafSpine];
             topology.fabric = *fabrics.choose(random).unwrap();
+            topology.has_origin_fence = matches!(topology.fabric, Fabric::MixedAs | Fabric::LeafSpine);
         }
         if schedule == Schedule::Round {
             return;
@@ -248,6 +252,10 @@ impl Scenario {
         }
         if topology.store != LeaseStore::Members && schedule != Schedule::Flapping && random.random_bool(0.15) {
             topology.timers = Timers::Long;
+        }
+        // Any fence can meet any fabric. Without the ORIGIN fence, a failover across ASes waits for the routers' timers.
+        if is_bgp && schedule != Schedule::Flapping && random.random_bool(0.25) {
+            topology.has_origin_fence = !topology.has_origin_fence;
         }
     }
 

@@ -3,12 +3,15 @@
 use std::fmt::Write as _;
 use std::net::Ipv4Addr;
 
-use super::layout::{HostRouter, Layout};
+use super::layout::{HostPeer, HostRouter, Layout};
 
-/// Where [`HostRouter::OnlyPeer`] accepts vipcast's session.
-pub(super) const LISTEN: Ipv4Addr = Ipv4Addr::LOCALHOST;
-/// The source address of that session. BIRD does not peer with its own address.
-pub(super) const SOURCE: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 2);
+/// Where [`HostRouter::OnlyPeer`] accepts vipcast's session, and the source address of that session.
+pub(super) fn session_addresses(layout: &Layout, node: u8) -> (Ipv4Addr, Ipv4Addr) {
+    match layout.host_peer {
+        HostPeer::Loopback => (Ipv4Addr::LOCALHOST, Ipv4Addr::new(127, 0, 0, 2)),
+        HostPeer::NodeAddress => (layout.node_address(node), layout.node_address(node)),
+    }
+}
 
 /// The hop limit, at both ends, of a session from the node address. That address is on `lo` and not on the link.
 pub(super) const MULTIHOP_TTL: u8 = 2;
@@ -50,16 +53,17 @@ pub(super) fn config(layout: &Layout, role: HostRouter, node: u8) -> String {
              ipv4 {{ import none; export all; next hop address {}; }}; }}",
             leaf.number(),
             link.gateway,
-            leaf.asn(),
+            layout.leaf_asn(leaf),
             link.address,
         );
     }
 
     // The session with vipcast, whose routes are then exported to the leaves.
     if role == HostRouter::OnlyPeer {
+        let (listen, source) = session_addresses(layout, node);
         let _ = writeln!(
             text,
-            "protocol bgp peer0 {{ local {LISTEN} as {asn}; neighbor {SOURCE} as {}; multihop; passive; {timers}\n\
+            "protocol bgp peer0 {{ local {listen} as {asn}; neighbor {source} as {}; multihop; passive; {timers}\n\
              ipv4 {{ import all; export none; }}; }}",
             layout.local_as(node)
         );

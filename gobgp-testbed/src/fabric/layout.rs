@@ -44,8 +44,12 @@ pub struct Layout {
     pub attachment: Attachment,
     /// The nodes' AS numbers.
     pub node_as: NodeAs,
+    /// The leaves' AS numbers.
+    pub leaf_as: LeafAs,
     /// A BIRD on each node.
     pub host_router: Option<HostRouter>,
+    /// Where vipcast reaches [`HostRouter::OnlyPeer`].
+    pub host_peer: HostPeer,
 }
 
 /// How nodes are connected to their leaves.
@@ -77,6 +81,24 @@ pub enum NodeAs {
     PerNode,
     /// Each node is in the AS of its leaves, and peers with them by iBGP.
     PerRack,
+}
+
+/// The leaves' AS numbers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum LeafAs {
+    /// The leaves of a rack share an AS.
+    PerRack,
+    /// All leaves have the AS of the first rack. They reach other racks by their default route.
+    Shared,
+}
+
+/// The address of the session between vipcast and the BIRD on its node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum HostPeer {
+    /// Both ends have a loopback address.
+    Loopback,
+    /// Both ends have the node address.
+    NodeAddress,
 }
 
 /// A BIRD on each node that advertises the node's pod network to its leaves, as Calico does.
@@ -129,11 +151,6 @@ impl Leaf {
         }
     }
 
-    /// The leaves of a rack share an AS.
-    pub(super) fn asn(self) -> u32 {
-        SPINE_AS + u32::from(self.rack)
-    }
-
     /// Its host number on the data network, whose address is also its router ID.
     pub(super) const fn host_number(self) -> u8 {
         LEAF_HOST_BASE + self.number()
@@ -161,7 +178,9 @@ impl Layout {
         racks: &[1, 2, 3],
         attachment: Attachment::RackSubnet,
         node_as: NodeAs::Shared,
+        leaf_as: LeafAs::PerRack,
         host_router: None,
+        host_peer: HostPeer::Loopback,
     };
 
     /// The nodes' numbers.
@@ -251,13 +270,20 @@ impl Layout {
         }
     }
 
+    pub(super) fn leaf_asn(&self, leaf: Leaf) -> u32 {
+        match self.leaf_as {
+            LeafAs::PerRack => SPINE_AS + u32::from(leaf.rack),
+            LeafAs::Shared => SPINE_AS + 1,
+        }
+    }
+
     /// vipcast's AS on a node.
     #[must_use]
     pub fn local_as(&self, node: u8) -> u32 {
         match self.node_as {
             NodeAs::Shared => NODE_AS,
             NodeAs::PerNode => NODE_AS + NODE_AS_STEP * u32::from(node),
-            NodeAs::PerRack => Leaf::first(self.rack_of(node)).asn(),
+            NodeAs::PerRack => self.leaf_asn(Leaf::first(self.rack_of(node))),
         }
     }
 

@@ -30,7 +30,7 @@ pub(super) fn start_spine(site: &mut Site, layout: &Layout) -> Result<Rc<Router>
         if let Some(network) = layout.routed_links(leaf) {
             host.ip(&format!("route add {network} via {}", leaf.uplink_address()))?;
         }
-        neighbors.push(transit_neighbor(leaf.uplink_address(), leaf.asn()));
+        neighbors.push(transit_neighbor(leaf.uplink_address(), layout.leaf_asn(leaf)));
     }
 
     // A dual-homed node's address is reachable through both leaves of its rack.
@@ -72,7 +72,7 @@ pub(super) fn start_leaf(site: &mut Site, layout: &Layout, leaf: Leaf) -> Result
             neighbors.push(Neighbor { asn, multihop, ..Neighbor::new(layout.node_address(node).into()) });
         }
     }
-    let conf = router_config(layout, leaf.asn(), Net::Data.v4(leaf.host_number()), neighbors);
+    let conf = router_config(layout, layout.leaf_asn(leaf), Net::Data.v4(leaf.host_number()), neighbors);
     site.router_on(&host, layout.kind, RouterConfig { restarts_gracefully: layout.restarts_gracefully, ..conf })
 }
 

@@ -174,8 +174,8 @@ fn over_ibgp(path: BgpPath, local_pref: u32) -> BgpPath {
     BgpPath { as_path: Vec::new(), local_pref: Some(local_pref), ..path }
 }
 
-/// With an election, a configured MED replaces the fencing MED for that peer only, and vipcast logs a warning. The
-/// fencing MED falls with each term, so that the newest leader's route wins.
+/// With an election, a configured MED replaces the fencing MED for that peer only. That is the operator's choice,
+/// and causes no warning.
 pub(super) fn under_a_lease(cluster: &mut Cluster) -> Result<()> {
     const MED: u32 = 5;
     let gobgpd = cluster.site.router(RouterKind::Gobgpd, RouterConfig::new(RouterKind::Gobgpd))?;
@@ -187,6 +187,5 @@ pub(super) fn under_a_lease(cluster: &mut Cluster) -> Result<()> {
 
     wait_paths(&gobgpd, PREFIX, &[external(node_address(NODE), Some(MED))])?;
     wait_paths(&bird, PREFIX, &[external(node_address(NODE), Some(fence(cluster)?.med))])?;
-    let warning = event("config_warning").level("WARN").field_has("option", "--bgpPeerOptions").mentions("med");
-    vipcast.wait_log(&warning, TIMEOUT).map(drop)
+    vipcast.never_logged(&event("config_warning").field_has("option", "--bgpPeerOptions"))
 }

@@ -179,7 +179,7 @@ pub(super) const BASICS: &[Scenario] = &[
     },
     Scenario {
         name: "07-ibgp",
-        description: "iBGP: the AS path is empty and LOCAL_PREF carries the term",
+        description: "iBGP: the AS path is empty and LOCAL_PREF is part of the fence",
         run: Run::Cluster(sessions::ibgp),
     },
     Scenario { name: "07-port", description: "routers on port 1790", run: Run::Cluster(sessions::port) },
@@ -375,7 +375,7 @@ pub(super) const BASICS: &[Scenario] = &[
     },
     Scenario {
         name: "36-fence-off",
-        description: "a configured MED overrides the MED fence for that peer and logs a warning",
+        description: "a configured MED overrides the MED fence for that peer, without a warning",
         run: Run::Cluster(attributes::under_a_lease),
     },
 ];

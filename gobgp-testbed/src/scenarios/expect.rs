@@ -19,8 +19,8 @@ pub(super) use network::{
 pub(super) use objects::{MAIN_SLICE, dual_stack, policy_local, register_node, wait_warning};
 pub(super) use routers::{Peering, start_md5_router, start_multipath_router};
 pub(super) use routes::{
-    DEFAULT_LOCAL_PREF, Fence, GRACEFUL_SHUTDOWN, PREFIX6, external, fence, host_prefix, wait_equal, wait_only_route,
-    wait_paths,
+    DEFAULT_LOCAL_PREF, Fence, GRACEFUL_SHUTDOWN, PREFIX6, RESTING_MED, external, fence, host_prefix, wait_equal,
+    wait_only_route, wait_paths,
 };
 pub(super) use undo::NetworkChange;
 pub(super) use volume::MountedFile;

@@ -5,6 +5,7 @@
 //! (docs/design/bgp.md).
 
 mod holders;
+mod other_announcers;
 mod other_as;
 mod reach;
 
@@ -60,6 +61,12 @@ pub(super) const FABRIC: &[Scenario] = &[
         name: "45-other-as",
         description: "with nodes in different ASes, a router leaves the dead node's route only by ORIGIN or AS path",
         run: Run::Cluster(other_as::run),
+    },
+    Scenario {
+        name: "45-other-announcers",
+        description: "a backup with MED 1000, a prepend or LOCAL_PREF 90 gets no clients; with --bgpFence none, a leader's route \
+             equals that of an announcer without a MED",
+        run: Run::Cluster(other_announcers::run),
     },
 ];
 

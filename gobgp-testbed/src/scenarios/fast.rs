@@ -88,6 +88,29 @@ pub(super) const FAST: &[Scenario] = &[
         run: Run::Cluster(racks::power_loss),
     },
     Scenario {
+        name: "75-fabric-power-loss-ten",
+        description: "ten power losses, each 8 s after the last node's return, cost under 1 s: on one router by default, \
+             and in three racks with the ORIGIN fence",
+        run: Run::Cluster(stale_routes::ten_power_losses),
+    },
+    Scenario {
+        name: "75-fabric-default-fence",
+        description: "FRR with damping and the README's flags: the ORIGIN stays IGP, four planned restarts suppress \
+             nothing, and the status has advice",
+        run: Run::Cluster(stale_routes::default_fence),
+    },
+    Scenario {
+        name: "75-fabric-hidden",
+        description: "a BIRD at the node's own address, or leaves with one AS: with the ORIGIN fence, a power loss costs \
+             under 1 s",
+        run: Run::Cluster(racks::hidden_topologies),
+    },
+    Scenario {
+        name: "75-fabric-ibgp-standby",
+        description: "iBGP in each rack, standby routes and the ORIGIN fence: the spine prefers the leader's route",
+        run: Run::Cluster(stale_routes::ibgp_standbys),
+    },
+    Scenario {
         name: "75-fabric-stale-frr",
         description: "FRR with path filters, damping and default timers: after a power loss, clients in every rack reach \
              the VIP and a Service for two minutes",
@@ -140,7 +163,7 @@ pub(super) const FAST: &[Scenario] = &[
         name: "75-fabric-upgrade",
         description: "three racks with the AS-path fence: a rolling upgrade from 79f0222 and the rollback lose no ping \
              to the VIP or to Services",
-        run: Run::Cluster(|cluster| fabric_upgrade::run(cluster, Release::Format3, Fence::Enabled)),
+        run: Run::Cluster(|cluster| fabric_upgrade::run(cluster, Release::Format3, Fence::AsPath)),
     },
     Scenario {
         name: "75-fabric-upgrade-defaults",
@@ -151,6 +174,11 @@ pub(super) const FAST: &[Scenario] = &[
         name: "75-fabric-upgrade-latest",
         description: "as above, from the latest release",
         run: Run::Cluster(|cluster| fabric_upgrade::run(cluster, Release::Latest, Fence::Default)),
+    },
+    Scenario {
+        name: "75-fabric-upgrade-origin",
+        description: "as above, with bgp_fence=origin set first",
+        run: Run::Cluster(|cluster| fabric_upgrade::run(cluster, Release::Latest, Fence::Origin)),
     },
     Scenario {
         name: "76-steady-router",

@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 
 use super::TIMEOUT;
-use super::expect::{LO, VIP_ADDRESS, wait_only_route};
+use super::expect::{LO, RESTING_MED, VIP_ADDRESS, wait_only_route};
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::lab::node_address;
@@ -75,9 +75,9 @@ impl Fixture {
     }
 }
 
-/// The route of a later term must beat that of an earlier one.
+/// The route of the next term must beat that of the earlier one by one step.
 fn expect_lower_med(later_med: u32, earlier_med: u32) -> Result<()> {
-    ensure!(later_med < earlier_med, "the later term's MED {later_med} is not below {earlier_med}");
+    ensure!(later_med + 1 == earlier_med, "the later term's MED {later_med} is not one below {earlier_med}");
     Ok(())
 }
 
@@ -86,7 +86,7 @@ pub(super) fn main_job(cluster: &mut Cluster) -> Result<()> {
     let fixture = Fixture::start(cluster, THREE_NODES)?;
     let gobgpd_med = wait_only_route(&fixture.gobgpd, FIRST_LEADER)?;
     let bird_med = wait_only_route(&fixture.bird, FIRST_LEADER)?;
-    ensure!(bird_med == gobgpd_med, "BIRD and gobgpd got different MEDs");
+    ensure!([bird_med, gobgpd_med] == [RESTING_MED; 2], "BIRD got MED {bird_med}, and gobgpd {gobgpd_med}");
 
     cluster.site.node(FIRST_LEADER)?.expect_bound(LO, VIP_ADDRESS)?;
     for &follower in THREE_NODES.iter().skip(1) {

@@ -1,7 +1,7 @@
 //! Scenario 7: address families, AS numbers, iBGP, multihop, ports and source addresses.
 //!
 //! Each scenario runs against every kind of router, and compares the whole path that they receive. A leader's MED and
-//! `LOCAL_PREF` follow from its term, so the expected values are read from the Lease as a [`Fence`].
+//! `LOCAL_PREF` follow from the stale routes, so the expected values are read from the Lease as a [`Fence`].
 
 use std::net::IpAddr;
 use std::rc::Rc;
@@ -104,7 +104,7 @@ pub(super) fn four_octet_as(cluster: &mut Cluster) -> Result<()> {
     Ok(())
 }
 
-/// Over iBGP, the AS path is empty and `LOCAL_PREF` carries the term.
+/// Over iBGP, the AS path is empty and `LOCAL_PREF` is part of the fence.
 pub(super) fn ibgp(cluster: &mut Cluster) -> Result<()> {
     let routers = start_routers(cluster, |kind| RouterConfig { asn: NODE_AS, ..RouterConfig::new(kind) })?;
     let spec = with_all_peers(cluster.spec(1, &[])?, NODE_AS);

@@ -51,9 +51,10 @@ impl Network {
         match self {
             Self::Lan { .. } => cluster.lan_spec(node, Net::Data.device()),
             // Only a bound Service address answers pings.
-            Self::Routed { fabric, .. } => {
-                Ok(fabric.peered(cluster.spec(node, &[])?, node).switch("bgpAttachIPToInterface"))
-            }
+            Self::Routed { fabric, .. } => Ok(fabric
+                .peered(cluster.spec(node, &[])?, node)
+                .flag("bgpFence", "origin")
+                .switch("bgpAttachIPToInterface")),
         }
     }
 

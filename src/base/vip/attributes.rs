@@ -9,17 +9,39 @@ use serde::{Deserialize, Serialize};
 
 use crate::wire::bgp::{Communities, Origin};
 
-/// The attributes that routers compare across ASes, unlike MED. They are ordered as routers do: the lower value wins.
+/// The MED of an owner that has no stale route to beat. Each lower value is one step of the fence.
+pub(crate) const RESTING_MED: u8 = 8;
+/// The LOCAL_PREF that goes with it: the default of most routers. Each step adds one.
+const RESTING_LOCAL_PREF: u32 = 100;
+
+/// The attributes by which an owner's route beats stale ones. They are ordered as routers do: the lower value wins.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub(crate) struct FenceAttributes {
     /// The number of AS path prepends in addition to the configured ones.
     pub(crate) prepend: u8,
     pub(crate) origin: Origin,
+    /// The MED, which also decides the LOCAL_PREF. Earlier releases store none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) med: Option<u8>,
 }
 
 impl FenceAttributes {
-    /// What kube-vip sends, and vipcast without a fence. No route is better.
-    pub(crate) const BEST: Self = Self { prepend: 0, origin: Origin::Igp };
+    /// What kube-vip sends, and vipcast without a fence. No eBGP route is better.
+    pub(crate) const BEST: Self = Self { prepend: 0, origin: Origin::Igp, med: None };
+
+    /// The attributes that routers pass on to other ASes, and compare between them.
+    pub(crate) const fn across_ases(self) -> (u8, Origin) {
+        (self.prepend, self.origin)
+    }
+
+    /// The worse value of each attribute.
+    pub(crate) fn worse_of(self, other: Self) -> Self {
+        Self {
+            prepend: self.prepend.max(other.prepend),
+            origin: self.origin.max(other.origin),
+            med: self.med.max(other.med),
+        }
+    }
 }
 
 /// The path attributes by which routers choose between nodes.
@@ -35,14 +57,14 @@ pub(crate) struct Preference {
 }
 
 impl Preference {
-    /// The attributes that make routers prefer the newest owner over a stale route: each term has a lower MED and, for
-    /// iBGP, a higher LOCAL_PREF. Terms are roughly Unix seconds, which fit in 32 bits until 2106 and then saturate.
-    pub(crate) fn of_term(term: u64, fence: FenceAttributes) -> Self {
-        let term = u32::try_from(term).unwrap_or(u32::MAX);
-        Self { med: Some(u32::MAX - term), local_pref: Some(term), prepend: fence.prepend, origin: fence.origin }
+    /// The attributes of an owner's route.
+    pub(crate) fn of(FenceAttributes { prepend, origin, med }: FenceAttributes) -> Self {
+        let med = med.map(u32::from);
+        let local_pref = med.map(|med| (RESTING_LOCAL_PREF + u32::from(RESTING_MED)).saturating_sub(med));
+        Self { med, local_pref, prepend, origin }
     }
 
-    /// Attributes that are no better than any owner's, and lose on MED and LOCAL_PREF.
+    /// The attributes of a backup route, which lose to any owner's.
     pub(crate) const fn worst(prepend: u8) -> Self {
         Self { med: Some(u32::MAX), local_pref: Some(0), prepend, origin: Origin::Incomplete }
     }

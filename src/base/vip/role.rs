@@ -36,7 +36,7 @@ pub(crate) struct Assignment {
     pub(crate) role: Role,
     /// The term in which this node serves the address. It is 0 in a [passive](Self::passive) assignment.
     pub(crate) term: u64,
-    /// What makes this term's route beat earlier ones at routers that do not compare MED.
+    /// What makes this term's route beat earlier ones.
     pub(crate) fence: FenceAttributes,
     /// Until when routers may have the route of a failed predecessor.
     pub(crate) stale_until: Option<Instant>,
@@ -63,12 +63,12 @@ pub(crate) enum RoleGrant {
 pub(crate) enum Rank {
     /// The routes beat those of earlier terms.
     Term,
-    /// No Lease protects the routes, so they must lose to any successor's. They have this number of AS path prepends.
-    Worst { prepend: u8 },
+    /// No Lease protects the routes, so they must lose to any successor's. Their attributes are `floor` or worse.
+    Worst { floor: FenceAttributes },
     /// Like `Worst`, except for an address whose failed predecessor may still have a route at the time `at`. That stale
     /// route would beat the worst preference. Such an address gets the preference of its term, which beats the stale
     /// route and still loses to any later term. All addresses keep their ORIGIN, which a successor beats too.
-    WorstUnlessStale { prepend: u8, at: Instant },
+    WorstUnlessStale { floor: FenceAttributes, at: Instant },
 }
 
 impl RoleGrant {
@@ -90,18 +90,14 @@ impl Rank {
     /// The path attributes for one address.
     fn preference(self, assignment: &Assignment) -> Preference {
         let fence = assignment.fence;
-        let term_preference = Preference::of_term(assignment.term, fence);
-        match self {
-            Self::Term => term_preference,
-            Self::WorstUnlessStale { at, .. } if assignment.stale_until.is_some_and(|until| at < until) => {
-                term_preference
-            }
+        let attributes = match self {
+            Self::Term => fence,
+            Self::WorstUnlessStale { at, .. } if assignment.stale_until.is_some_and(|until| at < until) => fence,
             // A coordinator with other settings may have planned a longer path, which must not get shorter.
-            Self::WorstUnlessStale { prepend, .. } => {
-                Preference { origin: fence.origin, ..Preference::worst(prepend.max(fence.prepend)) }
-            }
-            Self::Worst { prepend } => Preference::worst(prepend.max(fence.prepend)),
-        }
+            Self::WorstUnlessStale { floor, .. } => FenceAttributes { origin: fence.origin, ..fence.worse_of(floor) },
+            Self::Worst { floor } => fence.worse_of(floor),
+        };
+        Preference::of(attributes)
     }
 }
 
@@ -119,16 +115,17 @@ mod tests {
     #[test]
     fn a_route_without_a_lease_keeps_its_preference_only_while_a_stale_one_may_exist() {
         let role = Role::Serve { tenure: Tenure::Settled, limit: None };
-        let fence = FenceAttributes { prepend: 2, origin: Origin::Egp };
+        let fence = FenceAttributes { prepend: 2, origin: Origin::Egp, med: Some(7) };
         let assignment = Assignment { role, term: 7, fence, stale_until: Some(at(10)) };
-        let own = Preference::of_term(7, fence);
-        let worst = Preference::worst(9);
+        let floor = FenceAttributes { prepend: 9, origin: Origin::Incomplete, med: Some(9) };
+        let own = Preference { med: Some(7), local_pref: Some(101), prepend: 2, origin: Origin::Egp };
+        let worst = Preference { med: Some(9), local_pref: Some(99), prepend: 9, origin: Origin::Incomplete };
         for (rank, preference) in [
             (Rank::Term, own),
-            (Rank::Worst { prepend: 9 }, worst),
-            (Rank::WorstUnlessStale { prepend: 9, at: at(9) }, own),
-            (Rank::WorstUnlessStale { prepend: 9, at: at(10) }, Preference { origin: Origin::Egp, ..worst }),
-            (Rank::Worst { prepend: 0 }, Preference::worst(2)),
+            (Rank::Worst { floor }, worst),
+            (Rank::WorstUnlessStale { floor, at: at(9) }, own),
+            (Rank::WorstUnlessStale { floor, at: at(10) }, Preference { origin: Origin::Egp, ..worst }),
+            (Rank::Worst { floor: FenceAttributes { prepend: 0, ..floor } }, Preference { prepend: 2, ..worst }),
         ] {
             let tenure = Tenure::Settled;
             let grant = RoleGrant::Own { until: at(20), tenure, rank }.of(&assignment);

@@ -12,7 +12,9 @@ use std::time::Duration;
 use super::record::{Notes, Record};
 use crate::base::time::Instant;
 use crate::ownership::election::fence;
+use crate::ownership::session::Fences;
 pub use crate::ownership::session::{DEFAULT_STEP, LONGEST_STEP, MARGIN, standby_prepend};
+use crate::settings::OriginFence;
 
 /// A fencing event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -59,7 +61,7 @@ impl Fence {
     /// Creates the fence for a node in `asn`. Without a `step`, nothing is prepended.
     #[must_use]
     pub fn new(asn: u32, step: Option<u8>) -> Self {
-        Self(fence::Fence::new(asn, step))
+        Self(fence::Fence::new(asn, Fences { step, origin: OriginFence::Auto, ..Fences::default() }))
     }
 
     /// Sets how long routers may keep this node's routes after it fails: the maximum over all sessions so far.

@@ -32,7 +32,14 @@ impl Rule {
 
     /// What this node may do.
     pub fn mandate(&mut self, now: Instant, leadership: &Leadership, fitness: Fitness, access: Access) -> Mandate {
-        Mandate::from_grant(self.0.grant(now, leadership, fitness.into_internal(), access))
+        let mut mandate = Mandate::from_grant(self.0.grant(now, leadership, fitness.into_internal(), access));
+        // The released rule knows no stale set, and fences by the term.
+        if let Mandate::Speak { term: Some(term), preference, .. } = &mut mandate {
+            let term = u32::try_from(*term).unwrap_or(u32::MAX);
+            preference.med = Some(u32::MAX - term);
+            preference.local_pref = Some(term);
+        }
+        mandate
     }
 }
 
@@ -41,4 +48,22 @@ impl Rule {
 #[must_use]
 pub const fn without_election(fitness: Fitness, fail_open: bool) -> Mandate {
     Mandate::from_grant(election::grant_without_election(fitness.into_internal(), fail_open))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::compat::vip::Preference;
+
+    #[test]
+    fn a_leaders_med_and_local_pref_follow_its_term() {
+        let now = Instant::from_boot(Duration::ZERO);
+        let mut rule = Rule::new("n1".to_owned(), None, Duration::from_secs(3));
+        for (term, med, local_pref) in [(7, u32::MAX - 7, 7), (u64::MAX, 0, u32::MAX)] {
+            let held = Leadership::Held { until: now, term, prepend: 2, successor: None };
+            let mandate = rule.mandate(now, &held, Fitness::Fit, Access::Granted);
+            let Mandate::Speak { preference, .. } = mandate else { panic!("{mandate:?}") };
+            assert_eq!(preference, Preference { med: Some(med), local_pref: Some(local_pref), prepend: 2 });
+        }
+    }
 }

@@ -301,7 +301,7 @@ mod tests {
             node: "n1".to_owned(),
             instance: "n1/pa".to_owned(),
             strategy: Some(Strategy::Spread),
-            fence: None,
+            fences: crate::ownership::session::Fences::default(),
             announce_mode: AnnounceMode::Arp,
             has_holdover: false,
             limits: StorageLimits::DEFAULT,

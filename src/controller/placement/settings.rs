@@ -6,10 +6,9 @@ use crate::ownership::placement::agent::AgentSettings;
 use crate::ownership::placement::choice::Strategy;
 use crate::ownership::placement::report::{OriginSource, Profile};
 use crate::ownership::placement::storage::StorageLimits;
-use crate::ownership::session::configured_standby_prepend;
+use crate::ownership::session::{Fences, configured_standby_prepend};
 use crate::ownership::stale_routes::stale_bound;
-use crate::settings::{BgpConfig, Config, Election, LeaseConfig, ServicesConfig};
-use crate::wire::bgp::Origin;
+use crate::settings::{BgpConfig, Config, Election, LeaseConfig, OriginFence, ServicesConfig};
 
 pub(crate) struct PlacementSettings {
     /// Its instance ID is empty, because that is known only once the elections have started.
@@ -31,12 +30,12 @@ impl PlacementSettings {
                 node: config.node_name.clone(),
                 instance: String::new(),
                 strategy: strategy(config, services),
-                fence: bgp.and_then(|bgp| bgp.as_path_fence),
+                fences: if bgp.is_some() { Fences::of(config) } else { Fences::default() },
                 announce_mode,
                 has_holdover: config.services_holdover,
                 limits: StorageLimits::DEFAULT,
             },
-            static_profile: static_profile(services, announce_mode, bgp, config.bgp_origin, interface),
+            static_profile: static_profile(services, announce_mode, bgp, config.origin_fence(), interface),
             standby: match bgp {
                 Some(bgp) if bgp.standby => Some(configured_standby_prepend(bgp.as_path_fence)),
                 Some(_) | None => None,
@@ -61,7 +60,7 @@ fn static_profile(
     services: &ServicesConfig,
     announce_mode: AnnounceMode,
     bgp: Option<&BgpConfig>,
-    pinned_origin: Option<Origin>,
+    origin_fence: OriginFence,
     default_interface: &str,
 ) -> Profile {
     let mut profile = Profile::default();
@@ -74,7 +73,10 @@ fn static_profile(
     }
     if let Some(bgp) = bgp {
         profile.asn = Some(bgp.local_as);
-        profile.origin = Some(if pinned_origin.is_some() { OriginSource::Setting } else { OriginSource::Plan });
+        profile.origin = Some(match origin_fence {
+            OriginFence::Auto | OriginFence::On { .. } => OriginSource::Plan,
+            OriginFence::Off | OriginFence::Pinned(_) => OriginSource::Setting,
+        });
         // How long routers may keep the routes of this node after it has failed.
         profile.stale_seconds = stale_bound(Some(bgp.hold_time)).as_secs();
     }

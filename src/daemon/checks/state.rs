@@ -11,9 +11,10 @@ use crate::daemon::reload::ReloadStatus;
 use crate::daemon::status::snapshot::{Snapshot, has_no_api_server};
 use crate::ownership::election::Leadership;
 use crate::ownership::paxos::survey::{Outcome, Survey};
+use crate::ownership::peering::is_on_this_host;
 use crate::protocols::bgp::adj_out::Unsendable;
 use crate::protocols::bgp::{CONFLICT_REMEDY, PeerKey, PeerStatus};
-use crate::settings::{Config, LeaseConfig};
+use crate::settings::{Config, LeaseConfig, advise_on_med};
 
 const CONFIG_WARNING: Code = Code::new("config_warning");
 const CONFIG_REJECTED: Code = Code::new("config_rejected");
@@ -32,6 +33,7 @@ const LEASE_DURATION: Code = Code::new("lease_duration");
 const DUPLICATE_NODE: Code = Code::new("duplicate_node");
 const INITIAL_HOLDOVER: Code = Code::new("initial_holdover");
 const INITIAL_HOLDOVER_BLOCKED: Code = Code::new("initial_holdover_blocked");
+const MED_NOT_COMPARED: Code = Code::new("med_not_compared");
 const BALANCER_PORT: Code = Code::new("balancer_port");
 const BACKEND_DOWN: Code = Code::new("backend_down");
 const HOOK_FAILING: Code = Code::new("hook_failing");
@@ -50,6 +52,7 @@ pub(super) fn check_all(config: &Config, snapshot: &Snapshot, now: Instant) -> V
     findings.extend(check_sessions(&snapshot.peers));
     findings.extend(check_addresses(snapshot));
     findings.extend(check_leases(config, snapshot, now));
+    findings.extend(check_fence(config, snapshot));
     findings.extend(check_balancers(snapshot));
     findings
 }
@@ -222,6 +225,18 @@ fn check_leases(config: &Config, snapshot: &Snapshot, now: Instant) -> Vec<Findi
         }
     }
     findings
+}
+
+/// Gives advice if failover relies on MED, although routers cannot compare this node's with another candidate's.
+fn check_fence(config: &Config, snapshot: &Snapshot) -> Option<Finding> {
+    let node = snapshot.elections.all.values().find_map(|election| election.incomparable_node.as_ref())?;
+    let has_local_daemon = snapshot.peers.iter().any(|(key, peer)| is_on_this_host(key, peer));
+    let (wait, remedies) = advise_on_med(config, has_local_daemon)?;
+    let cause = format!(
+        "routers cannot compare this node's MED with that of {node}, so after a power loss clients wait {wait}"
+    );
+    let remedy = format!("use {remedies} on all nodes");
+    Some(Finding::new(Severity::Advice, MED_NOT_COMPARED, Kind::Setting.named("--bgpFence (bgp_fence)"), cause, remedy))
 }
 
 /// Compares the duration that `holder` has stored with this node's.
@@ -401,6 +416,25 @@ mod tests {
 
         survey.record_quorum();
         assert_eq!(check_initial_holdover(&snapshot, &survey), []);
+    }
+
+    #[test]
+    fn advice_on_the_fence_needs_a_fabric_and_an_operator_who_has_not_chosen() {
+        let advice = |node: Option<&str>, flags: &[(&str, &str)]| {
+            let config = crate::settings::tests::config(&[&[("leaderElection", "true")], flags].concat(), &[]);
+            let election = ElectionState { incomparable_node: node.map(str::to_owned), ..ElectionState::default() };
+            let mut snapshot = Snapshot::empty(NOW);
+            snapshot.elections.all.insert(ObjectName::new("kube-system", "lock"), election);
+            check_fence(&config, &snapshot).map(|advice| (advice.severity, advice.message()))
+        };
+        let message = "routers cannot compare this node's MED with that of n2, so after a power loss clients wait up to \
+                       60.1 s (twice the hold time of 30 s); use BFD or --bgpFence origin on all nodes";
+        assert_eq!(advice(Some("n2"), &[]), Some((Severity::Advice, message.to_owned())));
+        assert_eq!(advice(None, &[]), None);
+        let choices = [("bgpFence", "origin"), ("bgpFence", "none"), ("bgpOrigin", "igp"), ("bgpASPathFence", "3")];
+        for flag in choices.into_iter().chain([("bgpPeerOptions", "*;bfd")]) {
+            assert_eq!(advice(Some("n2"), &[flag]), None, "{flag:?}");
+        }
     }
 
     #[test]

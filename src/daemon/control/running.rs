@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::{CommandError, Controllable};
+use crate::base::findings::Finding;
 use crate::base::publish;
 use crate::base::time::Instant;
 use crate::daemon::status::document::{NodeStatus, Pool};
@@ -39,13 +40,15 @@ impl Controllable for RunningNode {
     fn status(&self) -> NodeStatus {
         let snapshot = self.sources.snapshot();
         let moment = moment();
+        let (advice, findings) = snapshot.findings.iter().cloned().partition(Finding::is_advice);
         NodeStatus {
             failover: self.failover(&snapshot),
             priority: Priority::new(self.config.priority, &snapshot.elections, moment.now),
             hooks: self.hooks(),
             pool: self.pool(),
             pools: self.pools(),
-            findings: snapshot.findings.iter().cloned().collect(),
+            findings,
+            advice,
             metallb_namespace: self.config.metallb_namespace.clone(),
             standby: standby_vips(&snapshot),
             service_features: ServiceFeatures::new(&self.sources.effects.get()),

@@ -49,6 +49,9 @@ pub(crate) struct NodeStatus {
     /// What is wrong, the most severe first. Omitted if empty.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) findings: Vec<Finding>,
+    /// The findings with the severity `advice`, which readers of `findings` must not take for a problem.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) advice: Vec<Finding>,
     /// The state of the configuration.
     pub(crate) configuration: Configuration,
     /// The configured VIPs, and the Service VIPs that this node should serve.

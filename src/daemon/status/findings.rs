@@ -85,7 +85,7 @@ fn log(finding: &Finding) {
     let Finding { object, remedy, cause, .. } = finding;
     let code = finding.code.as_str();
     let severity = finding.severity.name();
-    if has_own_events(finding) {
+    if has_own_events(finding) || finding.is_advice() {
         tracing::info!(code, severity, %object, remedy, event = "finding", "{cause}");
     } else {
         tracing::warn!(code, severity, %object, remedy, event = "finding", "{cause}");
@@ -94,7 +94,8 @@ fn log(finding: &Finding) {
 
 /// The controller records the findings about API objects on those objects.
 fn needs_node_event(finding: &Finding) -> bool {
-    !matches!(finding.object.kind, Kind::Service | Kind::Pool | Kind::Resource) && !has_own_events(finding)
+    let is_about_api_object = matches!(finding.object.kind, Kind::Service | Kind::Pool | Kind::Resource);
+    !is_about_api_object && !has_own_events(finding) && !finding.is_advice()
 }
 
 #[cfg(test)]

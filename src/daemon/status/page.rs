@@ -57,6 +57,10 @@ impl Display for Page<'_> {
         writeln!(f, r#"<div id="summary" data-live>"#)?;
         writeln!(f, "<header{}><h1>{node}</h1><p>{headline}</p></header>", tone.attribute())?;
         write_findings(f, &status.findings)?;
+        if !status.advice.is_empty() {
+            writeln!(f, "<h2>Advice</h2>")?;
+            write_finding_list(f, &status.advice)?;
+        }
         writeln!(f, "</div>")?;
         write_addresses(f, status)?;
         write_tables(f, status)?;

@@ -170,6 +170,7 @@ fn add_header(text: &mut Text, status: &NodeStatus) {
     let uptime = age(&status.started);
     text.line("", &format!("vipcast {} on {}, up {uptime}, {}", status.vipcast, status.node, status.time));
     text.findings(status.findings.iter().map(|finding| (finding, String::new())));
+    text.findings(status.advice.iter().map(|advice| (advice, String::new())));
 
     add_leases(text, status);
     add_health(text, &status.health);

@@ -94,7 +94,7 @@ pub(crate) struct Elector {
     offers: Offers,
     /// Set while this node keeps announcing after a successor has acquired the lease.
     overlap: Option<Overlap>,
-    /// Chooses the ORIGIN and the AS prepend count of this node's routes.
+    /// Chooses the attributes of this node's routes.
     fence: Fence,
     /// What a follower knows about the leader, and what its claim waits for.
     failover: Failover,

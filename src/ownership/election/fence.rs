@@ -1,5 +1,5 @@
-//! Route fencing: chooses the ORIGIN and the prepend count so that routers prefer a new leader to a failed leader's
-//! stale route even if they do not compare MED, as between leaves or different ASes. Pure.
+//! Route fencing: chooses the attributes by which routers prefer a new leader's route to a failed leader's stale one.
+//! Pure.
 //!
 //! The leader sends the worst attributes that beat every route in the [`StaleSet`]. The record lists a route from
 //! before it is advertised until it is gone, so the set holds whenever a leader crashes. A route leaves the set:
@@ -18,11 +18,10 @@ use super::record::{FenceAnnotations, Record};
 use crate::base::time::Instant;
 use crate::base::vip::FenceAttributes;
 #[cfg(feature = "daemon")]
-use crate::base::vip::Grant;
+use crate::base::vip::{Grant, Preference};
 #[cfg(feature = "daemon")]
 use crate::ownership::session::standby_prepend;
 use crate::ownership::session::{Fences, SPREAD_TIME};
-use crate::wire::bgp::Origin;
 
 /// The least stale bound for a holder that records none: kube-vip's default hold time, doubled for BIRD.
 const FOREIGN_STALE_BOUND: Duration = Duration::from_secs(60);
@@ -35,14 +34,14 @@ pub(crate) enum Notice {
         /// The time until the stale routes expire.
         clear_in: Duration,
     },
-    /// The previous holder is in another AS, which enables the ORIGIN fence.
+    /// The previous holder is in another AS, which enables an automatic ORIGIN fence.
     OtherAs {
         /// Its AS.
         theirs: u32,
         /// The local AS.
         ours: u32,
     },
-    /// All stale routes are gone, and the full margin is restored.
+    /// The stale routes are gone, and the route is at rest again.
     Restored,
 }
 
@@ -53,14 +52,14 @@ pub(crate) struct Fence {
     /// The local AS. `None` disables the annotations.
     asn: Option<u32>,
     fences: Fences,
-    /// The ORIGIN that the operator has set, which keeps the ORIGIN fence off.
-    pinned_origin: Option<Origin>,
     /// How long routers keep this node's routes after it fails, if known.
     stale_bound: Option<Duration>,
     /// Since when this node has been synced.
     synced_since: Option<Instant>,
     /// It includes the current holder's route, which becomes stale if that holder fails.
     routes: StaleSet,
+    /// The routes of the processes that share the lease with this one. A successor has to beat them too.
+    siblings: StaleSet,
     /// The AS of the last observed holder.
     last_asn: Option<u32>,
     /// The highest term in any record so far.
@@ -75,7 +74,7 @@ struct OwnTerm {
     route: Route,
     /// When the route got its current attributes.
     since: Instant,
-    /// Whether the term began with stale routes to beat, and some remain.
+    /// Whether the term began with attributes that stale routes have forced, and the route has not settled since.
     is_beating: bool,
 }
 
@@ -98,24 +97,14 @@ impl Stored {
 
 // Settings, and what the node observes.
 impl Fence {
-    /// Creates the fence for a node in `asn`. `step` enables the AS-path fence.
-    pub(crate) fn new(asn: u32, step: Option<u8>) -> Self {
-        Self { asn: Some(asn), fences: Fences { step, uses_origin: false }, ..Self::default() }
+    /// Creates the fence for a node in `asn`.
+    pub(crate) fn new(asn: u32, fences: Fences) -> Self {
+        Self { asn: Some(asn), fences, ..Self::default() }
     }
 
-    #[cfg(feature = "daemon")]
-    pub(crate) fn with_pinned_origin(self, pinned_origin: Option<Origin>) -> Self {
-        Self { pinned_origin, ..self }
-    }
-
-    /// Turns the ORIGIN fence on for good, also in the current term, unless the operator has pinned the ORIGIN. Returns
-    /// whether that is a change.
+    /// Turns an automatic ORIGIN fence on for good, also in the current term. Returns whether that is a change.
     pub(crate) const fn require_origin(&mut self) -> bool {
-        let is_new = !self.fences.uses_origin && self.pinned_origin.is_none();
-        if is_new {
-            self.fences.uses_origin = true;
-        }
-        is_new
+        self.fences.require_origin()
     }
 
     /// Sets how long routers may keep this node's routes after it fails: the maximum over all sessions so far.
@@ -178,13 +167,21 @@ impl Fence {
         }
     }
 
+    /// Applies the renewal of a process that shares the lease with this one.
+    pub(crate) fn observe_sibling(&mut self, now: Instant, record: &Record) {
+        let Some(attributes) = StoredRoutes::of(record).and_then(|stored| stored.holder) else { return };
+        let route = Route { attributes, ..self.holder_route(record, record.fence_annotations()) };
+        self.siblings.remove_expired(now);
+        self.siblings.insert(route, now + record.spec.duration().unwrap_or_default());
+    }
+
     /// The route of the record's current or last holder, if that is kube-vip or a release without the ORIGIN fence.
     fn holder_route(&self, record: &Record, annotations: FenceAnnotations) -> Route {
         let node = record.spec.holder().or(record.author()).unwrap_or_default();
         Route {
             node: node.to_owned(),
             term: record.term().unwrap_or(self.highest_term),
-            attributes: FenceAttributes { prepend: annotations.prepend.unwrap_or_default(), origin: Origin::Igp },
+            attributes: FenceAttributes { prepend: annotations.prepend.unwrap_or_default(), ..FenceAttributes::BEST },
         }
     }
 
@@ -202,7 +199,7 @@ impl Fence {
 impl Fence {
     /// What a claim stores.
     pub(crate) fn claim(&self, now: Instant) -> Stored {
-        let attributes = self.beating(self.routes.at(now));
+        let attributes = self.fences.beating(self.routes.at(now).map(|(route, _)| route.attributes));
         self.stored(now, Some(attributes), None)
     }
 
@@ -228,7 +225,8 @@ impl Fence {
     /// `own_route` is the entry of the set that `holder` describes.
     fn stored(&self, now: Instant, holder: Option<FenceAttributes>, own_route: Option<&Route>) -> Stored {
         let Some(asn) = self.asn else { return Stored::default() };
-        let stale_routes = || self.routes.at(now).filter(|(route, _)| Some(*route) != own_route);
+        let all_routes = || self.routes.at(now).chain(self.siblings.at(now));
+        let stale_routes = || all_routes().filter(|(route, _)| Some(*route) != own_route);
 
         // An older release knows neither the set nor the earlier leaders, so the summary covers their routes too.
         let counts = stale_routes().map(|(route, _)| route.attributes).chain(holder).map(|route| route.prepend);
@@ -253,15 +251,6 @@ impl Fence {
     /// The routes that `own_route` has to beat: all but those that it has replaced in its own term.
     fn rivals<'a>(&'a self, now: Instant, own_route: Option<&'a Route>) -> impl Iterator<Item = (&'a Route, Instant)> {
         self.routes.at(now).filter(move |(route, _)| own_route.is_none_or(|own| !own.is_same_term(route)))
-    }
-
-    fn beating<'a>(&self, routes: impl Iterator<Item = (&'a Route, Instant)>) -> FenceAttributes {
-        let attributes = self.fences.beating(routes.map(|(route, _)| route.attributes));
-        FenceAttributes { origin: self.pinned_origin.unwrap_or(attributes.origin), ..attributes }
-    }
-
-    fn at_rest(&self) -> FenceAttributes {
-        self.beating(std::iter::empty())
     }
 }
 
@@ -303,26 +292,23 @@ impl Fence {
             notices.push(Notice::Exhausted { clear_in: until.saturating_since(now) });
         }
 
-        let is_beating = route.attributes != self.at_rest();
+        let is_beating = !self.fences.is_settled(route.attributes);
         self.own_term = Some(OwnTerm { route, since: now, is_beating });
         notices
     }
 
     /// When the last route expires that a fence is on for, and that `attributes` do not beat.
     fn unbeaten_until(&self, now: Instant, attributes: FenceAttributes) -> Option<Instant> {
-        if !self.fences.is_any_on() {
-            return None;
-        }
-        let unbeaten = self.routes.at(now).filter(|(route, _)| route.attributes <= attributes);
-        unbeaten.filter(|(route, _)| !self.has_later_origin(route)).map(|(_, until)| until).max()
+        let unbeaten = self.routes.at(now).filter(|(route, _)| self.fences.is_exhausted(attributes, route.attributes));
+        unbeaten.filter(|(route, _)| !self.is_superseded(route)).map(|(_, until)| until).max()
     }
 
-    /// Whether the route's leader has since sent it with a worse ORIGIN. That update has most likely arrived.
-    fn has_later_origin(&self, route: &Route) -> bool {
+    /// Whether the route's leader has since sent it with a worse ORIGIN or MED. That update has most likely arrived.
+    fn is_superseded(&self, route: &Route) -> bool {
         self.routes.iter().any(|(later, _)| {
             later.is_same_term(route)
                 && later.attributes.prepend == route.attributes.prepend
-                && later.attributes.origin > route.attributes.origin
+                && later.attributes > route.attributes
         })
     }
 
@@ -336,19 +322,18 @@ impl Fence {
         self.routes.remove_expired(now);
 
         // A better route than the recorded one must not be sent, because a successor would not know that it has to beat it.
-        let needed = self.beating(self.rivals(now, Some(&own_route)));
         let current = own_route.attributes;
-        let attributes =
-            FenceAttributes { prepend: current.prepend.max(needed.prepend), origin: current.origin.max(needed.origin) };
+        let rivals = self.rivals(now, Some(&own_route)).map(|(route, _)| route.attributes);
+        let attributes = self.fences.relaxed(current, rivals).worse_of(current);
         if attributes == current {
             return None;
         }
 
-        let is_at_rest = attributes == self.at_rest();
+        let is_settled = self.fences.is_settled(attributes);
         let own_term = self.own_term.as_mut()?;
         own_term.route.attributes = attributes;
         own_term.since = now;
-        let is_restored = own_term.is_beating && is_at_rest;
+        let is_restored = own_term.is_beating && is_settled;
         if is_restored {
             own_term.is_beating = false;
         }
@@ -365,7 +350,7 @@ impl Fence {
     /// When [`Self::handle_timeout`] may next change the route.
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
         let own_route = &self.own_term.as_ref()?.route;
-        if own_route.attributes == self.at_rest() {
+        if self.fences.is_settled(own_route.attributes) {
             return None;
         }
         let rivals = self.routes.iter().filter(|(route, _)| !own_route.is_same_term(route));
@@ -377,11 +362,11 @@ impl Fence {
         self.own_term.as_ref().map_or(FenceAttributes::BEST, |own_term| own_term.route.attributes)
     }
 
-    /// Completes the attributes of a grant: a leader's ORIGIN, or a standby path that is longer than the leader's.
+    /// Completes the attributes of a grant: a leader's, or a standby path that is longer than the leader's.
     #[cfg(feature = "daemon")]
     pub(crate) fn apply(&self, mut grant: Grant) -> Grant {
         match &mut grant {
-            Grant::Advertise { term: Some(_), preference, .. } => preference.origin = self.attributes().origin,
+            Grant::Advertise { term: Some(_), preference, .. } => *preference = Preference::of(self.attributes()),
             // An older release may prepend although no step is configured.
             Grant::Advertise { term: None, preference, .. } if self.is_any_route_prepended() => {
                 preference.prepend = standby_prepend(self.fences.step);

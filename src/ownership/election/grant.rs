@@ -9,7 +9,7 @@ use std::time::Duration;
 use super::Leadership;
 use super::access::Access;
 use crate::base::time::{Instant, Until};
-use crate::base::vip::{FenceAttributes, Grant, Leftovers, NodeHealth, Preference, Tenure};
+use crate::base::vip::{Grant, Leftovers, NodeHealth, Preference, Tenure};
 use crate::ownership::session::BACKUP_PREPEND;
 use crate::wire::bgp::Origin;
 
@@ -56,8 +56,8 @@ impl AnnounceRule {
                 until: Until::At(*until),
                 term: Some(*term),
                 tenure: Tenure::Settled,
-                // The released `Leadership` has no ORIGIN: see `Fence::apply`.
-                preference: Preference::of_term(*term, FenceAttributes { prepend: *prepend, origin: Origin::Igp }),
+                // The released `Leadership` has no other attribute: see `Fence::apply`.
+                preference: Preference { prepend: *prepend, ..Preference::default() },
             },
             // Another process on this node holds the lease, so the bound addresses are its own.
             Leadership::Follower { holder: Some(holder), .. } if *holder == self.node => {
@@ -148,10 +148,6 @@ mod tests {
         Instant::from_boot(Duration::from_secs(seconds))
     }
 
-    fn prepended(prepend: u8) -> FenceAttributes {
-        FenceAttributes { prepend, origin: Origin::Igp }
-    }
-
     fn rule(standby: Option<u8>) -> AnnounceRule {
         AnnounceRule::new("n1".to_owned(), standby, Duration::from_secs(3))
     }
@@ -172,7 +168,7 @@ mod tests {
             until: Until::At(at(9)),
             term: Some(7),
             tenure: Tenure::Settled,
-            preference: Preference::of_term(7, prepended(2)),
+            preference: Preference { prepend: 2, ..Preference::default() },
         };
         assert_eq!(grant(&held), advertises);
         // Only a holder with this node's name is a duplicate.
@@ -226,22 +222,5 @@ mod tests {
         let grants = |fail_open| HEALTH_STATES.map(|health| grant_without_election(health, fail_open));
         assert_eq!(grants(false), [Grant::UNKNOWN, equal, equal, equal, removes, removes]);
         assert_eq!(grants(true), [Grant::UNKNOWN, equal, equal, equal, worst, removes]);
-    }
-
-    #[test]
-    fn later_terms_are_preferred_and_the_worst_preference_loses_to_all() {
-        let terms = [1, 2, 1_790_000_000, 1_790_000_001, u64::from(u32::MAX)];
-        let preferences: Vec<Preference> =
-            terms.into_iter().map(|term| Preference::of_term(term, prepended(0))).collect();
-        assert!(preferences.is_sorted_by(|a, b| a.med > b.med && a.local_pref < b.local_pref));
-        assert_eq!(
-            Preference::of_term(u64::MAX, prepended(3)),
-            Preference { med: Some(0), local_pref: Some(u32::MAX), prepend: 3, origin: Origin::Igp }
-        );
-        let worst = Preference::worst(15);
-        let is_worse = |holder: Preference| {
-            worst.med > holder.med && worst.local_pref < holder.local_pref && worst.prepend > holder.prepend
-        };
-        assert!([1, u64::MAX].map(|term| Preference::of_term(term, prepended(12))).into_iter().all(is_worse));
     }
 }

@@ -165,6 +165,7 @@ impl LeaseElection {
             failure: self.participant.failure().cloned(),
             holder,
             failback: self.participant.elector().failback(),
+            incomparable_node: self.participant.incomparable_node().map(str::to_owned),
         };
         Report { grant: self.participant.grant(now), state, access: self.participant.access() }
     }

@@ -82,6 +82,8 @@ pub(crate) struct Participant {
     initial_holdover: Option<InitialHoldover>,
     /// See [`Policy::expects_incumbent`].
     expects_incumbent: bool,
+    /// A candidate whose MED routers cannot compare with this node's.
+    incomparable_node: Option<String>,
 }
 
 impl Participant {
@@ -109,6 +111,7 @@ impl Participant {
             priority: None,
             initial_holdover: None,
             expects_incumbent: false,
+            incomparable_node: None,
         }
     }
 
@@ -143,6 +146,10 @@ impl Participant {
         self.failure.as_ref()
     }
 
+    pub(crate) fn incomparable_node(&self) -> Option<&str> {
+        self.incomparable_node.as_deref()
+    }
+
     /// The kind of program that holds the lease. `leadership` is the elector's current one.
     pub(crate) fn holder_kind(&mut self, leadership: &Leadership) -> Holder {
         self.holder.update_kind(leadership, &self.identity)
@@ -164,7 +171,7 @@ impl Participant {
     }
 
     /// Passes the withdrawals that the rivals confirm to the route fence. `is_synced` is whether this node's routers
-    /// have just the routes that it advertises. Returns the rival's node if the ORIGIN fence has just been turned on.
+    /// have just the routes that it advertises. Returns the rival's node if an automatic ORIGIN fence has just been turned on.
     pub(crate) fn update_fence<'a>(
         &mut self,
         now: Instant,
@@ -179,19 +186,12 @@ impl Participant {
                 fence.record_withdrawal(now, node, *term);
             }
         }
-        self.require_fence(own_peering, rivals)
-    }
 
-    /// Turns the ORIGIN fence on if routers could not compare this node's MED with that of some candidate. Returns
-    /// that candidate's node if the fence was off.
-    fn require_fence<'a>(&mut self, own_peering: &Peering, rivals: &'a Rivals) -> Option<&'a str> {
-        for (node, rival) in rivals {
-            if rival.peering.as_ref().is_some_and(|peering| own_peering.needs_origin_fence(peering)) {
-                let was_off = self.elector.fence_mut().require_origin();
-                return if was_off { Some(node) } else { None };
-            }
-        }
-        None
+        let is_incomparable = |peering: &Peering| own_peering.needs_origin_fence(peering);
+        let rival = rivals.iter().find(|(_, rival)| rival.peering.as_ref().is_some_and(is_incomparable));
+        self.incomparable_node = rival.map(|(node, _)| node.clone());
+        let (node, _) = rival?;
+        if fence.require_origin() { Some(node) } else { None }
     }
 
     /// Passes the node's state to the elector.

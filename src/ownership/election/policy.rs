@@ -4,7 +4,7 @@ use super::AnnounceRule;
 use super::fence::Fence;
 use super::initial_holdover::{self, InitialHoldover};
 use crate::ownership::liveness::AnnounceMode;
-use crate::ownership::session::configured_standby_prepend;
+use crate::ownership::session::{Fences, configured_standby_prepend};
 use crate::settings::{Config, LeaseConfig};
 
 /// What a lease is for.
@@ -66,7 +66,7 @@ pub(crate) fn initial_fence(config: &Config) -> Fence {
     if !config.bgp.is_on {
         return Fence::default();
     }
-    Fence::new(config.bgp.local_as, config.bgp.as_path_fence).with_pinned_origin(config.bgp_origin)
+    Fence::new(config.bgp.local_as, Fences::of(config))
 }
 
 #[cfg(test)]

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 /// The annotation with the holder's term, a decimal number. Under a foreign holder it is only a lower bound.
 pub const TERM: &str = "vipcast.io/term";
-/// The highest valid term. Terms are encoded in 32-bit route attributes.
+/// The highest valid term. Earlier releases send the term in 32-bit route attributes.
 pub const LAST_TERM: u64 = u32::MAX as u64;
 /// The annotation with the instance ID of the process that holds the lease.
 pub const INSTANCE: &str = "vipcast.io/instance";

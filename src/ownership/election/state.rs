@@ -23,6 +23,8 @@ pub(crate) struct ElectionState {
     pub(crate) holder: Holder,
     /// The pending handover to a node with a higher priority.
     pub(crate) failback: Option<Failback>,
+    /// A candidate whose MED routers cannot compare with this node's.
+    pub(crate) incomparable_node: Option<String>,
 }
 
 impl ElectionState {
@@ -57,6 +59,7 @@ impl Default for ElectionState {
             failure: None,
             holder: Holder::Unknown,
             failback: None,
+            incomparable_node: None,
         }
     }
 }

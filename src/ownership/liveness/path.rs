@@ -23,6 +23,7 @@ use super::evidence::Unreachable;
 use super::rack::Rack;
 use crate::base::publish::{Receiver, Sender};
 use crate::host::net::{BEYOND_THE_GATEWAY, Identity, Link, Links, is_routable};
+use crate::ownership::peering::is_on_this_host;
 use crate::protocols::bgp::{PeerKey, PeerStatus};
 use crate::settings::Config;
 
@@ -200,10 +201,10 @@ fn distinct_of_one_family(addresses: Vec<IpAddr>) -> Vec<IpAddr> {
 /// The routers, or the gateway in place of a router on this host. They stay when the last session goes down.
 fn select_witnesses(peers: &PeerStatuses, previous: Option<&DataPath>) -> BTreeSet<IpAddr> {
     let sessions = peers.iter().filter(|(_, peer)| peer.established());
-    let routers = sessions.filter_map(|(key, _)| key.host.address());
+    let routers = sessions.filter_map(|(key, peer)| Some((key.host.address()?, is_on_this_host(key, peer))));
     let mut witnesses = BTreeSet::new();
-    for router in routers.take(MAX_ROUTERS) {
-        if router.is_loopback() {
+    for (router, is_local) in routers.take(MAX_ROUTERS) {
+        if is_local {
             witnesses.extend(BEYOND_THE_GATEWAY);
         } else {
             witnesses.insert(router);
@@ -218,7 +219,7 @@ fn select_witnesses(peers: &PeerStatuses, previous: Option<&DataPath>) -> BTreeS
 /// Identifies this node's rack by the ASes of its routers and the subnets that it shares with other nodes.
 fn identify_rack(links: &Links, peers: &PeerStatuses, addresses: &[IpAddr]) -> Rack {
     // A router on this host says nothing about the rack.
-    let external_peers = peers.iter().filter(|(key, _)| !key.host.is_loopback());
+    let external_peers = peers.iter().filter(|(key, peer)| !is_on_this_host(key, peer));
     let router_as = external_peers.filter_map(|(_, peer)| peer.remote_as()).collect();
 
     let networks = links.values().flat_map(Link::subnet_addresses).filter(|net| addresses.contains(&net.ip()));

@@ -115,10 +115,10 @@ pub(crate) struct Agent {
 
 impl Agent {
     pub(crate) fn new(settings: AgentSettings) -> Self {
-        let AgentSettings { lease, node, instance, strategy, fence, announce_mode, .. } = &settings;
+        let AgentSettings { lease, node, instance, strategy, fences, announce_mode, .. } = &settings;
         let membership = Membership::new(lease.clone(), node, instance, *announce_mode, settings.has_holdover);
         let uses_arp = announce_mode.uses_arp();
-        let planner = strategy.map(|strategy| Planner::new(lease.clone(), node, strategy, *fence, uses_arp));
+        let planner = strategy.map(|strategy| Planner::new(lease.clone(), node, strategy, *fences, uses_arp));
         let start = Instant::from_boot(Duration::ZERO);
 
         Self {

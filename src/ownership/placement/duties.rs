@@ -24,9 +24,9 @@ const HANDOVER_LIMIT: Duration = Duration::from_secs(10);
 /// How this node serves one address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Duty {
-    /// The term of the assignment. It increases with each owner, so that routers prefer the newest route.
+    /// The term of the assignment. It increases with each owner.
     pub(crate) term: u64,
-    /// The ORIGIN and the prepend count of the route.
+    /// The attributes of the route.
     pub(crate) fence: FenceAttributes,
     /// Whether the address is probed for conflicts first, defended, or yielded to a successor.
     pub(crate) tenure: Tenure,

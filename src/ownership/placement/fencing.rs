@@ -1,7 +1,7 @@
-//! Decides whether the routes of placed addresses get the ORIGIN fence.
+//! Decides whether the routes of placed addresses can have the ORIGIN fence, and whether an automatic one is needed.
 //!
 //! A new owner's route must beat the stale route of a failed one. A lower MED does that only if routers compare the two
-//! nodes' MEDs. Otherwise the plan gives each new owner a better ORIGIN.
+//! nodes' MEDs.
 
 use super::report::{MemberState, OriginSource, Profile};
 use super::roster::{Member, Roster};

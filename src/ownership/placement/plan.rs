@@ -80,9 +80,9 @@ impl Plan {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Entry {
     pub(crate) owner: Node,
-    /// Increases with each owner, so that routers prefer the newest route.
+    /// Increases with each owner.
     pub(crate) term: u64,
-    /// The ORIGIN and the prepend count, which beat stale routes at routers that do not compare MED.
+    /// The attributes that beat stale routes.
     pub(crate) fence: FenceAttributes,
     /// Whether the owner must probe for an address conflict, because no node has announced the address yet.
     pub(crate) needs_probe: bool,

@@ -39,6 +39,7 @@ use crate::base::time::Instant;
 use crate::base::vip::ObjectName;
 use crate::integrations::kube::inventory::Inventory;
 use crate::ownership::election::elector::Moment;
+use crate::ownership::session::Fences;
 use crate::settings::LeaseConfig;
 use changes::Cache;
 use fence::StaleRoutes;
@@ -118,8 +119,6 @@ pub(crate) struct Planner {
     /// The name of this node.
     node: Node,
     strategy: Strategy,
-    /// The step of the AS-path fence, if it is on.
-    fence_step: Option<u8>,
     /// With ARP, addresses are probed for conflicts before their first use, and successors take them in an outage.
     uses_arp: bool,
     /// Since when no node has been eligible for a placed address.
@@ -144,8 +143,8 @@ pub(crate) struct Planner {
     established_nodes: BTreeSet<Node>,
 
     // The state of `fence`.
-    /// Whether routers have been found unable to compare the MEDs of some two members.
-    needs_origin: bool,
+    /// The configured fences. An automatic ORIGIN fence turns on once routers cannot compare the MEDs of two members.
+    fences: Fences,
     /// The routes of previous owners that routers may still have.
     stale_routes: StaleRoutes,
 
@@ -162,19 +161,18 @@ pub(crate) fn next_revision(plan: Option<&Plan>, roster: &Roster) -> u64 {
 }
 
 impl Planner {
-    pub(crate) fn new(config: LeaseConfig, node: &str, strategy: Strategy, fence: Option<u8>, uses_arp: bool) -> Self {
+    pub(crate) fn new(config: LeaseConfig, node: &str, strategy: Strategy, fences: Fences, uses_arp: bool) -> Self {
         Self {
             config,
             node: node.into(),
             strategy,
-            fence_step: fence,
             uses_arp,
             silent_since: BTreeMap::new(),
             uninformed_since: BTreeMap::new(),
             ineligible_since: BTreeMap::new(),
             spread_until: Schedule::default(),
             established_nodes: BTreeSet::new(),
-            needs_origin: false,
+            fences,
             stale_routes: StaleRoutes::default(),
             legacy_owners_until: None,
             behind_barrier: BTreeSet::new(),

@@ -150,7 +150,7 @@ impl Profile {
 #[serde(rename_all = "camelCase")]
 pub(crate) enum OriginSource {
     Plan,
-    /// The operator has pinned it.
+    /// The settings pin it, or leave the ORIGIN fence off.
     Setting,
 }
 

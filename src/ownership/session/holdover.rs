@@ -5,7 +5,7 @@
 
 use super::{Announcement, FlapDamping, HoldoverPolicy, MIN_RECOVERY_PERIODS, Session};
 use crate::base::time::Instant;
-use crate::base::vip::{Assignment, Grant, Rank, Role, RoleGrant, Tenure};
+use crate::base::vip::{Assignment, FenceAttributes, Grant, Rank, Role, RoleGrant, Tenure};
 use crate::ownership::liveness::{AnnounceMode, Extension, Holdover};
 
 impl Session {
@@ -62,7 +62,7 @@ impl Session {
     /// What the leader of an election may announce in holdover. `None` if it is not in holdover.
     pub(crate) fn holdover_grant(&self, now: Instant, tenure: Tenure, term: u64) -> Option<Grant> {
         // An election holds over only with ARP alone, so there are no routes to rank.
-        let announcement = Announcement { tenure, holdover_prepend: 0, limit: None };
+        let announcement = Announcement { tenure, holdover: FenceAttributes::BEST, limit: None };
         let assignment = Assignment { term, ..Assignment::passive(Role::Serve { tenure, limit: None }) };
         let grant = self.holdover_role_grant(now, &announcement)?;
         Some(grant.of(&assignment))
@@ -83,13 +83,13 @@ impl Session {
 
         // Without the Lease the owner must lose to any successor. With ARP it yields to the first other host that
         // announces the address, and routers prefer any other route to its own.
-        let prepend = announcement.holdover_prepend;
+        let floor = announcement.holdover;
         if self.mode.uses_arp() || announcement.tenure.yields() {
-            return Some(announcement.grant(extension.until, Tenure::Holdover, Rank::Worst { prepend }));
+            return Some(announcement.grant(extension.until, Tenure::Holdover, Rank::Worst { floor }));
         }
         // Routers may still have a failed predecessor's route, which would beat the worst preference. That is judged
         // once per extension, because each change of the grant makes its readers evaluate all addresses.
-        let rank = Rank::WorstUnlessStale { prepend, at: extension.since };
+        let rank = Rank::WorstUnlessStale { floor, at: extension.since };
         Some(announcement.grant(extension.until, announcement.tenure, rank))
     }
 }

@@ -34,7 +34,8 @@ fn stalled(mode: AnnounceMode, policy: HoldoverPolicy, is_alone: bool) -> Sessio
     session
 }
 
-const ANNOUNCEMENT: Announcement = Announcement { tenure: Tenure::Settled, holdover_prepend: 15, limit: None };
+const HOLDOVER: FenceAttributes = FenceAttributes { prepend: 15, origin: Origin::Incomplete, med: Some(9) };
+const ANNOUNCEMENT: Announcement = Announcement { tenure: Tenure::Settled, holdover: HOLDOVER, limit: None };
 
 #[test]
 fn entitlement_counts_from_the_send_time_and_grows_with_latency() {
@@ -74,7 +75,7 @@ fn holdover_needs_the_policy_and_a_way_to_rule_out_a_successor() {
 #[test]
 fn unleased_owner_has_the_worst_preference_unless_a_stale_route_would_win() {
     let role = Role::Serve { tenure: Tenure::Settled, limit: None };
-    let fence = FenceAttributes { prepend: 3, origin: Origin::Incomplete };
+    let fence = FenceAttributes { prepend: 3, origin: Origin::Incomplete, med: Some(7) };
     let old = Assignment { role, term: 7, fence, stale_until: None };
     let recent = Assignment { stale_until: Some(at(9000)), ..old };
     let grant = |mode, assignment| {
@@ -84,9 +85,9 @@ fn unleased_owner_has_the_worst_preference_unless_a_stale_route_would_win() {
     let expected =
         |tenure, preference| Grant::Advertise { until: Until::At(at(7000)), term: Some(7), tenure, preference };
 
-    assert_eq!(grant(AnnounceMode::Arp, &recent), expected(Tenure::Holdover, Preference::worst(15)));
-    assert_eq!(grant(AnnounceMode::Bgp, &old), expected(Tenure::Settled, Preference::worst(15)));
-    assert_eq!(grant(AnnounceMode::Bgp, &recent), expected(Tenure::Settled, Preference::of_term(7, fence)));
+    assert_eq!(grant(AnnounceMode::Arp, &recent), expected(Tenure::Holdover, Preference::of(HOLDOVER)));
+    assert_eq!(grant(AnnounceMode::Bgp, &old), expected(Tenure::Settled, Preference::of(HOLDOVER)));
+    assert_eq!(grant(AnnounceMode::Bgp, &recent), expected(Tenure::Settled, Preference::of(fence)));
 }
 
 #[test]
@@ -98,7 +99,7 @@ fn grant_in_holdover_changes_only_with_the_extension() {
     assert_eq!(session.role_grant(at(4499), &ANNOUNCEMENT), first);
 
     session.hold_over(at(4500), true);
-    let rank = Rank::WorstUnlessStale { prepend: 15, at: at(4500) };
+    let rank = Rank::WorstUnlessStale { floor: HOLDOVER, at: at(4500) };
     let extended = RoleGrant::Own { until: at(8000), tenure: Tenure::Settled, rank };
     assert_eq!(session.role_grant(at(4600), &ANNOUNCEMENT), Some(extended));
 }

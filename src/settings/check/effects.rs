@@ -1,16 +1,14 @@
-//! Warnings for per-peer and per-VIP settings that have no effect or weaken failover.
+//! Warnings for per-peer and per-VIP settings that have no effect.
 //!
 //! A setting is judged against all peers that it was written for, so `*;local-pref=200` is fine if any peer uses iBGP.
 
-use super::enabled;
 use super::reader::Reader;
 use super::vip_options::VipOptions;
 use crate::settings::file::PlacedSetting;
 use crate::settings::items::{Item, Settings};
-use crate::settings::option_keys::{EXTENDED_NEXT_HOP, LOCAL_PREF, MED, PEERS, PREPEND, Setting};
-use crate::settings::options::{BGP_PEER_OPTIONS, HOLD_TIME};
-use crate::settings::scalar::decimal;
-use crate::settings::{PeerSettings, Place, ROUTER_SLACK, shutdown};
+use crate::settings::option_keys::{EXTENDED_NEXT_HOP, LOCAL_PREF, PEERS, PREPEND, Setting};
+use crate::settings::options::BGP_PEER_OPTIONS;
+use crate::settings::{PeerSettings, Place, shutdown};
 
 /// The settings of one item of an option, or of one peer or VIP in the configuration file.
 pub(super) struct SettingGroup<'a> {
@@ -54,9 +52,6 @@ pub(super) fn check_peer_settings(
     for group in groups {
         warn_if_unused(reader, group, &group.peers, local_as);
     }
-    for group in groups {
-        warn_if_unfenced(reader, group, &group.peers, local_as);
-    }
     if let Some(warning) = shutdown::grace_period_warning(peers) {
         reader.warn(&BGP_PEER_OPTIONS, warning);
     }
@@ -72,7 +67,6 @@ pub(super) fn check_vip_settings(
     let all_peers: Vec<&PeerSettings> = peers.iter().collect();
     for group in &options.groups {
         warn_if_unused(reader, group, &all_peers, local_as);
-        warn_if_unfenced(reader, group, &all_peers, local_as);
         if let Some(Setting::Peers(selected_hosts)) = group.settings.get(PEERS)
             && !peers.iter().any(|peer| selected_hosts.contains(&peer.host))
         {
@@ -102,28 +96,5 @@ fn warn_if_unused(reader: &mut Reader<'_>, group: &SettingGroup<'_>, peers: &[&P
     }
     if !has_ipv6 {
         group.warn_if_set(reader, EXTENDED_NEXT_HOP, "applies only to an IPv6 session");
-    }
-}
-
-/// Warns about a fixed MED or LOCAL_PREF. Each leader normally advertises better values than the last one (fencing),
-/// so that routers leave a failed leader's route at once.
-fn warn_if_unfenced(reader: &mut Reader<'_>, group: &SettingGroup<'_>, peers: &[&PeerSettings], local_as: Option<u32>) {
-    if !enabled::uses_election(reader) {
-        return;
-    }
-
-    // Without fencing, only the router's hold timer removes the stale route. A hold time of 0 turns that timer off.
-    let hold_seconds = decimal(reader.raw.get(&HOLD_TIME).text).unwrap_or_default();
-    let stale_seconds = hold_seconds * u64::from(ROUTER_SLACK);
-    let duration = if stale_seconds == 0 { "indefinitely".to_owned() } else { format!("up to {stale_seconds} s") };
-
-    let text = format!(
-        "is fixed, so routers cannot prefer a new leader's route and may keep using the failed leader's {duration}; \
-         remove it"
-    );
-    group.warn_if_set(reader, MED, &text);
-    // LOCAL_PREF is sent to iBGP peers only.
-    if peers.iter().any(|peer| is_ibgp(peer, local_as)) {
-        group.warn_if_set(reader, LOCAL_PREF, &text);
     }
 }

@@ -1,15 +1,15 @@
 //! Validates the route fences and standby routes, which shorten a failover with BGP.
 //!
 //! A failed leader cannot withdraw its route, so each leader advertises a better route than its predecessor. This is
-//! called fencing. It uses MED, LOCAL_PREF and ORIGIN, and with `--bgpASPathFence` also a shorter AS path. With
+//! called fencing. `--bgpFence` chooses the attributes, and `--bgpASPathFence` adds a shorter AS path. With
 //! `--bgpStandby`, followers advertise routes that are worse than any leader's, so that routers can switch before the
 //! next election.
 
 use super::reader::{Invalid, Reader, Validated};
-use crate::settings::options::{AS_PATH_FENCE, LEADER_ELECTION, MAX_FENCE_STEP, ORIGIN, STANDBY};
+use crate::settings::options::{AS_PATH_FENCE, FENCE, LEADER_ELECTION, MAX_FENCE_STEP, ORIGIN, STANDBY};
 use crate::settings::outages::router_detection;
 use crate::settings::scalar::{OFF, decimal};
-use crate::settings::{Attributes, Config, PeerSettings};
+use crate::settings::{Attributes, Config, Election, FenceMode, OriginSetting, PeerSettings};
 use crate::wire::bgp::Origin;
 
 /// The AS-path fence's step. `None` if the option is `off` or unset.
@@ -26,15 +26,55 @@ pub(super) fn parse_as_path_step(reader: &mut Reader<'_>) -> Validated<Option<u8
     reader.reject(&AS_PATH_FENCE, format!("{text:?} is not a valid AS-path fence step; {expected}"))
 }
 
-/// The pinned ORIGIN. `None` leaves it to the fence. Routers display these names in upper case, so any case is valid.
-pub(super) fn parse_origin(reader: &mut Reader<'_>) -> Validated<Option<Origin>> {
-    let text = reader.required_text(&ORIGIN)?;
+pub(super) fn parse_mode(reader: &mut Reader<'_>) -> Validated<FenceMode> {
+    let text = reader.required_text(&FENCE)?;
     match text.to_ascii_lowercase().as_str() {
-        "auto" => Ok(None),
-        "igp" => Ok(Some(Origin::Igp)),
-        "egp" => Ok(Some(Origin::Egp)),
-        "incomplete" => Ok(Some(Origin::Incomplete)),
+        "med" => Ok(FenceMode::Med),
+        "origin" => Ok(FenceMode::Origin),
+        "none" => Ok(FenceMode::None),
+        _ => reader.reject(&FENCE, format!("{text:?} is not a route fence; expected med, origin or none")),
+    }
+}
+
+/// Routers display these names in upper case, so any case is valid.
+pub(super) fn parse_origin(reader: &mut Reader<'_>) -> Validated<OriginSetting> {
+    let Some(text) = reader.text(&ORIGIN) else { return Ok(OriginSetting::Unset) };
+    match text.to_ascii_lowercase().as_str() {
+        "auto" => Ok(OriginSetting::Auto),
+        "igp" => Ok(OriginSetting::Pinned(Origin::Igp)),
+        "egp" => Ok(OriginSetting::Pinned(Origin::Egp)),
+        "incomplete" => Ok(OriginSetting::Pinned(Origin::Incomplete)),
         _ => reader.reject(&ORIGIN, format!("{text:?} is not an ORIGIN; expected auto, igp, egp or incomplete")),
+    }
+}
+
+/// Rejects the options that ask for the opposite of `--bgpFence`.
+pub(super) fn reject_contradictions(reader: &mut Reader<'_>, config: &Config) {
+    let mut conflicts = Vec::new();
+    let value = match config.bgp_fence {
+        FenceMode::Med => return,
+        FenceMode::Origin => {
+            if matches!(config.bgp_origin, OriginSetting::Pinned(_)) {
+                conflicts.push((&ORIGIN, "pins the ORIGIN"));
+            }
+            "origin"
+        }
+        FenceMode::None => {
+            if config.bgp.standby {
+                conflicts.push((&STANDBY, "needs a leader whose route is preferred"));
+            }
+            if config.bgp.as_path_fence.is_some() {
+                conflicts.push((&AS_PATH_FENCE, "fences by the AS path"));
+            }
+            if config.bgp_origin == OriginSetting::Auto {
+                conflicts.push((&ORIGIN, "fences by the ORIGIN if it is auto"));
+            }
+            "none"
+        }
+    };
+    for (other, effect) in conflicts {
+        let text = format!("{value:?} contradicts {}, which {effect}; remove one of them", reader.name(other));
+        reader.error(&FENCE, text);
     }
 }
 
@@ -47,6 +87,10 @@ pub(super) fn warn_if_ineffective(reader: &mut Reader<'_>, config: &Config) {
         }
         if config.bgp.as_path_fence.is_some() {
             reader.warn(&AS_PATH_FENCE, &text);
+        }
+        let elects_services = config.services.as_ref().is_some_and(|services| services.election != Election::None);
+        if config.bgp_fence == FenceMode::Origin && !elects_services {
+            reader.warn(&FENCE, &text);
         }
         return;
     }

@@ -113,6 +113,7 @@ static BGP_OPTIONS: KeyGroup = KeyGroup::Options {
         "sourceInterface",
         "standby",
         "gracefulRestartSeconds",
+        "fence",
         "asPathFence",
         "origin",
     ],

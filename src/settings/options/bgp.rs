@@ -237,6 +237,19 @@ options! { BGP_ROWS:
         .file_key("bgp.gracefulRestartSeconds")
         .restart_if(|old, new| old.graceful_restart != new.graceful_restart);
 
+        FENCE = value(
+            "bgpFence",
+            &["bgp_fence"],
+            "FENCE",
+            "how a new owner's route beats a failed node's: med (a small MED and LOCAL_PREF), origin (also ORIGIN, for \
+             fabrics without BFD) or none (kube-vip's attributes)",
+        )
+        .default("med")
+        .extension()
+        .file_key("bgp.fence")
+        .file_type(ValueType::Keyword(&["med", "origin", "none"]))
+        .restart_if(|old, new| old.bgp_fence != new.bgp_fence);
+
         AS_PATH_FENCE = value(
             "bgpASPathFence",
             &["bgp_as_path_fence"],
@@ -253,10 +266,9 @@ options! { BGP_ROWS:
             "bgpOrigin",
             &["bgp_origin"],
             "ORIGIN",
-            "ORIGIN of all routes: igp, egp or incomplete; auto sends igp, unless routers cannot compare the nodes' MED, \
-             and then uses it to beat stale routes",
+            "ORIGIN of all routes: igp, egp or incomplete; auto turns the ORIGIN fence on if routers cannot compare the \
+             nodes' MED; --bgpFence decides if unset",
         )
-        .default("auto")
         .extension()
         .file_key("bgp.origin")
         .file_type(ValueType::Keyword(&["auto", "igp", "egp", "incomplete"]))

@@ -11,7 +11,9 @@ use super::{
 };
 use crate::base::time::SESSION_LOSS_GRACE;
 use crate::base::vip::WITHDRAW_LEAD;
-use crate::settings::{Config, LeaseConfig, PeerSettings};
+#[cfg(feature = "daemon")]
+use crate::settings::Election;
+use crate::settings::{Config, FenceMode, LeaseConfig, OriginFence, PeerSettings};
 
 const STANDBY_RECOVERY: &str = "routers switch to a standby route";
 
@@ -20,8 +22,11 @@ pub(super) fn is_fenced(config: &Config, peer: &PeerSettings) -> bool {
     let attribute_sets: Vec<_> = config.vip_attributes.values().chain([&peer.attributes]).collect();
     let has_fixed_med = attribute_sets.iter().any(|attributes| attributes.med.is_some());
     let has_fixed_local_pref = attribute_sets.iter().any(|attributes| attributes.local_pref.is_some());
+    if config.bgp_fence == FenceMode::None {
+        return false;
+    }
     // Unless it is configured, the MED improves with each leader.
-    if !has_fixed_med {
+    if !has_fixed_med || matches!(config.origin_fence(), OriginFence::On { .. }) {
         return true;
     }
 
@@ -64,41 +69,78 @@ pub(super) fn with_election(config: &Config, lease: &LeaseConfig) -> Vec<OutageE
     ElectedBgp { lease, local_detection, standby: config.bgp.standby, routers: routers(config) }.outages()
 }
 
-/// What a failure that leaves a stale route costs in a fabric, where routers cannot compare MED. `None` without peers.
+/// How long the slowest router keeps a failed node's route, as the end of "clients wait". `None` without peers.
 #[cfg(feature = "daemon")]
-pub(super) fn describe_racks(config: &Config) -> Option<String> {
+fn describe_wait(config: &Config, has_local_daemon: bool) -> Option<String> {
     let slowest = routers(config).into_iter().max_by_key(|router| router.detection.time)?;
-    let has_local_daemon = config.bgp.peers.iter().any(|peer| peer.host.is_loopback());
-    let wait = match slowest.stale_route_time() {
+    Some(match slowest.stale_route_time() {
         _ if has_local_daemon => "for the hold timer between the node's routing daemon and its leaf".to_owned(),
         Outage::AtMost(time) => format!("up to {} ({})", seconds(time), slowest.detection.mechanism),
         Outage::Unbounded => "indefinitely".to_owned(),
-    };
-    let has_bfd = !has_local_daemon && config.bgp.peers.iter().all(|peer| peer.bfd.is_some());
-    let remedies = if has_bfd { "--bgpASPathFence 3" } else { "BFD or --bgpASPathFence 3" };
+    })
+}
 
-    let has_ibgp = config.bgp.peers.iter().any(|peer| config.bgp.is_ibgp(peer));
-    let is_pinned = config.bgp_origin.is_some();
-    let outcome = match config.bgp.as_path_fence {
-        Some(_) if !has_ibgp || !(is_pinned || config.bgp.standby) => {
-            "the AS-path fence makes these figures\nhold in every rack, if the routers accept its long paths."
-                .to_owned()
+/// Whether BFD removes a failed node's routes from all routers.
+#[cfg(feature = "daemon")]
+fn has_bfd(config: &Config, has_local_daemon: bool) -> bool {
+    !has_local_daemon && config.bgp.peers.iter().all(|peer| peer.bfd.is_some())
+}
+
+/// The settings that would shorten that wait, as "A or B". A pinned attribute is the operator's choice, and stays.
+#[cfg(feature = "daemon")]
+fn describe_remedies(config: &Config, has_local_daemon: bool) -> Option<String> {
+    let mut remedies = Vec::new();
+    if !has_bfd(config, has_local_daemon) {
+        remedies.push("BFD");
+    }
+    if config.bgp_fence != FenceMode::None && config.bgp.as_path_fence.is_none() {
+        let has_origin_left = config.origin_fence() == OriginFence::Off;
+        remedies.push(if has_origin_left { "--bgpFence origin" } else { "--bgpASPathFence 3" });
+    }
+    if remedies.is_empty() { None } else { Some(remedies.join(" or ")) }
+}
+
+/// How long clients wait after a power loss if routers cannot compare two nodes' MEDs, and which settings shorten that.
+/// `None` if the operator has chosen another fence or BFD, or if no route is elected.
+#[cfg(feature = "daemon")]
+pub(crate) fn advise_on_med(config: &Config, has_local_daemon: bool) -> Option<(String, String)> {
+    let elects_services = config.services.as_ref().is_some_and(|services| services.election != Election::None);
+    // MetalLB's advertisements elect a node only for ARP and NDP.
+    let has_elected_routes = config.election.is_some() || (elects_services && config.metallb_namespace.is_none());
+    let relies_on_med = config.bgp_fence == FenceMode::Med && config.origin_fence() == OriginFence::Off;
+    if !has_elected_routes || !relies_on_med || has_bfd(config, has_local_daemon) {
+        return None;
+    }
+    Some((describe_wait(config, has_local_daemon)?, describe_remedies(config, has_local_daemon)?))
+}
+
+/// What a failure that leaves a stale route costs in a fabric, where routers cannot compare MED. `None` without peers.
+#[cfg(feature = "daemon")]
+pub(super) fn describe_racks(config: &Config) -> Option<String> {
+    let has_local_daemon = config.bgp.peers.iter().any(|peer| peer.host.is_loopback());
+    let wait = describe_wait(config, has_local_daemon)?;
+    let origin_fence = config.origin_fence();
+    let is_pinned = matches!(origin_fence, OriginFence::Pinned(_));
+    let remedy = describe_remedies(config, has_local_daemon)
+        .map(|remedies| format!(";\n{remedies} shortens that"))
+        .unwrap_or_default();
+    let outcome = match (config.bgp.as_path_fence, origin_fence) {
+        (Some(_), _) if !config.bgp.has_ibgp_peer() || !(is_pinned || config.bgp.standby) => {
+            "the AS-path fence makes these figures\nhold in every rack, if the routers accept its long paths".to_owned()
         }
-        _ if is_pinned => {
-            format!(
-                "the pinned ORIGIN leaves stale routes\nin use: all clients wait {wait}. Unset --bgpOrigin, or use BFD."
-            )
+        (_, OriginFence::Off | OriginFence::Pinned(_)) => {
+            format!("MED cannot decide: after a power loss,\nclients wait {wait}{remedy}")
         }
-        Some(_) => format!(
+        (Some(_), OriginFence::Auto | OriginFence::On { .. }) => format!(
             "these figures hold behind the spine and\nin other racks. With iBGP and standby routes, the failed node's own \
-             rack waits {wait}."
+             rack waits {wait}"
         ),
-        None => format!(
+        (None, OriginFence::Auto | OriginFence::On { .. }) => format!(
             "ORIGIN makes these figures hold behind\nthe spine and in other racks. The failed node's own rack waits \
-             {wait};\n{remedies} shortens that."
+             {wait}{remedy}"
         ),
     };
-    Some(format!("With an AS per rack, or a routing daemon on the node, {outcome}\n"))
+    Some(format!("With an AS per rack, or a routing daemon on the node, {outcome}.\n"))
 }
 
 /// The estimates if every node advertises.
@@ -199,8 +241,10 @@ impl ElectedBgp<'_> {
             estimate.how += "; its route is preferred over the stale one";
         } else {
             estimate.worst = estimate.worst.max(router.stale_route_time());
-            estimate.how +=
-                &format!("; {name} has a fixed MED and keeps the stale route until {} clears it", detection.mechanism);
+            estimate.how += &format!(
+                "; {name} gets no lower MED and keeps the stale route until {} clears it",
+                detection.mechanism
+            );
         }
 
         // A standby route is already installed, so the router need not wait for the takeover.

@@ -7,7 +7,7 @@ use super::bgp::{describe_racks, is_fenced};
 use super::{Failure, Outage, OutageEstimate, ROUTER_SWITCH_TIME, TAKEOVER_TIME, governing_lease};
 use super::{outage_table, outages, seconds};
 use crate::base::time::PROMISE_INTERVALS;
-use crate::settings::{Config, Election};
+use crate::settings::{Config, Election, FenceMode};
 
 /// The outage table of `vipcast check`. Empty if the outages depend on another system, such as a provider.
 pub(crate) fn describe_outages(config: &Config) -> String {
@@ -32,7 +32,7 @@ pub(crate) fn describe_outages(config: &Config) -> String {
         apply_early_takeover(config, estimate);
     }
 
-    let table = outage_table(&estimates, has_routers);
+    let table = outage_table(&estimates, has_routers && config.bgp_fence != FenceMode::None);
     let heartbeats = heartbeat_note(config);
     let unfenced_peer = unfenced_peer_note(config).unwrap_or_default();
     let racks = describe_racks(config).unwrap_or_default();
@@ -72,7 +72,7 @@ fn heartbeat_note(config: &Config) -> String {
 /// Names the first peer at which early takeover has no effect.
 fn unfenced_peer_note(config: &Config) -> Option<String> {
     let peer = config.bgp.peers.iter().find(|peer| !is_fenced(config, peer))?;
-    Some(format!(" It does not shorten an outage at {}, which has a fixed MED.", peer.name()))
+    Some(format!(" It does not shorten an outage at {}, which gets no lower MED from a successor.", peer.name()))
 }
 
 /// Whether successors take over early after this failure, and traffic follows them.
@@ -130,15 +130,24 @@ mod tests {
         let cases = [
             (
                 &[][..],
+                "clients wait up to 18.1 s (twice the hold time of 9 s); BFD or --bgpFence origin shortens that. ",
+            ),
+            (&[("bgpASPathFence", "off")], "BFD or --bgpFence origin shortens that. "),
+            (&[("bgpPeerOptions", "*;bfd")], "); --bgpFence origin shortens that. "),
+            (
+                &[("bgpFence", "origin")],
                 "own rack waits up to 18.1 s (twice the hold time of 9 s); BFD or --bgpASPathFence 3 shortens that. ",
             ),
-            (&[("bgpASPathFence", "off")], "BFD or --bgpASPathFence 3 shortens that. "),
-            (&[("bgpPeerOptions", "*;bfd")], "; --bgpASPathFence 3 shortens that. "),
+            (&[("bgpOrigin", "auto"), ("bgpPeerOptions", "*;bfd")], "; --bgpASPathFence 3 shortens that. "),
             (&[("bgpASPathFence", "3")], "hold in every rack, if the routers accept its long paths. "),
-            (&[("bgpOrigin", "igp")], "Unset --bgpOrigin, or use BFD. "),
+            (
+                &[("bgpOrigin", "igp")],
+                "clients wait up to 18.1 s (twice the hold time of 9 s); BFD or --bgpASPathFence 3 shortens that. ",
+            ),
+            (&[("bgpFence", "none")], "); BFD shortens that. "),
             (
                 &[("bgppeers", "127.0.0.1:65001")],
-                "routing daemon and its leaf; BFD or --bgpASPathFence 3 shortens that. ",
+                "routing daemon and its leaf; BFD or --bgpFence origin shortens that. ",
             ),
         ];
         for (flags, end) in cases {

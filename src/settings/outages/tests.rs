@@ -89,7 +89,10 @@ fn router_timers_apply_without_fencing() {
     assert_eq!(of("10.0.0.2;med=5;local-pref=7"), exposed);
     let by_path = [LEASE, two, ("bgpHoldTimer", "9"), ("bgpASPathFence", "3"), ("bgpPeerOptions", "10.0.0.1;med=5")];
     assert_eq!(worst(&by_path), fenced);
-    let how = "another node takes the lease 5 s after its last renewal; 10.0.0.1:179 has a fixed MED and keeps the stale \
+    let by_origin = [LEASE, two, ("bgpHoldTimer", "9"), ("bgpFence", "origin"), ("bgpPeerOptions", "10.0.0.1;med=5")];
+    assert_eq!(worst(&by_origin), fenced);
+    assert_eq!(worst(&[LEASE, two, ("bgpHoldTimer", "9"), ("bgpFence", "none")]), exposed);
+    let how = "another node takes the lease 5 s after its last renewal; 10.0.0.1:179 gets no lower MED and keeps the stale \
          route until twice the hold time of 9 s clears it";
     let options = ("bgpPeerOptions", "10.0.0.1;med=5");
     let cut = rows(&[LEASE, two, ("bgpHoldTimer", "9"), options]).into_iter().find(|row| row.0 == Failure::CutOff);

@@ -1,6 +1,7 @@
-//! The AS-path fence and hot standby.
+//! The route fences and hot standby.
 
 use super::*;
+use crate::settings::{FenceMode, OriginSetting};
 
 const LEASE: (&str, &str) = ("leaderElection", "true");
 const HOLD: (&str, &str) = ("bgpHoldTimer", "9");
@@ -24,12 +25,49 @@ fn the_fence_is_off_or_has_a_step() {
 fn the_origin_is_automatic_or_pinned() {
     use crate::wire::bgp::Origin::{Egp, Igp, Incomplete};
     let origin = |text| config(&[("bgpOrigin", text)], &[]).bgp_origin;
-    assert_eq!(config(&[], &[]).bgp_origin, None);
-    assert_eq!(["auto", "igp", "EGP", "Incomplete"].map(origin), [None, Some(Igp), Some(Egp), Some(Incomplete)]);
+    assert_eq!([config(&[], &[]).bgp_origin, origin("auto")], [OriginSetting::Unset, OriginSetting::Auto]);
+    assert_eq!(["igp", "EGP", "Incomplete"].map(origin), [Igp, Egp, Incomplete].map(OriginSetting::Pinned));
     for text in ["0", "?", "off", "igp,egp"] {
         let expected =
             format!("--bgpOrigin (bgp_origin): {text:?} is not an ORIGIN; expected auto, igp, egp or incomplete");
         assert_eq!(errors(&[("bgpOrigin", text)], &[]), [expected]);
+    }
+}
+
+#[test]
+fn the_fence_mode_is_med_unless_it_is_set() {
+    let mode = |text| config(&[LEASE], &[("bgp_fence", text)]).bgp_fence;
+    assert_eq!(
+        ["", "MED", "origin", "none"].map(mode),
+        [FenceMode::Med, FenceMode::Med, FenceMode::Origin, FenceMode::None]
+    );
+    for text in ["off", "true", "med,origin", "as-path"] {
+        let expected = format!("--bgpFence (bgp_fence): {text:?} is not a route fence; expected med, origin or none");
+        assert_eq!(errors(&[("bgpFence", text)], &[]), [expected]);
+    }
+}
+
+#[test]
+fn only_options_that_contradict_the_fence_mode_are_rejected() {
+    let origin = "--bgpOrigin (bgp_origin)";
+    for (mode, other, reason) in [
+        ("origin", ("bgpOrigin", "igp"), format!("{origin}, which pins the ORIGIN")),
+        ("none", ("bgpOrigin", "auto"), format!("{origin}, which fences by the ORIGIN if it is auto")),
+        ("none", ("bgpASPathFence", "3"), format!("{FENCE}, which fences by the AS path")),
+        ("none", ("bgpStandby", "true"), format!("{STANDBY}, which needs a leader whose route is preferred")),
+    ] {
+        let expected = format!("--bgpFence (bgp_fence): {mode:?} contradicts {reason}; remove one of them");
+        assert_eq!(errors(&[LEASE, ("bgpFence", mode), other], &[]), [expected]);
+    }
+    for flags in [
+        [("bgpFence", "none"), ("bgpOrigin", "egp")],
+        [("bgpFence", "none"), ("bgpASPathFence", "off")],
+        [("bgpFence", "none"), ("vipOptions", "*;med=5")],
+        [("bgpFence", "med"), ("bgpOrigin", "auto")],
+        [("bgpFence", "origin"), ("bgpASPathFence", "3")],
+        [("bgpOrigin", "igp"), ("bgpASPathFence", "3")],
+    ] {
+        assert_eq!(warnings(&[&[LEASE, HOLD], &flags[..]].concat(), &[]), [""; 0], "{flags:?}");
     }
 }
 

@@ -330,7 +330,7 @@ fn communities_of_a_peer_and_a_virtual_ip_fit_a_message_together() {
 }
 
 #[test]
-fn ineffective_or_unfencing_settings_cause_warnings() {
+fn ineffective_settings_cause_warnings() {
     let peers = "--bgpPeerOptions (bgp_peer_options): ";
     let output =
         |items: &str, more: &[(&str, &str)]| warnings(&[&[TWO, ("bgpPeerOptions", items)], more].concat(), &[]);
@@ -343,17 +343,8 @@ fn ineffective_or_unfencing_settings_cause_warnings() {
             format!("{peers}\"2001:db8::1\": prepend applies only to an eBGP peer"),
         ]
     );
-    let fence = "is fixed, so routers cannot prefer a new leader's route and may keep using the failed leader's up to 60 s; \
-         remove it";
-    assert_eq!(output("*;med=1", &[("vipOptions", "*;med=1")]), Vec::<String>::new());
-    assert_eq!(
-        output("*;med=1", &[("vipOptions", "10.88.0.40;local-pref=1"), ("leaderElection", "true")]),
-        [
-            format!("{peers}\"*\": med {fence}"),
-            format!("--vipOptions (vip_options): \"10.88.0.40\": local-pref {fence}"),
-        ]
-    );
-    // No peer receives the attribute, so fencing still works.
+    // A pinned attribute is the operator's choice, also with an election.
+    assert_eq!(output("*;med=1", &[("vipOptions", "10.88.0.40;local-pref=1"), ("leaderElection", "true")]), [""; 0]);
     let vips = "--vipOptions (vip_options): ";
     let local_pref = [("localAS", "1"), ("vipOptions", "*;local-pref=1;prepend=1"), ("leaderElection", "true")];
     assert_eq!(

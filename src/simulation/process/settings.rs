@@ -39,6 +39,7 @@ impl Settings {
         let optional_flags = [
             (topology.has_services, ("services", "true")),
             (topology.has_services && topology.spreads_services, ("servicesElection", "true")),
+            (topology.has_origin_fence, ("bgpFence", "origin")),
             (topology.has_path_fence, ("bgpASPathFence", "3")),
             (topology.has_standby, ("bgpStandby", "true")),
         ];
@@ -83,6 +84,9 @@ impl Settings {
         config.bgp.local_as = self.topology.node_as(node);
         if let LeaseStoreKind::Members(members) = &mut config.lease_store {
             members.leads = node < self.topology.preferred_leaders;
+        }
+        for peer in &mut config.bgp.peers {
+            peer.asn = Some(self.topology.router_as(node));
         }
         config
     }

@@ -66,6 +66,8 @@ impl<'a> FailoverFixture<'a> {
         if let Routers::Fabric(fabric) = &self.routers {
             // The node's leaves replace the routers of the LAN.
             environment.push(("bgp_peers", fabric.peers(number).join(",")));
+            // Other speakers ignore it.
+            environment.push(("bgp_fence", "origin".to_owned()));
         }
 
         let node = self.cluster.site.node(number)?;

@@ -5,6 +5,7 @@ use std::fmt::Display;
 use std::net::IpAddr;
 
 use anyhow::{Context, Result, ensure};
+use serde_json::Value;
 
 use crate::cluster::Cluster;
 use crate::lab::{NODE_AS, node_address};
@@ -20,19 +21,25 @@ pub(in crate::scenarios) const GRACEFUL_SHUTDOWN: &str = "65535:0";
 /// The `LOCAL_PREF` that routers give to a route that arrives without one.
 pub(in crate::scenarios) const DEFAULT_LOCAL_PREF: u32 = 100;
 
-/// The metrics by which a leader's route beats the stale route of its predecessor (docs/design/bgp.md). With each lease
-/// term the MED decreases and the `LOCAL_PREF` increases.
+/// The MED of a leader that has no stale route to beat.
+pub(in crate::scenarios) const RESTING_MED: u32 = 8;
+
+/// The metrics by which a leader's route beats the stale route of its predecessor (docs/design/bgp.md). With each move
+/// the MED decreases by one and the `LOCAL_PREF` increases by one.
 #[derive(Debug, Clone, Copy)]
 pub(in crate::scenarios) struct Fence {
     pub(in crate::scenarios) med: u32,
     pub(in crate::scenarios) local_pref: u32,
 }
 
-/// Returns the fencing metrics for the Lease's current term.
+/// Returns the fencing metrics that the Lease records for its holder.
 pub(in crate::scenarios) fn fence(cluster: &Cluster) -> Result<Fence> {
     let lease = cluster.lease()?.context("there is no Lease")?;
-    let term: u32 = lease.annotation("vipcast.io/term").context("a Lease without term")?.parse()?;
-    Ok(Fence { med: u32::MAX - term, local_pref: term })
+    let routes: Value = serde_json::from_str(lease.annotation("vipcast.io/routes").context("a Lease without routes")?)?;
+    let med = routes.pointer("/holder/med").and_then(Value::as_u64).with_context(|| format!("no MED in {routes}"))?;
+    let med = u32::try_from(med)?;
+    let steps = RESTING_MED.checked_sub(med).with_context(|| format!("the MED is too high in {routes}"))?;
+    Ok(Fence { med, local_pref: DEFAULT_LOCAL_PREF + steps })
 }
 
 /// A node's route to the IPv4 VIP, as an eBGP peer sees it.

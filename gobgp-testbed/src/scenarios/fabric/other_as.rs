@@ -26,21 +26,21 @@ fn node_asn(node: u8) -> u32 {
     NODE_AS + 10 * u32::from(node)
 }
 
-/// The flags for the fences. By default, the ORIGIN fence turns on once a node sees a candidate in another AS.
+/// The flags for the fences. An automatic ORIGIN fence turns on once a node sees a candidate in another AS.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum FenceSetting {
-    PinnedOrigin,
     Default,
+    AutoOrigin,
     AsPath,
 }
 
 /// The leader is partitioned and its successor is in another AS. Runs with each setting.
 pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
-    for fence in [FenceSetting::PinnedOrigin, FenceSetting::Default, FenceSetting::AsPath] {
+    for fence in [FenceSetting::Default, FenceSetting::AutoOrigin, FenceSetting::AsPath] {
         cluster.reset()?;
         let routers = start_routers_for_two_ases(cluster)?;
         let n2 = start_in_two_ases(cluster, &routers, fence)?;
-        if fence == FenceSetting::Default {
+        if fence == FenceSetting::AutoOrigin {
             // The leader began without the fence, so wait until it has turned on.
             n2.wait_log(&event("path_fence_enabled").field("node", "n1"), TIMEOUT)?;
             routers.iter().try_for_each(|router| wait_origin(router, Origin::Incomplete))?;
@@ -48,7 +48,7 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
 
         partition_node(cluster, FIRST_LEADER)?;
         wait_successor(cluster, FIRST_LEADER)?;
-        if fence == FenceSetting::PinnedOrigin {
+        if fence == FenceSetting::Default {
             // Routers do not compare the MEDs of different ASes, so the dead route stays the best.
             wait::holds("both routers on the dead path", CONVERGENCE, || {
                 routers.iter().try_for_each(|router| expect_path_length(router, FIRST_LEADER, UNFENCED_LENGTH))
@@ -94,8 +94,8 @@ fn start_in_two_ases(cluster: &mut Cluster, routers: &[Rc<Router>], fence: Fence
     for node in [FIRST_LEADER, SECOND_NODE] {
         let spec = cluster.spec(node, &peers)?.flag("localAS", node_asn(node)).flag("bgpHoldTimer", LONG_HOLD);
         let spec = match fence {
-            FenceSetting::PinnedOrigin => spec.flag("bgpOrigin", "igp"),
             FenceSetting::Default => spec,
+            FenceSetting::AutoOrigin => spec.flag("bgpOrigin", "auto"),
             FenceSetting::AsPath => spec.flag("bgpASPathFence", FENCE_STEP),
         };
         vipcasts.push(cluster.site.vipcast(node, &spec)?);

@@ -13,10 +13,10 @@ use crate::scenarios::expect::Peering;
 use crate::site::{PREFIX, Site};
 use crate::wait;
 
-/// The metrics of a leader with a realistic term.
-const VIPCAST_METRICS: &str = "med=2499687482;local-pref=1795279813";
+/// The metrics of a leader that has taken one step.
+const VIPCAST_METRICS: &str = "med=7;local-pref=101";
 /// The metrics of its successor.
-const SUCCESSOR_METRICS: &str = "med=2499687476;local-pref=1795279819";
+const SUCCESSOR_METRICS: &str = "med=6;local-pref=102";
 /// kube-vip sets no metrics.
 const NO_METRICS: &str = "";
 
@@ -76,7 +76,7 @@ pub(super) fn run(site: &mut Site) -> Result<()> {
 }
 
 /// Starts BIRD and FRR with ECMP, so that equal paths would share the load.
-fn start_routers(site: &mut Site, peering: Peering) -> Result<Vec<Rc<Router>>> {
+pub(super) fn start_routers(site: &mut Site, peering: Peering) -> Result<Vec<Rc<Router>>> {
     let mut routers = Vec::new();
     for kind in [RouterKind::Bird, RouterKind::Frr] {
         let asn = peering.router_asn(kind);

@@ -20,13 +20,15 @@ use crate::{clock, paths};
 /// The value of `--bgpASPathFence`: each successor's path is this many ASes shorter.
 const FENCE_STEP: u8 = 3;
 
-/// Whether the operator has enabled the AS-path fence.
+/// The fence that the operator has chosen.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Fence {
     /// The whole fabric prefers the successor's route before the old one is withdrawn.
-    Enabled,
-    /// Releases up to 3aa90bb send the ORIGIN IGP, which no successor's route can displace. Their leaf then has no route from
-    /// the withdrawal until the spine sends the other one.
+    AsPath,
+    /// `bgp_fence=origin`, set before the upgrade as the manual says. Earlier releases ignore the variable.
+    Origin,
+    /// No successor's route can displace one with the ORIGIN IGP. Its leaf then has no route from the
+    /// withdrawal until the spine sends the other one.
     Default,
 }
 
@@ -34,7 +36,7 @@ impl Fence {
     /// How many pings each client may lose while one node is replaced.
     const fn max_lost_pings(self) -> usize {
         match self {
-            Self::Enabled => 0,
+            Self::AsPath | Self::Origin => 0,
             Self::Default => 2,
         }
     }
@@ -43,7 +45,8 @@ impl Fence {
     fn configure(self, spec: VipcastSpec, program: &Path) -> VipcastSpec {
         let spec = setups::with_elected_services(spec).program(program.to_owned());
         match self {
-            Self::Enabled => spec.flag("bgpASPathFence", FENCE_STEP),
+            Self::AsPath => spec.flag("bgpASPathFence", FENCE_STEP),
+            Self::Origin => spec.env("bgp_fence", "origin"),
             Self::Default => spec,
         }
     }

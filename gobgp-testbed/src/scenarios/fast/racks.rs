@@ -1,4 +1,4 @@
-//! Failures on a routed fabric, with the README's flags, BIRD routers and no BFD.
+//! Failures on a routed fabric, with the ORIGIN fence, BIRD routers and no BFD.
 
 use std::net::IpAddr;
 use std::thread::sleep;
@@ -8,11 +8,12 @@ use anyhow::{Context, Result, ensure};
 
 use super::client::Client;
 use super::fixture::FailoverFixture;
+use super::setups::with_origin_fence;
 use super::stale_routes;
 use super::status::{status_field, wait_failover_field};
 use crate::cluster::Cluster;
 use crate::events::event;
-use crate::fabric::{Attachment, Fabric, HostRouter, Layout, Leaf, Links, NodeAs};
+use crate::fabric::{Attachment, Fabric, HostPeer, HostRouter, Layout, Leaf, LeafAs, Links, NodeAs};
 use crate::heartbeats::Role;
 use crate::nodes::Fault;
 use crate::outcome::SetupFailed;
@@ -131,7 +132,7 @@ pub(super) fn power_loss(cluster: &mut Cluster) -> Result<()> {
     stale_routes::as_per_rack(cluster)?;
 
     let one_as_per_node = Layout { racks: ONE_RACK, node_as: NodeAs::PerNode, ..Layout::THREE_RACKS };
-    let racks = Racks::start(cluster, one_as_per_node, |spec| spec)?;
+    let racks = Racks::start(cluster, one_as_per_node, with_origin_fence)?;
     let leader = racks.wait_ready(cluster)?;
     racks.lose_power(cluster, "one AS per node", leader)
 }
@@ -144,7 +145,7 @@ fn dual_homed(racks: &'static [u8], links: Links) -> Layout {
 
 /// All nodes are in one rack, so losing a leaf gives no node an advantage.
 pub(super) fn leaf_down(cluster: &mut Cluster) -> Result<()> {
-    let racks = Racks::start(cluster, dual_homed(ONE_RACK, Links::Routed), |spec| spec)?;
+    let racks = Racks::start(cluster, dual_homed(ONE_RACK, Links::Routed), with_origin_fence)?;
     let leader = racks.wait_ready(cluster)?;
     racks.expect_pods(cluster)?;
 
@@ -174,7 +175,7 @@ fn heartbeat_leaf(cluster: &Cluster, layout: &Layout, node: u8) -> Result<Leaf> 
 
 /// Heartbeats must use the nodes' own addresses, because the addresses of their links are unreachable.
 pub(super) fn unrouted_links(cluster: &mut Cluster) -> Result<()> {
-    let racks = Racks::start(cluster, dual_homed(RACK_PER_NODE, Links::Unrouted), |spec| spec)?;
+    let racks = Racks::start(cluster, dual_homed(RACK_PER_NODE, Links::Unrouted), with_origin_fence)?;
     let leader = racks.wait_ready(cluster)?;
     racks.expect_pods(cluster)?;
     racks.lose_power(cluster, "the /31 links are not routed", leader)
@@ -183,7 +184,7 @@ pub(super) fn unrouted_links(cluster: &mut Cluster) -> Result<()> {
 /// n2 shares the leader's rack, and would be its first successor by name. etcd runs outside the racks.
 pub(super) fn rack_loss(cluster: &mut Cluster) -> Result<()> {
     let layout = Layout { racks: TWO_NODES_IN_FIRST_RACK, ..Layout::THREE_RACKS };
-    let racks = Racks::start(cluster, layout, |spec| spec)?;
+    let racks = Racks::start(cluster, layout, with_origin_fence)?;
     let leader = racks.wait_ready(cluster)?;
     ensure!(leader == FIRST_LEADER, "the VIP moved to n{leader} while the other nodes joined");
 
@@ -203,7 +204,7 @@ pub(super) fn rack_loss(cluster: &mut Cluster) -> Result<()> {
 
 /// The leaf keeps its session with the leader and answers ARP, and the leader keeps renewing its lease.
 pub(super) fn uplink_loss(cluster: &mut Cluster) -> Result<()> {
-    let mut racks = Racks::start(cluster, Layout::THREE_RACKS, |spec| spec)?;
+    let mut racks = Racks::start(cluster, Layout::THREE_RACKS, with_origin_fence)?;
     super::no_failover::firewall_on_leader(cluster, &mut racks)?;
 
     let lab = &cluster.site.lab;
@@ -229,15 +230,29 @@ pub(super) fn uplink_loss(cluster: &mut Cluster) -> Result<()> {
     racks.fail_over(&label, successor, MAX_UPLINK_LOSS_OUTAGE, || Fabric::cut_uplinks(lab, &[leaf])).map(drop)
 }
 
-/// vipcast sees the same two AS numbers on every node, and the host's BIRD does not pass a MED on to the leaves. The
-/// ORIGIN fence must turn on because the peer is local. `75-fabric-stale-bird` has such nodes with one uplink.
+/// vipcast sees the same two AS numbers on every node, and the host's BIRD does not pass a MED on to the leaves.
+/// `75-fabric-stale-bird` has such nodes with one uplink.
 pub(super) fn host_router(cluster: &mut Cluster) -> Result<()> {
     let attachment = Attachment::DualHomed(Links::Unrouted);
     let layout = Layout { attachment, host_router: Some(HostRouter::OnlyPeer), ..Layout::THREE_RACKS };
-    let racks = Racks::start(cluster, layout, |spec| spec)?;
+    let racks = Racks::start(cluster, layout, with_origin_fence)?;
     let leader = racks.wait_ready(cluster)?;
     wait_failover_field(cluster.site.node(leader)?, "mode", "heartbeat")?;
 
     racks.expect_pods(cluster)?;
     racks.lose_power(cluster, "a BIRD on the host with two uplinks", leader)
+}
+
+/// Fabrics that look like one router to the nodes.
+pub(super) fn hidden_topologies(cluster: &mut Cluster) -> Result<()> {
+    let own_address =
+        Layout { host_router: Some(HostRouter::OnlyPeer), host_peer: HostPeer::NodeAddress, ..Layout::THREE_RACKS };
+    let one_leaf_as = Layout { leaf_as: LeafAs::Shared, ..Layout::THREE_RACKS };
+    for (label, layout) in [("a BIRD at the node's own address", own_address), ("leaves with one AS", one_leaf_as)] {
+        let racks = Racks::start(cluster, layout, with_origin_fence)?;
+        let leader = racks.wait_ready(cluster)?;
+        racks.lose_power(cluster, label, leader)?;
+        racks.remove(cluster)?;
+    }
+    Ok(())
 }

@@ -93,6 +93,11 @@ pub(super) fn bgp_service(cluster: &mut Cluster, bird: &Router) -> Result<(Failo
     Ok((fixture, Client::routed(&cluster.site)?))
 }
 
+/// Adds the flag that the manual recommends for a fabric without BFD.
+pub(super) fn with_origin_fence(spec: VipcastSpec) -> VipcastSpec {
+    spec.flag("bgpFence", "origin")
+}
+
 /// Adds elected Services to a node in BGP mode. Their addresses are bound, so that they answer pings.
 pub(super) fn with_elected_services(spec: VipcastSpec) -> VipcastSpec {
     spec.switch("services").switch("servicesElection").switch("bgpAttachIPToInterface")

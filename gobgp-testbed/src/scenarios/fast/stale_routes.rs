@@ -9,8 +9,9 @@ use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
 use super::client::Client;
+use super::fixture::FailoverFixture;
 use super::racks::{MAX_POWER_LOSS_OUTAGE, Racks};
-use super::setups::{self, SERVICE_ADDRESSES};
+use super::setups::{self, SERVICE_ADDRESSES, with_origin_fence};
 use super::status::status_field;
 use crate::cluster::Cluster;
 use crate::events::event;
@@ -18,6 +19,7 @@ use crate::fabric::{HostRouter, Layout, NodeAs, PathRank};
 use crate::json::Lookup as _;
 use crate::lab::VIP;
 use crate::nodes::Fault;
+use crate::outcome::SetupFailed;
 use crate::parts::router::{Origin, RouterKind};
 use crate::scenarios::TIMEOUT;
 use crate::site::PREFIX;
@@ -29,6 +31,12 @@ const OBSERVATION: Duration = Duration::from_secs(120);
 const POWER_LOSSES: u32 = 5;
 /// How long a node stays off.
 const DOWNTIME: Duration = Duration::from_secs(1);
+/// From its return to the next power loss.
+const UPTIME: Duration = Duration::from_secs(8);
+/// With one more flap for each of them, FRR's damping would suppress the VIP.
+const PLANNED_RESTARTS: u32 = 4;
+/// Longer than the time from a node's return to the reset of a fence.
+const FENCE_RESET_TIME: Duration = Duration::from_secs(4);
 /// The longest outage elsewhere if a route crosses FRR or a routing daemon on the node. Each such hop delays its updates.
 const MAX_DELAYED_OUTAGE: Duration = Duration::from_secs(2);
 /// The longest outage in the failed node's own rack: twice the hold time of 9 s, and the takeover.
@@ -103,7 +111,7 @@ fn power_off(cluster: &Cluster, racks: &Racks, node: u8) -> Result<Duration> {
 
 /// Each failed node returns, which replaces its stale route. The fence must therefore never run out.
 pub(super) fn repeated_power_loss(cluster: &mut Cluster) -> Result<()> {
-    let mut racks = Racks::start(cluster, ORDINARY, |spec| spec)?;
+    let mut racks = Racks::start(cluster, ORDINARY, with_origin_fence)?;
     let clients = Clients::start(cluster, &racks, VIP.into())?;
     for number in 1..=POWER_LOSSES {
         let leader = wait_at_rest(&racks, cluster)?;
@@ -130,7 +138,7 @@ pub(super) fn as_per_rack(cluster: &mut Cluster) -> Result<()> {
     for has_path_fence in [false, true] {
         let label = if has_path_fence { "iBGP with the AS-path fence" } else { "iBGP" };
         let racks = Racks::start(cluster, Layout { node_as: NodeAs::PerRack, ..ORDINARY }, |spec| {
-            if has_path_fence { spec.flag("bgpASPathFence", 3) } else { spec }
+            if has_path_fence { spec.flag("bgpASPathFence", 3) } else { with_origin_fence(spec) }
         })?;
         let leader = wait_at_rest(&racks, cluster)?;
         let clients = Clients::start(cluster, &racks, VIP.into())?;
@@ -141,6 +149,93 @@ pub(super) fn as_per_rack(cluster: &mut Cluster) -> Result<()> {
         }
         drop(clients);
         racks.remove(cluster)?;
+    }
+    Ok(())
+}
+
+/// A standby's path is as short as the leader's in an iBGP rack, so the spine tells them apart only by the ORIGIN.
+pub(super) fn ibgp_standbys(cluster: &mut Cluster) -> Result<()> {
+    let layout = Layout { node_as: NodeAs::PerRack, ..ORDINARY };
+    let mut racks = Racks::start(cluster, layout, |spec| with_origin_fence(spec).switch("bgpStandby"))?;
+    let first_leader = racks.wait_ready(cluster)?;
+    // The spine prefers the first leader's leaf in a tie, so that node has to become a standby.
+    racks.fixture.nodes.vipcast(first_leader)?.terminate(TIMEOUT)?;
+    racks.fixture.nodes.restart(&mut cluster.site, first_leader)?;
+    let leader = cluster.wait_holder_other_than(first_leader, TIMEOUT)?;
+
+    let expect_leader_preferred = || {
+        let paths = racks.fabric.spine.paths(PREFIX)?;
+        let mut origins: Vec<_> = paths.iter().map(|path| (!path.best, path.origin)).collect();
+        origins.sort_by_key(|(is_backup, _)| *is_backup);
+        let expected = [(false, Origin::Egp), (true, Origin::Incomplete), (true, Origin::Incomplete)];
+        ensure!(origins == expected && racks.fabric.spine_toward()? == leader, "the spine has {paths:?}");
+        Ok(())
+    };
+    wait::until("the leader's route to rest at EGP", TIMEOUT, expect_leader_preferred)?;
+    wait::holds("the leader's route at EGP", FENCE_RESET_TIME, expect_leader_preferred)?;
+
+    racks.wait_ready(cluster)?;
+    let from = power_off(cluster, &racks, leader)?;
+    racks.client.wait_takeover(leader, from)?;
+    racks.client.expect_outage_below("iBGP with standby routes", from, MAX_POWER_LOSS_OUTAGE)
+}
+
+/// By default the spine sees kube-vip's attributes, so planned restarts flap no more than with kube-vip.
+pub(super) fn default_fence(cluster: &mut Cluster) -> Result<()> {
+    let mut racks = Racks::start(cluster, Layout { kind: RouterKind::Frr, ..ORDINARY }, |spec| spec)?;
+    let mut leader = racks.wait_ready(cluster)?;
+    let advice = wait::until("advice in the status", TIMEOUT, || {
+        let advice = status_field(cluster.site.node(leader)?, "/advice/0")?;
+        ensure!(advice.text_at("/code") == "med_not_compared", "it has {advice}");
+        Ok(advice)
+    })?;
+    ensure!(advice.text_at("/cause").contains("up to 18.1 s"), "the advice is {advice}");
+    ensure!(advice.text_at("/remedy").contains("BFD or --bgpFence origin"), "the advice is {advice}");
+
+    for restart in 1..=PLANNED_RESTARTS {
+        let label = format!("restart {restart}, n{leader}");
+        let from = clock::now();
+        racks.fixture.nodes.vipcast(leader)?.terminate(TIMEOUT)?;
+        racks.fixture.nodes.restart(&mut cluster.site, leader)?;
+        leader = racks.wait_ready(cluster).context(label.clone())?;
+        wait::holds("kube-vip's attributes at the spine", FENCE_RESET_TIME, || {
+            let best = racks.fabric.spine.best(PREFIX)?.context("no route")?;
+            ensure!(best.origin == Origin::Igp && best.as_path.len() == 2, "{label}: it has {best:?}");
+            Ok(())
+        })?;
+        racks.client.expect_outage_below(&label, from, MAX_POWER_LOSS_OUTAGE)?;
+    }
+    Ok(())
+}
+
+/// The default fence on one router, and the ORIGIN fence on a fabric, regain their steps between power losses.
+pub(super) fn ten_power_losses(cluster: &mut Cluster) -> Result<()> {
+    let (mut fixture, client) = setups::bgp(cluster, |spec| spec)?;
+    lose_power_repeatedly(cluster, &mut fixture, &client, "one router")?;
+    drop((fixture, client));
+
+    cluster.reset().context(SetupFailed)?;
+    let mut racks = Racks::start(cluster, ORDINARY, with_origin_fence)?;
+    lose_power_repeatedly(cluster, &mut racks.fixture, &racks.client, "fabric")
+}
+
+fn lose_power_repeatedly(
+    cluster: &mut Cluster,
+    fixture: &mut FailoverFixture,
+    client: &Client,
+    network: &str,
+) -> Result<()> {
+    for number in 1..=10 {
+        let leader = fixture.wait_ready(&cluster.site, client)?;
+        let label = format!("{network}, power loss {number}, n{leader}");
+        let from = clock::now();
+        fixture.nodes.inject(&cluster.site, leader, Fault::PowerLoss)?;
+        let takeover = client.wait_takeover(leader, from)?;
+        sleep(DOWNTIME);
+        fixture.nodes.heal(&mut cluster.site, leader, Fault::PowerLoss)?;
+        sleep(UPTIME);
+        client.expect_outage_below(&label, from, MAX_POWER_LOSS_OUTAGE)?;
+        client.expect_only(&label, takeover.node, takeover.at)?;
     }
     Ok(())
 }
@@ -170,7 +265,7 @@ struct Outcome {
 
 /// Powers off a node that has the control-plane VIP and an elected Service, and watches their clients.
 fn lose_leader_and_watch(cluster: &mut Cluster, layout: Layout) -> Result<Outcome> {
-    let racks = Racks::start(cluster, layout, setups::with_elected_services)?;
+    let racks = Racks::start(cluster, layout, |spec| with_origin_fence(setups::with_elected_services(spec)))?;
     let leader = wait_at_rest(&racks, cluster)?;
     expect_sent_attributes(cluster, &racks, leader)?;
 

@@ -12,7 +12,7 @@ use crate::lab::{Cut, Net, node_address};
 use crate::parts::router::{Router, RouterConfig, RouterKind, Session};
 use crate::process::Process;
 use crate::scenarios::TIMEOUT;
-use crate::scenarios::expect::{SessionWatch, external, fence, print_timing, timed, wait_paths};
+use crate::scenarios::expect::{SessionWatch, fence, print_timing, timed, wait_only_route};
 use crate::site::PREFIX;
 use crate::{clock, wait};
 
@@ -100,8 +100,12 @@ fn partition_leader_from_api(cluster: &Cluster, bird: &Router, vipcasts: &Vipcas
     cluster.site.lab.heal(node, Net::Management, Cut::Both)?;
 
     // The former leader has withdrawn its route, and only that of the current term remains.
-    let med = fence(cluster)?.med;
-    wait_paths(bird, PREFIX, &[external(successor_address, Some(med))])?;
+    // After so many moves, its MED may return to rest meanwhile.
+    wait::until("the route that the Lease records", TIMEOUT, || {
+        let med = wait_only_route(bird, other_node(holder))?;
+        ensure!(med == fence(cluster)?.med, "BIRD has MED {med}");
+        Ok(())
+    })?;
     session.expect_unchanged().context("losing the Lease reset the session")
 }
 

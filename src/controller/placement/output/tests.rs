@@ -16,6 +16,7 @@ use crate::ownership::liveness::AnnounceMode;
 use crate::ownership::placement::agent::AgentSettings;
 use crate::ownership::placement::plan::Phase;
 use crate::ownership::placement::storage::StorageLimits;
+use crate::ownership::session::Fences;
 use crate::settings::Election;
 
 const PLAN: RenderMode = RenderMode::Plan { is_known: true, has_lease_follower: false };
@@ -34,7 +35,7 @@ impl Inputs {
             node: "n1".to_owned(),
             instance: String::new(),
             strategy: None,
-            fence: None,
+            fences: Fences::default(),
             announce_mode: AnnounceMode::Arp,
             has_holdover: false,
             limits: StorageLimits::DEFAULT,

@@ -43,7 +43,7 @@ impl Row {
     fn add_finding(&mut self, finding: &Finding) {
         let state = match finding.severity {
             Severity::Error => State::Error,
-            Severity::Warning => State::Warning,
+            Severity::Warning | Severity::Advice => State::Warning,
         };
         // An error says more than the status does, as in "waiting for an address".
         if state == State::Error && self.state != State::Error {

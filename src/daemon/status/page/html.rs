@@ -111,7 +111,7 @@ impl From<Severity> for Tone {
     fn from(severity: Severity) -> Self {
         match severity {
             Severity::Error => Self::Bad,
-            Severity::Warning => Self::Warning,
+            Severity::Warning | Severity::Advice => Self::Warning,
         }
     }
 }

@@ -517,6 +517,7 @@ impl Elector {
         holding.term = holding.term.max(record.term().unwrap_or_default());
         holding.renew_at = holding.renew_at.max(writable_at);
         self.sibling_serves_until = Some(expires_at);
+        self.fence.observe_sibling(now, record);
         true
     }
 

@@ -31,10 +31,10 @@ impl Route {
 
     /// Whether any route that beats this one also beats the same node's `earlier` route.
     fn covers(&self, earlier: &Self) -> bool {
-        self.node == earlier.node
-            && self.term > earlier.term
-            && self.attributes.prepend <= earlier.attributes.prepend
-            && self.attributes.origin <= earlier.attributes.origin
+        // A route without a MED costs no step, so its successor may still lose to one that has a MED.
+        let is_comparable = self.attributes.med.is_some() || earlier.attributes.med.is_none();
+        let is_no_worse = self.attributes.worse_of(earlier.attributes) == earlier.attributes;
+        self.node == earlier.node && self.term > earlier.term && is_comparable && is_no_worse
     }
 }
 

@@ -8,6 +8,8 @@ mod stale_routes;
 use super::*;
 use crate::ownership::election::record::{INSTANCE, MicroTime, Spec};
 use crate::ownership::session::{LONGEST_STEP, standby_prepend};
+use crate::settings::OriginFence;
+use crate::wire::bgp::Origin;
 
 const AS: u32 = 65000;
 /// Hold time 9 s.
@@ -18,7 +20,7 @@ fn at(seconds: u64) -> Instant {
 }
 
 fn fence(asn: u32, step: Option<u8>) -> Fence {
-    let mut fence = Fence::new(asn, step);
+    let mut fence = Fence::new(asn, Fences { step, origin: OriginFence::Auto, ..Fences::default() });
     fence.set_stale_bound(BOUND);
     fence
 }
@@ -192,7 +194,7 @@ fn predecessor_in_another_as_enables_the_origin_fence_and_prepends_nothing() {
     let other = Notice::OtherAs { theirs: 65001, ours: AS };
     assert_eq!(nodes.take(5, 1, 2), (0, [vec![other], exhausted(18)].concat()));
     assert_eq!(nodes.renew(6..=50, 1, 2), annotations(None, 18));
-    assert_eq!(nodes.0[1].attributes(), FenceAttributes { prepend: 0, origin: Origin::Incomplete });
+    assert_eq!(nodes.0[1].attributes(), FenceAttributes { origin: Origin::Incomplete, ..FenceAttributes::BEST });
 }
 
 #[test]

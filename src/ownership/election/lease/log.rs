@@ -150,7 +150,7 @@ fn fence_notice(lease: &str, notice: Notice) {
              fence. It was off for this failover, because the nodes had not seen each other's AS numbers"
         ),
         Notice::Restored => {
-            tracing::info!(lease, event = "path_fence_restored", "no stale route remains; route fence reset")
+            tracing::info!(lease, event = "path_fence_restored", "stale routes are gone; route fence reset")
         }
     }
 }

@@ -9,9 +9,9 @@ use super::super::duties::Duty;
 use super::super::fencing::has_older_advertiser;
 use super::Agent;
 use crate::base::time::Instant;
-use crate::base::vip::{Assignment, Grant, Leftovers, Rank, Role, RoleGrant, Tenure};
+use crate::base::vip::{Assignment, FenceAttributes, Grant, Leftovers, Rank, Role, RoleGrant, Tenure};
 use crate::ownership::liveness::Extension;
-use crate::ownership::session::{Announcement, STALE_ROUTE_LIFETIME, holdover_prepend, standby_prepend};
+use crate::ownership::session::{Announcement, STALE_ROUTE_LIFETIME, standby_prepend};
 
 /// Announces nothing, but leaves an address bound that a previous process has left behind.
 const KEEP_LEFTOVERS: RoleGrant = RoleGrant::Uniform(Grant::Withdraw(Leftovers::Keep));
@@ -25,14 +25,14 @@ impl Agent {
         Assignment {
             role: Role::Serve { tenure: duty.tenure, limit: duty.limit },
             term: duty.term,
-            fence: duty.fence,
+            fence: self.settings.fences.sent(duty.fence),
             stale_until: Some(duty.since + lifetime),
         }
     }
 
     /// The prepend count of standby routes, which is `configured` unless an older release may prepend by itself.
     pub(crate) fn standby_prepend(&self, now: Instant, configured: u8) -> u8 {
-        if has_older_advertiser(now, &self.roster) { standby_prepend(self.settings.fence) } else { configured }
+        if has_older_advertiser(now, &self.roster) { standby_prepend(self.settings.fences.step) } else { configured }
     }
 
     /// The grant for all addresses with this role. `standby` is the grant for standby routes, if they apply.
@@ -54,8 +54,8 @@ impl Agent {
             return REMOVE_LEFTOVERS;
         }
 
-        let holdover_prepend = holdover_prepend(self.settings.fence, tenure);
-        let announcement = Announcement { tenure, holdover_prepend, limit };
+        let holdover = self.settings.fences.holdover(tenure);
+        let announcement = Announcement { tenure, holdover, limit };
         self.membership.session().role_grant(now, &announcement).unwrap_or(KEEP_LEFTOVERS)
     }
 
@@ -66,7 +66,7 @@ impl Agent {
         let is_store_failing = self.membership.session().store().is_failing(now);
         let tenure = if is_defended && is_store_failing { Tenure::Settled } else { Tenure::Holdover };
         // No Lease protects these addresses, so they get the worst rank. They are announced only by ARP and NDP, so
-        // there is no AS path to lengthen.
-        RoleGrant::Own { until, tenure, rank: Rank::Worst { prepend: 0 } }
+        // there is no route to make worse.
+        RoleGrant::Own { until, tenure, rank: Rank::Worst { floor: FenceAttributes::BEST } }
     }
 }

@@ -19,6 +19,7 @@ use crate::integrations::kube::inventory::Inventory;
 use crate::ownership::election::record::Version;
 use crate::ownership::legacy::{Census, Holder};
 use crate::ownership::liveness::AnnounceMode;
+use crate::ownership::session::Fences;
 use crate::settings::LeaseConfig;
 
 /// The fixed settings of an agent.
@@ -31,8 +32,8 @@ pub(crate) struct AgentSettings {
     pub(crate) instance: String,
     /// `None` if there is no election, so that every eligible node advertises every address.
     pub(crate) strategy: Option<Strategy>,
-    /// The step of the AS-path fence, if it is on.
-    pub(crate) fence: Option<u8>,
+    /// The route fences. All are off unless placed addresses are advertised by BGP.
+    pub(crate) fences: Fences,
     pub(crate) announce_mode: AnnounceMode,
     /// Whether owners keep serving while the API is down.
     pub(crate) has_holdover: bool,

@@ -4,7 +4,7 @@
 //! list: `ADDRESS OWNER TERM PREPEND [probe] [PHASE REVISION [NODE]]`. For example, `192.0.2.1 0 17 3 offered 42 1` is
 //! an address that the first node owns in term 17, with 3 prepends, and that revision 42 offers to the second node.
 //!
-//! Older releases reject a line with more fields, so the ORIGINs are stored beside the lines, one character each.
+//! Older releases reject a line with more fields, so the ORIGINs and MEDs are stored beside the lines, one character each.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use super::super::report::Epoch;
 use super::{Entry, Node, Phase, Plan};
-use crate::base::vip::FenceAttributes;
+use crate::base::vip::{FenceAttributes, RESTING_MED};
 use crate::ownership::election::record::LAST_TERM;
 use crate::wire::bgp::Origin;
 
@@ -25,6 +25,9 @@ pub(crate) struct Lines {
     /// The ORIGIN of each line as routers display it: `i`, `e` or `?`. It ends before the last run of `i`.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     origins: String,
+    /// The MED of each line as a digit, or `-` for none. It ends before the last run of `-`.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    meds: String,
 }
 
 impl Lines {
@@ -36,6 +39,7 @@ impl Lines {
         let positions = NodePositions(nodes.zip(0..).collect());
         let mut addresses = Vec::new();
         let mut origins = String::new();
+        let mut meds = String::new();
         for (address, entry) in entries {
             addresses.push(entry.encode(*address, &positions));
             origins.push(match entry.fence.origin {
@@ -43,21 +47,25 @@ impl Lines {
                 Origin::Egp => 'e',
                 Origin::Incomplete => '?',
             });
+            meds.push(entry.fence.med.and_then(|med| char::from_digit(med.into(), 10)).unwrap_or('-'));
         }
         origins.truncate(origins.trim_end_matches('i').len());
-        Self { addresses, origins }
+        meds.truncate(meds.trim_end_matches('-').len());
+        Self { addresses, origins, meds }
     }
 
     /// `None` if any line is invalid.
     pub(crate) fn decode<C: FromIterator<(IpAddr, Entry)>>(&self, nodes: &[Node]) -> Option<C> {
         let mut origins = self.origins.chars();
+        let mut meds = self.meds.bytes();
         let entries = self.addresses.iter().map(|line| {
             let origin = match origins.next() {
                 Some('?') => Origin::Incomplete,
                 Some('e') => Origin::Egp,
                 Some(_) | None => Origin::Igp,
             };
-            Entry::decode(line, origin, nodes)
+            let med = meds.next().and_then(|digit| digit.checked_sub(b'0')).filter(|med| *med <= RESTING_MED);
+            Entry::decode(line, origin, med, nodes)
         });
         entries.collect()
     }
@@ -79,7 +87,7 @@ impl Entry {
     }
 
     /// Parses a line of the stored form. It refers to a node by its position in `nodes`.
-    fn decode(line: &str, origin: Origin, nodes: &[Node]) -> Option<(IpAddr, Self)> {
+    fn decode(line: &str, origin: Origin, med: Option<u8>, nodes: &[Node]) -> Option<(IpAddr, Self)> {
         let fields: Vec<&str> = line.split(' ').collect();
         let [address, owner, term, prepend, rest @ ..] = fields.as_slice() else { return None };
         let after_probe = rest.strip_prefix(&["probe"]);
@@ -94,9 +102,9 @@ impl Entry {
 
         let entry = Self {
             owner: node_at(nodes, owner)?,
-            // A term has to fit in the MED.
+            // Earlier releases send the term as a MED.
             term: term.parse::<u32>().ok()?.into(),
-            fence: FenceAttributes { prepend: prepend.parse().ok()?, origin },
+            fence: FenceAttributes { prepend: prepend.parse().ok()?, origin, med },
             needs_probe: after_probe.is_some(),
             phase,
         };

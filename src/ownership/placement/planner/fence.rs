@@ -1,4 +1,4 @@
-//! Gives each address the worst ORIGIN and AS path that beat the routes of its previous owners.
+//! Gives each address the worst attributes that beat the routes of its previous owners.
 //!
 //! An owner's route counts as stale from when the plan takes the address away, or changes its attributes. It is gone
 //! once that member has reported its withdrawals as complete for one lease duration, or after the stale route lifetime.
@@ -18,6 +18,7 @@ use super::{Planner, PlannerInputs, Round};
 use crate::base::time::Instant;
 use crate::base::vip::FenceAttributes;
 use crate::ownership::session::{Fences, STALE_ROUTE_LIFETIME};
+use crate::settings::OriginFence;
 use crate::wire::bgp::Origin;
 
 /// The node that has advertised a stale route.
@@ -132,16 +133,22 @@ fn has_withdrawn(now: Instant, member: &Member) -> bool {
 impl Planner {
     /// The fences for a round that starts from `current`.
     ///
-    /// The need for the ORIGIN fence is never revised, and passes to the next coordinator with the plan. A member that
+    /// The need for an automatic ORIGIN fence is never revised, and passes to the next coordinator with the plan. A member that
     /// restarts knows no router at first, which would otherwise change all routes twice.
     pub(super) fn choose_fences(&mut self, current: Option<&Plan>, inputs: PlannerInputs<'_>) -> Fences {
-        if self.stale_routes.term != Some(inputs.term) {
+        if self.fences.origin == OriginFence::Auto {
+            let is_new_term = self.stale_routes.term != Some(inputs.term);
             let mut entries = current.iter().flat_map(|plan| plan.entries.values());
-            self.needs_origin |= entries.any(|entry| entry.fence.origin != Origin::Igp);
+            let was_needed = is_new_term && entries.any(|entry| entry.fence.origin != Origin::Igp);
+            if was_needed || is_origin_needed(inputs.roster) {
+                self.fences.require_origin();
+            }
         }
-        self.needs_origin = self.needs_origin || is_origin_needed(inputs.roster);
-        let uses_origin = self.needs_origin && do_all_follow_origin(inputs.at.now, inputs.roster);
-        Fences { step: self.fence_step, uses_origin }
+        if do_all_follow_origin(inputs.at.now, inputs.roster) {
+            self.fences
+        } else {
+            Fences { origin: OriginFence::Off, ..self.fences }
+        }
     }
 
     /// Applies the members' reports to the stale routes, and returns the addresses that need an evaluation.
@@ -164,15 +171,15 @@ impl Planner {
             stale.suspects.extend(inputs.inventory.keys().map(|node| Node::from(node.as_str())));
         }
 
-        // The ORIGIN fence may only be waiting for an older release to leave.
-        let fences = Fences { uses_origin: self.needs_origin, ..round.fences };
+        // The round's ORIGIN fence may only be waiting for an older release to leave.
+        let fences = self.fences;
         if fences.is_any_on() {
             for (address, entry) in round.stored.entries.iter() {
-                if entry.fence != fences.at_rest() {
-                    stale.insert(now, *address, Advertiser::Unknown, fences.beaten_by(entry.fence));
+                if let Some(beaten) = fences.beaten_by(entry.fence) {
+                    stale.insert(now, *address, Advertiser::Unknown, beaten);
                 }
                 if entry.is_releasing() {
-                    stale.insert(now, *address, Advertiser::Node(entry.owner.clone()), entry.fence);
+                    stale.insert(now, *address, Advertiser::Node(entry.owner.clone()), fences.sent(entry.fence));
                 }
             }
         }
@@ -213,6 +220,7 @@ impl Planner {
     /// Records the route that the round makes stale, and sets the attributes of the address's next route.
     fn update_fence(&mut self, round: &Round<'_>, address: IpAddr) {
         let now = round.inputs.at.now;
+        let fences = round.fences;
         let stored = round.stored.entries.get(&address);
         let previous = stored.filter(|entry| !entry.is_releasing());
         let next = self.cache.ledger.entries().get(&address).filter(|entry| !entry.is_releasing()).cloned();
@@ -223,17 +231,24 @@ impl Planner {
         if let Some(previous) = previous
             && next.as_ref().is_none_or(|next| next.owner != previous.owner)
         {
-            self.stale_routes.insert(now, address, Advertiser::Node(previous.owner.clone()), previous.fence);
+            self.stale_routes.insert(
+                now,
+                address,
+                Advertiser::Node(previous.owner.clone()),
+                fences.sent(previous.fence),
+            );
         }
 
         let Some(next) = next else { return };
-        let fence = round.fences.beating(self.stale_routes.rivals_of(address, &next.owner));
+        let has_same_owner = previous.is_some_and(|previous| previous.owner == next.owner);
+        let rivals = self.stale_routes.rivals_of(address, &next.owner);
+        let fence = if has_same_owner { fences.relaxed(next.fence, rivals) } else { fences.beating(rivals) };
         if fence == next.fence {
             return;
         }
         // The owner may fail before it has replaced its route.
-        if previous.is_some_and(|previous| previous.owner == next.owner) {
-            self.stale_routes.insert(now, address, Advertiser::Node(next.owner.clone()), next.fence);
+        if has_same_owner {
+            self.stale_routes.insert(now, address, Advertiser::Node(next.owner.clone()), fences.sent(next.fence));
         }
         self.cache.ledger.put(address, Some(Entry { fence, ..next }));
     }

@@ -143,7 +143,7 @@ impl<'a> Round<'a> {
         // A clock that is behind must not put the term below the previous one or below that of the Services lease.
         let lowest_term = self.inputs.term.max(previous + 1);
         let term = self.inputs.at.wall.seconds().max(lowest_term);
-        // A term has to fit in the MED.
+        // Earlier releases send the term as a MED.
         term.min(LAST_TERM)
     }
 

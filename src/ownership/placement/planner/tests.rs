@@ -15,6 +15,7 @@ use crate::base::time::Instant;
 use crate::integrations::kube::inventory::Inventory;
 use crate::ownership::election::elector::Moment;
 use crate::ownership::election::record::{MicroTime, Version};
+use crate::ownership::session::Fences;
 use crate::settings::LeaseConfig;
 
 const ADDRESSES: usize = 2000;
@@ -40,7 +41,7 @@ impl Coordinator {
         let [duration, renew_deadline, retry_period] = [5, 4, 1].map(Duration::from_secs);
         let lease = LeaseConfig { name: "lock".into(), namespace: "ns".into(), duration, renew_deadline, retry_period };
         let mut this = Self {
-            planner: Planner::new(lease, "n0", strategy, fence, false),
+            planner: Planner::new(lease, "n0", strategy, Fences { step: fence, ..Fences::default() }, false),
             plan: Plan::default(),
             roster: Roster::default(),
             demands: (0..ADDRESSES).map(|number| (address(number), [demand(number)].into())).collect(),

@@ -90,7 +90,7 @@ impl Api {
 }
 
 fn prepended(prepend: u8) -> FenceAttributes {
-    FenceAttributes { prepend, origin: Origin::Igp }
+    FenceAttributes { prepend, ..FenceAttributes::BEST }
 }
 
 fn entry(owner: &str, phase: Phase) -> Entry {
@@ -135,8 +135,19 @@ fn origins_are_stored_beside_the_lines_that_older_releases_read() {
 
     let shard = SHARD.replace("]}", r#"],"origins":"e"}"#);
     let entries = Shard::decode(&shard).unwrap().entries;
-    assert_eq!(entries[&IpAddr::from([10, 0, 0, 1])].fence, FenceAttributes { prepend: 12, origin: Origin::Egp });
+    assert_eq!(entries[&IpAddr::from([10, 0, 0, 1])].fence, FenceAttributes { origin: Origin::Egp, ..prepended(12) });
     assert_eq!(Shard::encode(7, &entries.iter().map(|(address, entry)| (*address, entry)).collect()), shard);
+}
+
+#[test]
+fn meds_are_stored_beside_the_lines_too() {
+    let meds = |text: &str| {
+        let head = Head::decode(&WHOLE.replace("]}", &format!(r#"],"meds":"{text}"}}"#))).unwrap();
+        (head.plan.entries.values().map(|entry| entry.fence.med).collect::<Vec<_>>(), head.encode())
+    };
+    let stored = WHOLE.replace("]}", r#"],"meds":"8-0"}"#);
+    assert_eq!(meds("8-0"), (vec![Some(8), None, Some(0), None, None], stored));
+    assert_eq!(meds("9x "), (vec![None; 5], WHOLE.to_owned()));
 }
 
 #[test]

@@ -23,7 +23,9 @@ use crate::ownership::election::record::{MicroTime, Version};
 use crate::ownership::legacy::{Census, Holder};
 use crate::ownership::liveness::AnnounceMode;
 use crate::ownership::liveness::tests::network::Network;
+use crate::ownership::session::{Fences, MedFence};
 use crate::settings::LeaseConfig;
+use crate::settings::OriginFence;
 use plan_leases::{PlanLeases, seen_by_older_release};
 
 /// The length of one step. A request takes one step to reach the API, and its response another.
@@ -119,8 +121,8 @@ pub(super) struct Cluster {
     pub(super) downtime: BTreeMap<IpAddr, Duration>,
     /// How long a request waits in the API.
     pub(super) latency: Duration,
-    /// The step of the AS-path fence, for processes that start later.
-    pub(super) fence: Option<u8>,
+    /// The route fences, for processes that start later.
+    pub(super) fences: Fences,
     /// Whether agents evaluate all addresses each time.
     pub(super) is_exhaustive: bool,
     /// With a network, nodes exchange heartbeats and holdover is on.
@@ -189,7 +191,7 @@ impl Cluster {
             load: (0, 0),
             downtime: BTreeMap::new(),
             latency: Duration::ZERO,
-            fence: Some(3),
+            fences: Fences { med: MedFence::Ebgp, origin: OriginFence::Auto, step: Some(3) },
             is_exhaustive: false,
             network: None,
         }
@@ -205,7 +207,7 @@ impl Cluster {
         let instance = format!("{}/p{}.{}.w", node.name, self.version, node.boots);
         let name = node.name.clone();
         let strategy = Some(self.strategy);
-        let fence = self.fence;
+        let fences = self.fences;
         let has_holdover = self.network.is_some();
         let announce_mode = self.network.as_ref().map_or(AnnounceMode::Arp, |(_, announce_mode)| *announce_mode);
         if let Some((network, _)) = &mut self.network {
@@ -215,7 +217,7 @@ impl Cluster {
         let limits =
             if node.is_older { StorageLimits { max_whole_entries: usize::MAX, ..self.limits } } else { self.limits };
         let settings =
-            AgentSettings { lease, node: name, instance, strategy, fence, announce_mode, has_holdover, limits };
+            AgentSettings { lease, node: name, instance, strategy, fences, announce_mode, has_holdover, limits };
         node.agent = Some(Agent::new(settings));
         node.scope = None;
         node.deadline = Some(self.now);

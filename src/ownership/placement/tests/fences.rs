@@ -1,16 +1,22 @@
-//! The ORIGIN and the AS path that the plan gives to an address.
+//! The route attributes that the plan gives to an address.
 
 use super::super::report::{Impairment, OriginSource};
 use super::cluster::Cluster;
 use super::{FAILOVER, SECOND, SETTLE, Strategy, address, demand, on, owners};
 use crate::base::vip::Peering;
 use crate::ownership::session::STALE_ROUTE_LIFETIME;
+use crate::settings::OriginFence;
 use crate::wire::bgp::Origin::{self, Egp, Igp, Incomplete};
 
 /// Starts one node for each pair of its own AS and its router's. The first owns the only address.
 fn start(step: Option<u8>, ases: &[(u32, u32)]) -> Cluster {
+    start_with(step, OriginFence::Auto, ases)
+}
+
+fn start_with(step: Option<u8>, origin: OriginFence, ases: &[(u32, u32)]) -> Cluster {
     let mut cluster = Cluster::new(ases.len(), Strategy::Pack, vec![demand(0)]);
-    cluster.fence = step;
+    cluster.fences.step = step;
+    cluster.fences.origin = origin;
     for (index, &(local_as, router_as)) in ases.iter().enumerate() {
         let node = &mut cluster.nodes[index];
         node.is_synced = true;
@@ -34,6 +40,10 @@ fn racks(step: Option<u8>) -> Cluster {
 fn route(cluster: &Cluster) -> Option<(u8, Origin)> {
     let entry = cluster.plan.as_ref().unwrap().value.entries.get(&address(0))?;
     Some((entry.fence.prepend, entry.fence.origin))
+}
+
+fn med(cluster: &Cluster) -> u8 {
+    cluster.plan.as_ref().unwrap().value.entries[&address(0)].fence.med.unwrap()
 }
 
 /// Kills the owner, waits for its successor, and returns the failed node.
@@ -193,4 +203,42 @@ fn an_address_keeps_its_fence_while_no_node_can_serve_it() {
     cluster.demands.clear();
     cluster.run(STALE_ROUTE_LIFETIME);
     assert_eq!(route(&cluster), None);
+}
+
+#[test]
+fn a_configured_origin_fence_does_not_depend_on_the_topology() {
+    let on = OriginFence::On { at_rest: Incomplete };
+    for (origin, router_as, expected) in [(OriginFence::Off, 65102, [Igp, Igp]), (on, 65101, [Incomplete, Egp])] {
+        let mut cluster = start_with(None, origin, &[(65000, 65101), (65000, router_as)]);
+        let before = route(&cluster);
+        fail_owner(&mut cluster);
+        assert_eq!([before, route(&cluster)], expected.map(|origin| Some((0, origin))));
+    }
+}
+
+#[test]
+fn each_owner_takes_one_step_and_the_med_returns_to_rest_after_four() {
+    let mut cluster = start_with(None, OriginFence::Off, &[(65000, 65101); 3]);
+    let mut meds = vec![med(&cluster)];
+    for _ in 0..5 {
+        let failed = fail_owner(&mut cluster);
+        meds.push(med(&cluster));
+        cluster.start(failed, true);
+        cluster.run(FAILOVER * 2);
+        meds.push(med(&cluster));
+    }
+    assert_eq!(meds, [8, 7, 7, 6, 6, 5, 5, 4, 8, 7, 7]);
+}
+
+#[test]
+fn a_new_coordinator_does_not_take_a_kept_med_for_a_stale_route() {
+    let mut cluster = racks(None);
+    cluster.demands = vec![on(&[0, 3], demand(0))];
+    let failed = fail_owner(&mut cluster);
+    cluster.start(failed, true);
+    cluster.run(FAILOVER * 2);
+    // This is the coordinator.
+    cluster.kill(1);
+    cluster.run(FAILOVER * 2);
+    assert_eq!((route(&cluster), med(&cluster)), (Some((0, Incomplete)), 7));
 }

@@ -89,7 +89,7 @@ fn cluster(seed: u64, is_exhaustive: bool) -> Cluster {
     let strategy = if seed.is_multiple_of(3) { Strategy::Pack } else { Strategy::Spread };
     let mut cluster = Cluster::new(NODES, strategy, (0..SERVICES / 2).map(demand).collect());
     cluster.is_exhaustive = is_exhaustive;
-    cluster.fence = seed.is_multiple_of(2).then_some(3);
+    cluster.fences.step = seed.is_multiple_of(2).then_some(3);
     for node in &mut cluster.nodes {
         node.is_synced = true;
         node.profile.origin = Some(OriginSource::Plan);

@@ -3,13 +3,14 @@
 use super::*;
 use crate::ownership::election::fence::{Fence, Notice};
 use crate::ownership::election::record::{FenceAnnotations, ROUTES};
+use crate::ownership::session::Fences;
 
 /// Hold time 9 s.
 const BOUND: u64 = 18;
 
 fn fenced() -> Elector {
     let mut e = elector();
-    e.set_fence(Fence::new(65000, Some(3)));
+    e.set_fence(Fence::new(65000, Fences { step: Some(3), ..Fences::default() }));
     e.set_stale_bound(Duration::from_secs(BOUND));
     e
 }

@@ -4,7 +4,7 @@ use super::*;
 use crate::base::time::Until;
 use crate::base::vip::{Preference, Tenure};
 use crate::ownership::election::record::{ROUTES, TERM};
-use crate::ownership::session::STALE_ROUTE_LIFETIME;
+use crate::ownership::session::{MedFence, STALE_ROUTE_LIFETIME};
 use Origin::{Egp, Igp, Incomplete};
 
 /// Nodes in different racks, of which one leads.
@@ -17,19 +17,21 @@ struct Racks {
     notices: Vec<Notice>,
 }
 
+const MED: Fences = Fences { med: MedFence::Ebgp, origin: OriginFence::Off, step: None };
+const ORIGIN: Fences = Fences { origin: OriginFence::On { at_rest: Incomplete }, ..MED };
+
 /// A process that has just started and is synced.
-fn process(second: u64, step: Option<u8>) -> Fence {
-    let mut fence = Fence::new(AS, step);
+fn process(second: u64, fences: Fences) -> Fence {
+    let mut fence = Fence::new(AS, fences);
     fence.set_stale_bound(STALE_ROUTE_LIFETIME);
     fence.set_synced(at(second), true);
-    fence.require_origin();
     fence
 }
 
 impl Racks {
     /// `n0` leads.
-    fn new(step: Option<u8>) -> Self {
-        let fences = vec![process(0, step); 4];
+    fn new(fences: Fences) -> Self {
+        let fences = vec![process(0, fences); 4];
         let mut racks = Self { fences, leader: 0, term: 0, second: 0, record: Record::default(), notices: Vec::new() };
         racks.take_over(0);
         racks
@@ -70,7 +72,7 @@ impl Racks {
     /// Starts a new process on `node`, which finds its stale route in the record and confirms that it is gone.
     fn reboot(&mut self, node: usize) {
         let name = format!("n{node}");
-        let mut fence = process(self.second, self.fences[node].fences.step);
+        let mut fence = process(self.second, self.fences[node].fences);
         fence.observe(at(self.second), &self.record);
         let term = fence.awaited_withdrawal(&name).unwrap();
         self.fences[node] = fence;
@@ -80,11 +82,15 @@ impl Racks {
     fn origin(&self) -> Origin {
         self.fences[self.leader].attributes().origin
     }
+
+    fn med(&self) -> u8 {
+        self.fences[self.leader].attributes().med.unwrap()
+    }
 }
 
 #[test]
 fn a_stale_route_is_beaten_for_ten_minutes_whatever_the_nodes_own_timers() {
-    let mut racks = Racks::new(None);
+    let mut racks = Racks::new(ORIGIN);
     assert_eq!(racks.run(10), Incomplete);
     assert_eq!(racks.take_over(1), Egp);
     // The lease duration of 5 s comes on top.
@@ -97,15 +103,15 @@ fn a_stale_route_is_beaten_for_ten_minutes_whatever_the_nodes_own_timers() {
 #[test]
 fn nodes_that_return_never_exhaust_the_margin() {
     for step in [None, Some(3)] {
-        let mut racks = Racks::new(step);
-        let at_rest = racks.fences[0].attributes();
+        let mut racks = Racks::new(Fences { step, ..ORIGIN });
+        let at_rest = racks.fences[0].attributes().across_ases();
         for failure in 0..10 {
             let failed = racks.leader;
             assert_eq!(racks.take_over((failed + 1) % 3), Egp, "failure {failure}");
             assert_eq!(racks.run(10), Egp);
             racks.reboot(failed);
             racks.run(10);
-            assert_eq!(racks.fences[racks.leader].attributes(), at_rest);
+            assert_eq!(racks.fences[racks.leader].attributes().across_ases(), at_rest);
         }
         assert_eq!(racks.notices, [Notice::Restored; 10]);
     }
@@ -113,7 +119,7 @@ fn nodes_that_return_never_exhaust_the_margin() {
 
 #[test]
 fn each_step_is_regained_when_its_node_returns() {
-    let mut racks = Racks::new(None);
+    let mut racks = Racks::new(ORIGIN);
     assert_eq!([1, 2].map(|node| racks.take_over(node)), [Egp, Igp]);
     racks.reboot(1);
     assert_eq!(racks.run(2), Igp);
@@ -125,17 +131,17 @@ fn each_step_is_regained_when_its_node_returns() {
 
 #[test]
 fn a_third_stale_route_exhausts_the_origin_fence() {
-    let mut racks = Racks::new(None);
+    let mut racks = Racks::new(ORIGIN);
     assert_eq!([1, 2, 3].map(|node| racks.take_over(node)), [Egp, Igp, Igp]);
     assert_eq!(racks.notices, exhausted(605));
 }
 
 #[test]
 fn a_process_that_starts_later_learns_the_set_from_the_record() {
-    let mut racks = Racks::new(None);
+    let mut racks = Racks::new(ORIGIN);
     racks.take_over(1);
     racks.run(100);
-    racks.fences[2] = process(100, None);
+    racks.fences[2] = process(100, ORIGIN);
     racks.run(1);
     assert_eq!(racks.take_over(2), Igp);
     racks.reboot(1);
@@ -146,7 +152,7 @@ fn a_process_that_starts_later_learns_the_set_from_the_record() {
 #[test]
 fn a_leaders_previous_route_counts_until_it_is_synced_and_the_update_has_spread() {
     for (is_synced, seconds, successor_origin) in [(true, 2, Igp), (true, 3, Egp), (false, 100, Igp)] {
-        let mut racks = Racks::new(None);
+        let mut racks = Racks::new(ORIGIN);
         racks.take_over(1);
         racks.reboot(0);
         racks.fences[1].set_synced(at(0), is_synced);
@@ -160,7 +166,7 @@ fn a_leaders_previous_route_counts_until_it_is_synced_and_the_update_has_spread(
 
 #[test]
 fn an_earlier_confirmation_does_not_cover_a_later_term() {
-    let mut racks = Racks::new(None);
+    let mut racks = Racks::new(ORIGIN);
     racks.take_over(1);
     racks.reboot(0);
     racks.run(10);
@@ -174,15 +180,15 @@ fn an_earlier_confirmation_does_not_cover_a_later_term() {
 
 #[test]
 fn a_release_after_a_confirmed_withdrawal_leaves_no_stale_route() {
-    let mut racks = Racks::new(None);
+    let mut racks = Racks::new(ORIGIN);
     racks.write(racks.fences[0].clean_release(at(0)));
     assert_eq!(racks.take_over(1), Incomplete);
 }
 
 #[test]
 fn the_fence_turns_on_within_a_term_but_not_beside_a_stale_route() {
-    let mut racks = Racks::new(None);
-    racks.fences.iter_mut().for_each(|fence| *fence = Fence { fences: Fences::default(), ..process(0, None) });
+    let mut racks = Racks::new(ORIGIN);
+    racks.fences.iter_mut().for_each(|fence| *fence = process(0, Fences { origin: OriginFence::Auto, ..MED }));
     assert_eq!([1, 2].map(|node| racks.take_over(node)), [Igp, Igp]);
     racks.fences.iter_mut().for_each(|fence| assert!(fence.require_origin()));
     assert_eq!(racks.run(100), Igp);
@@ -196,8 +202,8 @@ fn the_fence_turns_on_within_a_term_but_not_beside_a_stale_route() {
 
 #[test]
 fn a_pinned_origin_is_sent_and_recorded_for_the_successor() {
-    let mut racks = Racks::new(None);
-    racks.fences[1] = Fence::new(AS, None).with_pinned_origin(Some(Incomplete));
+    let mut racks = Racks::new(ORIGIN);
+    racks.fences[1] = Fence::new(AS, Fences { origin: OriginFence::Pinned(Incomplete), ..MED });
     assert!(!racks.fences[1].require_origin());
     racks.run(1);
     assert_eq!(racks.take_over(1), Incomplete);
@@ -206,7 +212,7 @@ fn a_pinned_origin_is_sent_and_recorded_for_the_successor() {
 
 #[test]
 fn an_older_release_that_copies_the_annotation_counts_as_igp_for_ten_minutes() {
-    let mut racks = Racks::new(None);
+    let mut racks = Racks::new(ORIGIN);
     let mut older = record("n3", 7, annotations(Some(12), 18));
     older.annotations.insert(ROUTES.to_owned(), racks.record.annotations[ROUTES].clone());
     older.annotations.insert(TERM.to_owned(), "2".to_owned());
@@ -224,23 +230,86 @@ fn an_older_release_that_copies_the_annotation_counts_as_igp_for_ten_minutes() {
     racks.term = 2;
     racks.take_over(1);
     racks.run(600);
-    assert_eq!(racks.fences[1].attributes(), FenceAttributes::BEST);
+    assert_eq!(racks.fences[1].attributes().across_ases(), (0, Igp));
     assert_eq!(racks.notices, []);
 }
 
 #[test]
 fn the_stored_format_is_stable_and_the_set_is_bounded() {
-    let mut racks = Racks::new(None);
+    let mut racks = Racks::new(ORIGIN);
     racks.take_over(1);
     racks.run(2);
     let stored = concat!(
-        r#"{"renewTime":2000000,"boundSeconds":600,"holder":{"prepend":0,"origin":"egp"},"#,
-        r#""stale":[{"node":"n0","term":1,"prepend":0,"origin":"incomplete","seconds":603}]}"#
+        r#"{"renewTime":2000000,"boundSeconds":600,"holder":{"prepend":0,"origin":"egp","med":7},"#,
+        r#""stale":[{"node":"n0","term":1,"prepend":0,"origin":"incomplete","med":8,"seconds":603}]}"#
     );
     assert_eq!(racks.record.annotations[ROUTES], stored);
 
     for takeover in 0..200 {
         racks.take_over(takeover % 4);
     }
-    assert!(racks.fences.iter().all(|fence| fence.routes.iter().count() <= 5));
+    assert!(racks.fences.iter().all(|fence| fence.routes.iter().count() <= 9));
+}
+
+#[test]
+fn ten_failures_in_a_row_each_take_one_step_and_only_two_resets_follow() {
+    let mut racks = Racks::new(MED);
+    let mut meds = Vec::new();
+    for _ in 0..10 {
+        let failed = racks.leader;
+        assert_eq!(racks.take_over((failed + 1) % 3), Igp);
+        let at_takeover = racks.med();
+        racks.reboot(failed);
+        racks.run(8);
+        meds.push((at_takeover, racks.med()));
+    }
+    let cycle = [(7, 7), (6, 6), (5, 5), (4, 8)];
+    assert_eq!(meds, [&cycle[..], &cycle, &cycle[..2]].concat());
+    assert_eq!(racks.notices, [Notice::Restored; 2]);
+}
+
+#[test]
+fn a_ninth_move_without_a_confirmation_exhausts_the_med() {
+    let mut racks = Racks::new(MED);
+    for takeover in 1..=8 {
+        racks.take_over(takeover % 4);
+    }
+    assert_eq!((racks.med(), racks.notices.len()), (0, 0));
+    racks.take_over(1);
+    assert_eq!((racks.med(), &racks.notices), (0, &exhausted(605)));
+    racks.run(605);
+    assert_eq!(racks.med(), 8);
+}
+
+#[test]
+fn the_set_of_the_previous_release_is_continued() {
+    let mut racks = Racks::new(ORIGIN);
+    let stored = concat!(
+        r#"{"renewTime":0,"boundSeconds":600,"holder":{"prepend":0,"origin":"incomplete"},"#,
+        r#""stale":[{"node":"n3","term":0,"prepend":0,"origin":"incomplete","seconds":30}]}"#
+    );
+    racks.record.annotations.insert(ROUTES.to_owned(), stored.to_owned());
+    racks.fences[1].observe(at(0), &racks.record);
+    // That release sends a MED far above the resting one.
+    assert_eq!((racks.take_over(1), racks.med()), (Egp, 8));
+    assert_eq!(racks.fences[1].awaited_withdrawal("n3"), Some(2));
+}
+
+#[test]
+fn a_successor_beats_the_routes_of_all_processes_that_share_the_lease() {
+    let mut racks = Racks::new(MED);
+    let mut sibling = process(0, MED);
+    sibling.observe(at(0), &racks.record);
+    let mut joined = racks.record.clone();
+    sibling.claim(at(0)).write(&mut joined);
+    sibling.confirm(at(0), racks.term, &joined);
+    assert_eq!(sibling.attributes().med, Some(7));
+
+    for _ in 0..10 {
+        racks.fences[0].observe_sibling(at(racks.second), &joined);
+        racks.run(1);
+    }
+    assert_eq!(racks.med(), 8);
+    racks.take_over(1);
+    assert_eq!(racks.med(), 6);
 }
