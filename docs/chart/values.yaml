@@ -4,6 +4,9 @@ addressRange: ""
 # Name the objects vipcast-services, so that they can run beside any control-plane VIP. Set it only when you install.
 servicesOnly: false
 
+# How long the open TCP connections of Services outlast a planned move. 0 resets them; see docs/connections.md.
+keepConnectionsSeconds: 0
+
 # vipcast configuration; see docs/configuration.md. The pods reload a change, or are replaced if it needs a restart.
 config:
   # Announce Services of type LoadBalancer with ARP and NDP. Helm merges your values with these defaults;

@@ -62,7 +62,7 @@ fn run_control(request: &ControlRequest, wait: Option<ConnectionWait>) -> ExitCo
     if !errors.is_empty() {
         return ExitCode::FAILURE;
     }
-    match wait.map(|wait| control::wait_for_connections(request, &caller, wait)) {
+    match wait.map(|wait| control::wait_for_connections(request, &caller, wait, |note| report(note))) {
         Some(Ok(())) => print("no open connections remain\n"),
         Some(Err(error)) => fail(error),
         None => code,

@@ -43,6 +43,10 @@ pub(crate) struct OpenConnections {
     pub(crate) forwarded: BTreeMap<IpAddr, Vec<Node>>,
     /// Whether other nodes may forward to this one.
     pub(crate) is_carrier: bool,
+    /// Whether this node may have connections that `carried` does not show yet.
+    pub(crate) is_uncounted: bool,
+    /// The Services of the `carried` connections, each with the end of its limit as a Unix time.
+    pub(crate) deadlines: BTreeMap<ObjectName, Duration>,
 }
 
 /// One address of an egress Service.

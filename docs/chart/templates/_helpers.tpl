@@ -127,6 +127,9 @@
 {{- if .Values.addressRange }}
 {{- $_ := set $config.services "pool" (include "vipcast.pool" .) }}
 {{- end }}
+{{- with .Values.keepConnectionsSeconds }}
+{{- $_ := set $config.services "keepConnectionsSeconds" (int .) }}
+{{- end }}
 {{- $hasInterface := or $config.interface $config.services.interface (include "vipcast.option" (list . "vip_interface")) }}
 {{- range $config.overrides }}
 {{- $hasInterface = or $hasInterface .interface }}

@@ -5,7 +5,7 @@
 {{- if and .Values.staticPodVIP (not (include "vipcast.isEnabled" $config.services)) }}
 {{- fail "staticPodVIP is set and config.services is disabled, so the pods would have nothing to serve; enable config.services" }}
 {{- end }}
-{{- range $name, $value := dict "metallb.namespace" (include "vipcast.metallbNamespace" .) "addressRange" .Values.addressRange "servicesOnly" .Values.servicesOnly }}
+{{- range $name, $value := dict "metallb.namespace" (include "vipcast.metallbNamespace" .) "addressRange" .Values.addressRange "servicesOnly" .Values.servicesOnly "keepConnectionsSeconds" .Values.keepConnectionsSeconds }}
 {{- if and $value (not (include "vipcast.isEnabled" $config.services)) }}
 {{- fail (printf "%s is set and config.services is disabled; enable config.services" $name) }}
 {{- end }}

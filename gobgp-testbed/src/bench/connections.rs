@@ -115,7 +115,7 @@ fn measure(cluster: &mut Cluster) -> Result<String> {
     Ok(format!(
         "| Surviving connections of {COUNT} | vipcast | MetalLB | kube-vip |\n|---|---|---|---|\n{}\n\n\
          \"Stayed\": new connections still reached the terminating pod after {PATIENCE:?}. MetalLB is drained with a \
-         Node label.\nWith ECMP, the Service has `vipcast.io/keep-connections: \"true\"`.\n\n\
+         Node label.\nvipcast runs with `--servicesKeepConnections 300`. With ECMP, the Service has `vipcast.io/keep-connections: \"true\"`.\n\n\
          | Mbit/s, median of {RUNS} | Direct | Forwarded |\n|---|---|---|\n{}\n",
         survivors.rows(),
         throughput.rows(),
@@ -187,7 +187,7 @@ impl<'a> Trial<'a> {
         Ok(trial)
     }
 
-    /// vipcast and kube-vip get the same variables.
+    /// vipcast and kube-vip get the same variables. kube-vip ignores those that it does not know.
     fn spawn(&self, number: u8) -> Result<Process> {
         let Fixture { cluster, router, .. } = self.fixture;
         let binary = match self.program {
@@ -204,6 +204,7 @@ impl<'a> Trial<'a> {
         environment.extend([
             variable("svc_enable", true),
             variable("svc_election", self.mode == Mode::Arp),
+            variable("svc_keep_connections", 300),
             variable("control_socket", vipcast::socket("vipcast", node).display()),
         ]);
         kubevip::start(node, &binary, environment)

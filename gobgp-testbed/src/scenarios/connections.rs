@@ -122,6 +122,10 @@ fn bgp(cluster: &mut Cluster) -> Result<()> {
         Ok(for_services(cluster.spec(number, &[&router])?).switch("servicesElection"))
     })?;
     let _racks = route_between_nodes(cluster, &router)?;
+    expect_reset_by_default(cluster, &fixture)?;
+
+    // The annotation works without the flag.
+    fixture.service.patch(&json!({"metadata": {"annotations": {KEEP: "true"}}}))?;
     // With policy Cluster, the first node also masquerades the connections.
     fixture.service.patch(&json!({"spec": {"externalTrafficPolicy": "Cluster"}}))?;
     fixture.set_ready(&[1, 2, 3])?;
@@ -131,7 +135,9 @@ fn bgp(cluster: &mut Cluster) -> Result<()> {
     control.run_ok(&["drain"])?;
     expect_alive("a drain", &[&streams])?;
     let error = control.run_ok(&["drain", "--wait", "--timeout", "1"]).err().context("the drain has not waited")?;
-    ensure!(format!("{error:#}").contains("open connections remain: 30"), "{error:#}");
+    for expected in ["open connections remain: 30", "open connections of Service default/web, until 20"] {
+        ensure!(format!("{error:#}").contains(expected), "{error:#}");
+    }
     streams.half_close()?;
     wait_metric(cluster.site.node(1)?, "vipcast_kept_connections 15")?;
     let downloads = streams.survivors(TIMEOUT)?;
@@ -168,6 +174,20 @@ fn bgp(cluster: &mut Cluster) -> Result<()> {
     streams.wait_reset(TIMEOUT)
 }
 
+/// Without the flag and the annotation, a rollout creates no tunnel, rule or Lease. It ends on n1 again.
+fn expect_reset_by_default(cluster: &Cluster, fixture: &Fixture) -> Result<()> {
+    let streams = fixture.open()?;
+    fixture.roll_out(2)?;
+    expect_no_state(cluster)?;
+    streams.wait_reset(TIMEOUT)?;
+    let leases = json!(cluster.api(1)?.list("/apis/coordination.k8s.io/v1/leases")?).to_string();
+    ensure!(
+        leases.contains("plndr-svcs-lock") && !leases.contains("vipcast.io/connections"),
+        "the Leases are {leases}"
+    );
+    fixture.roll_out(1)
+}
+
 fn ecmp(cluster: &mut Cluster) -> Result<()> {
     let router = start_multipath_router(&mut cluster.site, RouterKind::Bird)?;
     let mut fixture = Fixture::new(cluster, &ROUTED_VIPS, ProxyMode::Nftables)?;
@@ -190,7 +210,8 @@ fn ecmp(cluster: &mut Cluster) -> Result<()> {
     fixture.wait_paths(&router, 3)?;
     expect_alive("a new process", &[&on_n1, &spread])?;
 
-    Control::of(cluster.site.node(1)?).run_ok(&["drain"])?;
+    let output = Control::of(cluster.site.node(1)?).run(&["drain"])?;
+    ensure!(output.out.contains("open connections still pass through it"), "{output:?}");
     fixture.wait_paths(&router, 2)?;
     expect_alive("a drain", &[&on_n1, &spread])?;
     expect_reset_by_failure(cluster, 1, on_n1)
@@ -204,7 +225,7 @@ fn metallb(cluster: &mut Cluster) -> Result<()> {
     installation.api.apply(&object("L2Advertisement", "lan", json!({})))?;
     start_multipath_router(&mut cluster.site, RouterKind::Bird)?;
     let mut fixture = Fixture::new(cluster, &LAN_VIPS, ProxyMode::Iptables)?;
-    fixture.start(cluster, |cluster, number| installation.spec(cluster, number))?;
+    fixture.start(cluster, |cluster, number| installation.spec(cluster, number).map(keeping))?;
 
     // Segments that reach the new owner before kube-proxy's rules must leave no conntrack entry that traps them.
     let on_n1 = fixture.open()?;
@@ -227,7 +248,7 @@ fn racks(cluster: &mut Cluster) -> Result<()> {
         set_node_address(cluster, number, fabric.layout.node_address(number))?;
     }
     fixture.start(cluster, |cluster, number| {
-        Ok(for_services(fabric.peered(cluster.spec(number, &[])?, number)).switch("servicesElection"))
+        Ok(keeping(for_services(fabric.peered(cluster.spec(number, &[])?, number))).switch("servicesElection"))
     })?;
 
     let earlier = fixture.open()?;
@@ -296,7 +317,11 @@ fn set_node_address(cluster: &Cluster, number: u8, address: Ipv4Addr) -> Result<
 }
 
 fn arp_spec(cluster: &Cluster, number: u8) -> Result<VipcastSpec> {
-    Ok(for_services(cluster.lan_spec(number, Net::Data.device())?).switch("servicesElection"))
+    Ok(keeping(for_services(cluster.lan_spec(number, Net::Data.device())?)).switch("servicesElection"))
+}
+
+fn keeping(spec: VipcastSpec) -> VipcastSpec {
+    spec.flag("servicesKeepConnections", "300")
 }
 
 fn for_services(spec: VipcastSpec) -> VipcastSpec {

@@ -34,6 +34,10 @@ impl WallTime {
     /// The end of a carrier that still advertises the address.
     const NEVER: Self = Self(u64::MAX);
 
+    pub(super) const fn since_epoch(self) -> Duration {
+        Duration::from_millis(self.0)
+    }
+
     pub(super) fn plus(self, duration: Duration) -> Self {
         Self(self.0.saturating_add(duration.as_millis().try_into().unwrap_or(u64::MAX)))
     }
@@ -244,6 +248,16 @@ impl Ledger {
     pub(super) fn draining(&self, now: WallTime) -> impl Iterator<Item = (IpAddr, Option<usize>)> {
         let draining = self.own.iter().filter(move |(_, own)| now < own.period.until && !own.is_serving);
         draining.map(|(address, tenancy)| (*address, tenancy.connections))
+    }
+
+    /// When this node stops carrying an address.
+    pub(super) fn deadline(&self, address: IpAddr) -> Option<WallTime> {
+        self.own.get(&address).map(|own| own.period.until)
+    }
+
+    /// Whether this node carries an address whose connections it has not counted.
+    pub(super) fn is_uncounted(&self, now: WallTime) -> bool {
+        self.own.values().any(|own| now < own.period.until && own.connections.is_none())
     }
 
     /// Applies a count of connections that began at `at`. A tenancy ends with its last connection.

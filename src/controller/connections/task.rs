@@ -140,7 +140,16 @@ pub(super) fn spawn(tasks: &mut Tasks, mut inputs: Inputs, moves: Receiver<Moves
 
 /// Whether a Service without an owner asks for its connections to be kept.
 pub(super) fn is_kept_under_ecmp(verdict: &ServiceVerdict) -> bool {
-    verdict.nodes == Nodes::All && !verdict.request.keep_connections.limit(Duration::ZERO).is_zero()
+    verdict.nodes == Nodes::All && !limit(verdict, Duration::ZERO).is_zero()
+}
+
+/// How long a Service's connections are kept. With ECMP, the `configured` limit alone keeps none.
+fn limit(verdict: &ServiceVerdict, configured: Duration) -> Duration {
+    let request = verdict.request.keep_connections;
+    if verdict.nodes == Nodes::All && request == KeepConnections::Unspecified {
+        return Duration::ZERO;
+    }
+    request.limit(configured)
 }
 
 fn wall_now() -> WallTime {
@@ -248,22 +257,22 @@ impl Task {
             || prefixes.any(|prefix| peers.values().any(|peer| peer.outstanding.contains(&prefix)))
     }
 
+    /// The Services of an address that ask for their connections to be kept.
+    fn keeping_services(&self, address: IpAddr) -> impl Iterator<Item = &Arc<ServiceVerdict>> {
+        let following = self.by_address.range((address, ObjectName::new("", ""))..);
+        let names = following.take_while(move |(other, _)| *other == address);
+        let verdicts = names.filter_map(|(_, name)| self.services.desired.verdicts.get(name));
+        verdicts.filter(|verdict| !limit(verdict, self.inputs.config.limit).is_zero())
+    }
+
     /// Only the TCP ports of Services are kept, so the API server's clients are reset even at a shared address.
     fn kept(&self, address: IpAddr, is_exiting: bool) -> Option<Kept> {
         let mut kept = Kept { ports: BTreeSet::new(), limit: Duration::ZERO, announcement: Announcement::Placed };
-        let names =
-            self.by_address.range((address, ObjectName::new("", ""))..).take_while(|(other, _)| *other == address);
-        for verdict in names.filter_map(|(_, name)| self.services.desired.verdicts.get(name)) {
-            let request = verdict.request.keep_connections;
-            let limit = request.limit(self.inputs.config.limit);
-            let is_ecmp = verdict.nodes == Nodes::All;
-            if limit.is_zero() || (is_ecmp && request == KeepConnections::Unspecified) {
-                continue;
-            }
+        for verdict in self.keeping_services(address) {
             let tcp_ports = verdict.request.ports.iter().filter(|port| i32::from(port.number()) == libc::IPPROTO_TCP);
             kept.ports.extend(tcp_ports.map(|port| port.port));
-            kept.limit = kept.limit.max(limit);
-            if is_ecmp {
+            kept.limit = kept.limit.max(limit(verdict, self.inputs.config.limit));
+            if verdict.nodes == Nodes::All {
                 let is_advertised_here = !is_exiting && self.is_advertised(address);
                 kept.announcement = Announcement::Ecmp { is_advertised_here };
             }
@@ -332,6 +341,19 @@ impl Task {
         self.count_error = connections.err();
     }
 
+    /// The Services of the addresses that have connections, each with its last deadline.
+    fn deadlines(&self, counts: &BTreeMap<IpAddr, usize>) -> BTreeMap<ObjectName, Duration> {
+        let mut deadlines = BTreeMap::<ObjectName, Duration>::new();
+        for (&address, _) in counts.iter().filter(|(_, count)| **count > 0) {
+            let Some(until) = self.ledger.deadline(address) else { continue };
+            for verdict in self.keeping_services(address) {
+                let latest = deadlines.entry(verdict.name.clone()).or_default();
+                *latest = until.since_epoch().max(*latest);
+            }
+        }
+        deadlines
+    }
+
     fn report(&mut self, routing: &Routing) {
         let now = wall_now();
         let mut connections = OpenConnections { forwarded: routing.carriers.clone(), ..OpenConnections::default() };
@@ -339,6 +361,8 @@ impl Task {
             .carried
             .extend(self.ledger.draining(now).map(|(address, count)| (address, count.unwrap_or_default())));
         connections.is_carrier = !connections.carried.is_empty() || !self.ledger.carried(now).is_empty();
+        connections.is_uncounted = self.ledger.is_uncounted(now);
+        connections.deadlines = self.deadlines(&connections.carried);
         self.inputs.effects.update(|effects| effects.connections = connections);
 
         let Inputs { node: own, config, .. } = &self.inputs;

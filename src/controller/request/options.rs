@@ -47,7 +47,7 @@ impl KeepConnections {
     #[cfg(any(feature = "daemon", test))]
     pub(crate) const fn limit(self, configured: Duration) -> Duration {
         match self {
-            Self::Yes if configured.is_zero() => KeepConnectionsConfig::DEFAULT.limit,
+            Self::Yes if configured.is_zero() => KeepConnectionsConfig::ANNOTATION_LIMIT,
             Self::Unspecified | Self::Yes => configured,
             Self::For(limit) => limit,
         }

@@ -1,5 +1,6 @@
 //! The control socket client.
 
+use std::collections::BTreeSet;
 use std::io::{self, ErrorKind, Read as _, Write as _};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
@@ -15,6 +16,8 @@ use crate::daemon::status::document::{NodeStatus, Role, VERSION};
 
 /// The timeout of a request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a completed drain waits for the number of its open connections.
+const COUNT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The interval between status requests while waiting for a drain.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -94,12 +97,21 @@ pub(crate) fn drain(path: &Path, persistent: bool, timeout: Duration) -> Result<
         thread::sleep(POLL_INTERVAL);
         status = send(path, &Request::new(Command::Status))?;
     }
+
+    // The result must not omit open connections, which are counted only after the withdrawal.
+    let deadline = deadline.min(now() + COUNT_TIMEOUT);
+    while status.service_features.as_ref().is_some_and(|all| all.has_uncounted_connections) && now() < deadline {
+        thread::sleep(POLL_INTERVAL);
+        status = send(path, &Request::new(Command::Status))?;
+    }
     Ok(status)
 }
 
 /// Waits until no other node forwards open connections to this one. The limit of their Services bounds the wait.
-pub(crate) fn wait_for_connections(path: &Path, timeout: Option<Duration>) -> Result<(), Error> {
+/// Each of these Services is reported once.
+pub(crate) fn wait_for_connections(path: &Path, timeout: Option<Duration>, report: fn(&str)) -> Result<(), Error> {
     let start = now();
+    let mut reported = BTreeSet::new();
     loop {
         let status = send(path, &Request::new(Command::Status))?;
         let features = status.service_features.unwrap_or_default();
@@ -108,6 +120,11 @@ pub(crate) fn wait_for_connections(path: &Path, timeout: Option<Duration>) -> Re
         }
         if status.drain.done && !features.keeps_connections {
             return Ok(());
+        }
+        for (service, until) in &features.kept_until {
+            if reported.insert(service.clone()) {
+                report(&format!("waiting for the open connections of Service {service}, until {until} at the latest"));
+            }
         }
         if let Some(timeout) = timeout.filter(|timeout| now() >= start + *timeout) {
             let count: usize = features.kept_connections.values().sum();

@@ -7,6 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use super::features::{CONTINUATION, LabelledLine};
 #[cfg(feature = "daemon")]
+use super::timestamps::Utc;
+#[cfg(feature = "daemon")]
 use crate::controller::effects::Effects;
 
 /// The number of egress addresses, and of problems, that the text and the web page list.
@@ -27,6 +29,10 @@ pub(crate) struct ServiceFeatures {
     pub(crate) forwarded_connections: BTreeMap<IpAddr, Vec<String>>,
     /// Whether other nodes may forward connections to this one.
     pub(crate) keeps_connections: bool,
+    /// Whether this node may have connections that `kept_connections` does not show yet.
+    pub(crate) has_uncounted_connections: bool,
+    /// When the kept connections of each Service are reset.
+    pub(crate) kept_until: BTreeMap<String, String>,
 }
 
 /// One address of a Service with egress.
@@ -103,7 +109,10 @@ impl ServiceFeatures {
         });
         let forwarded = effects.connections.forwarded.iter();
         let forwarded = forwarded.map(|(address, nodes)| (*address, nodes.iter().map(ToString::to_string).collect()));
+        let deadlines = effects.connections.deadlines.iter();
         let features = Self {
+            has_uncounted_connections: effects.connections.is_uncounted,
+            kept_until: deadlines.map(|(service, until)| (service.to_string(), Utc(*until).to_string())).collect(),
             kept_connections: effects.connections.carried.clone(),
             forwarded_connections: forwarded.collect(),
             keeps_connections: effects.connections.is_carrier,

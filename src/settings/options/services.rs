@@ -122,9 +122,11 @@ options! { SERVICE_ROWS:
             "servicesKeepConnections",
             &["svc_keep_connections"],
             "SECONDS",
-            "how long open TCP connections outlast a planned move of their Service; 0 resets them",
+            "how long open TCP connections outlast a planned move of their Service; 0 resets them, unless the Service \
+             has vipcast.io/keep-connections. The network must not filter the nodes' packets by source address, or \
+             the connections hang",
         )
-        .default("300")
+        .default("0")
         .extension()
         .number(0..=crate::settings::KeepConnectionsConfig::MAX_SECONDS, "a number of seconds")
         .file_key("services.keepConnectionsSeconds")

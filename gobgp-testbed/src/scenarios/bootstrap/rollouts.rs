@@ -34,7 +34,8 @@ const INTERVAL: Duration = Duration::from_millis(50);
 pub(super) fn run(site: &Site, cluster: &Kubeadm) -> Result<()> {
     let vip = IpAddr::V4(Net::Data.v4(SERVICE_HOST));
     cluster.apply(&json!({
-        "apiVersion": "v1", "kind": "Service", "metadata": {"name": "files", "annotations": {ADDRESSES: vip}},
+        "apiVersion": "v1", "kind": "Service",
+        "metadata": {"name": "files", "annotations": {ADDRESSES: vip, "vipcast.io/keep-connections": "true"}},
         "spec": {
             "type": "LoadBalancer", "externalTrafficPolicy": "Local", "selector": {"app": "files"},
             "ports": [{"port": PORT}],

@@ -98,6 +98,7 @@ fn check_invalid_values(host: &Host, chart: &Path) -> Result<()> {
         ("config.vipz[0]=192.0.2.75", "additional properties 'vipz' not allowed"),
         ("config.vips={192.0.2.75},staticPodVIP=192.0.2.75", "remove config.vips"),
         ("config.vips={192.0.2.75},servicesOnly=true", "remove one of them"),
+        ("keepConnectionsSeconds=86401", "maximum"),
         ("addressRange=192.0.2.200-220", "is not valid"),
         ("addressRange=192.0.2.0/28,metallb.namespace=lb", "in an IPAddressPool"),
         ("image.repository=vipcast:1", "move the tag"),
@@ -188,6 +189,7 @@ fn check_restarts(host: &Host, chart: &Path) -> Result<()> {
     let base = format!("{WITH_VIP},config.bgp.localAS=65000,addressRange=192.0.2.0/28");
     let before = daemon_set_field(host, chart, &base, "/spec/template")?;
     for (change, expected) in [
+        ("keepConnectionsSeconds=300", true),
         ("config.log.level=debug,config.bgp.peers[0].address=10.0.0.1,addressRange=192.0.2.0/27", false),
         ("config.vips={192.0.2.76,fd00::1}", false),
         ("config.overrides[0].nodes=n1,config.overrides[0].bgp.routerID=10.0.0.1", false),

@@ -58,9 +58,8 @@ fn wait_clean(node: &Host, expected: &[&str]) -> Result<()> {
         let tables = node.exec("nft", &["list", "tables"])?;
         let state = [tables, node.ip("-br link")?, node.ip("rule")?, node.ip("-6 rule")?].concat();
         // vipcast's policy rules have no name, but they are the only ones that match a packet mark.
-        let own_lines = state.lines().filter(|line| line.contains("vipcast") || line.contains("fwmark"));
-        // The tunnel for open connections is meant to outlast a process that has just taken part in a move.
-        let leftovers: Vec<&str> = own_lines.filter(|line| !line.contains("vipcast-relay")).collect();
+        let leftovers =
+            Vec::from_iter(state.lines().filter(|line| line.contains("vipcast") || line.contains("fwmark")));
         ensure!(leftovers == expected, "leftover state: {leftovers:?}");
         Ok(())
     })

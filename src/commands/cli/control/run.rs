@@ -130,13 +130,14 @@ pub(in crate::commands::cli) fn wait_for_connections(
     request: &ControlRequest,
     caller: &Caller,
     wait: ConnectionWait,
+    report: fn(&str),
 ) -> Result<(), Error> {
     let own = selected_socket(request, caller);
     let others = if concerns_whole_node(request, caller) { other_sockets(&own) } else { Vec::new() };
     let query = Operation::Status { json: false, ready: false };
     let replies = others.into_iter().chain([own]).map(|socket| Reply::request(&query, socket));
     for Reply { socket, .. } in Vec::from_iter(replies.filter(Reply::has_process)) {
-        client::wait_for_connections(&socket, wait.timeout)?;
+        client::wait_for_connections(&socket, wait.timeout, report)?;
     }
     Ok(())
 }
