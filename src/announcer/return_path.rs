@@ -7,6 +7,7 @@ mod plan;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::net::IpAddr;
 use std::time::Duration;
 
 use self::plan::{MissingGateway, Topology, Vips, routers};
@@ -33,6 +34,8 @@ pub(crate) struct Subscriptions {
     pub(crate) announcer: publish::Receiver<AnnouncerState>,
     pub(crate) links: publish::Receiver<Links>,
     pub(crate) peers: publish::Receiver<BTreeMap<PeerKey, PeerStatus>>,
+    /// The addresses that have left this node, but whose replies it still sends.
+    pub(crate) carried: publish::Receiver<BTreeSet<IpAddr>>,
 }
 
 /// Removes the kernel state on request.
@@ -90,6 +93,7 @@ async fn run(
             Ok(()) = inputs.announcer.changed() => {}
             Ok(()) = inputs.links.changed() => {}
             Ok(()) = inputs.peers.changed() => {}
+            Ok(()) = inputs.carried.changed() => {}
         }
     }
 }
@@ -181,7 +185,7 @@ enum Problem {
 }
 
 fn read_topology(inputs: &mut Subscriptions, vips: &mut Vips) -> Topology {
-    vips.update(&inputs.facts.get_and_update(), &inputs.announcer.get_and_update());
+    vips.update(&inputs.facts.get_and_update(), &inputs.announcer.get_and_update(), &inputs.carried.get_and_update());
     let routers = routers(&inputs.peers.get_and_update());
     Topology::new(vips, &routers, &inputs.links.get_and_update())
 }

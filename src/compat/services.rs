@@ -189,7 +189,7 @@ convert_fields! {
         refusals = errors
     ],
     converted: [by_dhcp = dhcp_requests, origin = address_source],
-    newer: |_| { marks: BTreeSet::new(), keep_connections: Default::default() }
+    newer: |_| { marks: BTreeSet::new(), keep_connections: Default::default(), source_ranges: Vec::new() }
 }
 
 /// Parses a Service. Returns `None` if vipcast does not manage it.
@@ -337,7 +337,7 @@ convert_fields! {
     cloned: [name, addresses, interface, served, refusals, is_status_wrong, needs_address, awaits_cleanup],
     renamed: [why_not = unserved_reason, is_general = is_reason_cluster_wide, is_here = is_served_here],
     converted: [wanted = request, nodes = nodes],
-    newer: |_| { pool_request: None, evidence: Evidence::default() }
+    newer: |_| { pool_request: None, evidence: Evidence::default(), has_local_endpoint: false }
 }
 
 /// The desired state of all Services on this node.

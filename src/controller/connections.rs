@@ -52,20 +52,44 @@ struct Moves {
     /// Increases whenever placement waits. The task reports the last value that it has acted on.
     serial: u64,
     entries: Map<IpAddr, Entry>,
-    /// This node's health and links when the plan last changed.
+    /// This node's health and links.
     profile: Profile,
-    /// Whether the process has stopped serving and is about to exit.
-    is_exiting: bool,
+    lifecycle: Lifecycle,
+}
+
+/// How far the process has come with its shutdown.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+enum Lifecycle {
+    #[default]
+    Running,
+    /// It hands its addresses over and closes its sessions.
+    Stopping,
+    /// It has stopped serving.
+    Exiting,
 }
 
 impl Moves {
-    /// Whether `node` gives an address up because it cannot reach the clients. Their connections would hang there.
-    fn is_cut_off(&self, node: &str, address: IpAddr, announcer: &AnnouncerState) -> bool {
-        let is_yielding = self.entries.get(&address).and_then(Entry::yielding).is_some_and(|from| **from == *node);
+    fn is_exiting(&self) -> bool {
+        self.lifecycle == Lifecycle::Exiting
+    }
+
+    /// Whether `node` has lost the address's link, or gives the address up because of a fault. Nothing then shows that
+    /// its connections are alive.
+    fn has_fault(&self, node: &str, address: IpAddr, announcer: &AnnouncerState) -> bool {
         let Profile { impairments, links, .. } = &self.profile;
         let lacks_carrier = links.iter().any(|link| link.contains(address) && !link.has_carrier);
+        let is_yielding = self.entries.get(&address).and_then(Entry::yielding).is_some_and(|from| **from == *node);
         let has_lan_error = announcer.backend.lan_errors.contains_key(&Vip::new(address));
-        is_yielding && (impairments.contains(&Impairment::Disconnected) || lacks_carrier || has_lan_error)
+        let is_impaired = impairments.iter().copied().any(is_fault);
+        lacks_carrier || (is_yielding && (is_impaired || has_lan_error))
+    }
+}
+
+/// Whether an impairment is a fault, and not an operator's request.
+const fn is_fault(impairment: Impairment) -> bool {
+    match impairment {
+        Impairment::NoProxy | Impairment::NotReady | Impairment::Failed | Impairment::Disconnected => true,
+        Impairment::Excluded | Impairment::Drained | Impairment::Leaving => false,
     }
 }
 
@@ -100,7 +124,8 @@ impl Handle {
         let Some(plan) = plan else { return };
         let previous = self.moves.get();
         let mut changes = plan.entries.changes_since(&previous.entries).peekable();
-        if changes.peek().is_none() {
+        let is_same_profile = profile.is_none_or(|profile| *profile == previous.profile);
+        if changes.peek().is_none() && is_same_profile {
             return;
         }
         let moves_here = |entry: &Entry| entry.yielding().is_some() && entry.nodes().any(|node| **node == *self.node);
@@ -120,11 +145,20 @@ impl Handle {
         self.send(Moves::clone(&self.moves.get()), is_joining);
     }
 
+    /// Notes that the end of the BGP sessions is no fault from now on.
+    pub(super) fn stop(&mut self) {
+        self.enter(Lifecycle::Stopping);
+    }
+
     /// Starts a wait until the other nodes know which connections this one still has.
     pub(super) fn exit(&mut self) {
-        let moves = Moves::clone(&self.moves.get());
-        if !moves.is_exiting {
-            self.send(Moves { is_exiting: true, ..moves }, true);
+        self.enter(Lifecycle::Exiting);
+    }
+
+    fn enter(&mut self, lifecycle: Lifecycle) {
+        let moves = self.moves.get();
+        if moves.lifecycle < lifecycle {
+            self.send(Moves { lifecycle, ..Moves::clone(&moves) }, lifecycle == Lifecycle::Exiting);
         }
     }
 
@@ -146,5 +180,29 @@ impl Handle {
         let serial = self.moves.get().serial;
         timeout_at(deadline, self.applied.wait_for(|applied| *applied == serial)).await;
         self.deadline = None;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::vip::FenceAttributes;
+    use crate::ownership::placement::plan::Phase;
+
+    #[test]
+    fn only_a_move_without_a_fault_keeps_connections() {
+        use Impairment::{Disconnected, Drained, Excluded, Leaving, NoProxy, NotReady};
+        let address = IpAddr::from([192, 0, 2, 200]);
+        let has_fault = |impairments: &[Impairment]| {
+            let phase = Phase::Offered { since: 1, to: "n2".into() };
+            let entry =
+                Entry { owner: "n1".into(), term: 1, fence: FenceAttributes::default(), needs_probe: false, phase };
+            let mut moves = Moves::default();
+            moves.entries.insert(address, entry);
+            moves.profile.impairments.extend(impairments);
+            moves.has_fault("n1", address, &AnnouncerState::default())
+        };
+        assert_eq!([&[][..], &[Drained], &[Leaving], &[Excluded]].map(has_fault), [false; 4]);
+        assert_eq!([&[NoProxy][..], &[NotReady], &[Disconnected], &[Drained, NotReady]].map(has_fault), [true; 4]);
     }
 }

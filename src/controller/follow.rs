@@ -157,9 +157,13 @@ fn apply_update(services: &mut ServiceCache, update: Update) {
     match update {
         Update::Services(update) => match *update {
             WatchUpdate::All { items, .. } => {
-                services.replace_labelled(items.into_iter().map(|service| (service.object, service.labels)));
+                services.replace_labelled(
+                    items.into_iter().map(|service| (service.object, service.labels, service.source_ranges)),
+                );
             }
-            WatchUpdate::New(item) | WatchUpdate::Changed(item) => services.apply_labelled(&item.object, item.labels),
+            WatchUpdate::New(item) | WatchUpdate::Changed(item) => {
+                services.apply_labelled(&item.object, item.labels, item.source_ranges)
+            }
             WatchUpdate::Gone(item) => services.remove(&item.object.full_name()),
         },
         Update::Endpoints(update) => apply_endpoints(services, update),

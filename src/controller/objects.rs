@@ -6,6 +6,7 @@
 
 mod endpoints;
 
+use ipnetwork::IpNetwork;
 use kube::api::ObjectMeta;
 use serde::Deserialize;
 
@@ -24,9 +25,18 @@ pub struct Service {
     #[serde(deserialize_with = "metadata")]
     metadata: ObjectMeta,
     #[serde(default, deserialize_with = "or_default")]
-    spec: ServiceSpec,
+    spec: Spec,
     #[serde(default, deserialize_with = "or_default")]
     status: ServiceStatus,
+}
+
+/// A [`ServiceSpec`], whose fields are released, and those that it lacks.
+#[derive(Clone, Debug, Default, Deserialize)]
+struct Spec {
+    #[serde(flatten)]
+    released: ServiceSpec,
+    #[serde(default, deserialize_with = "or_default", rename = "loadBalancerSourceRanges")]
+    source_ranges: Vec<String>,
 }
 
 resource!(Service, NamespaceResourceScope, "Service", "", "services");
@@ -43,7 +53,7 @@ pub fn object(Service { metadata, spec, status }: Service) -> ServiceObject {
         uid: metadata.uid.unwrap_or_default(),
         created: metadata.creation_timestamp.map_or(0, |time| time.0.as_second()),
         annotations: metadata.annotations.unwrap_or_default(),
-        spec,
+        spec: spec.released,
         status,
     }
 }
@@ -67,17 +77,20 @@ fn trimmed_object(service: Service) -> ServiceObject {
 pub(super) struct WatchedService {
     pub(super) object: ServiceObject,
     pub(super) labels: Labels,
+    pub(super) source_ranges: Vec<IpNetwork>,
 }
 
 impl WatchedService {
     pub(super) fn without_labels(service: Service) -> Self {
-        Self { object: trimmed_object(service), labels: Labels::new() }
+        // The API server accepts spaces around a range.
+        let source_ranges = service.spec.source_ranges.iter().filter_map(|text| text.trim().parse().ok()).collect();
+        Self { object: trimmed_object(service), labels: Labels::new(), source_ranges }
     }
 
     /// Keeps the labels of a load balancer, by which pool objects and advertisements select it.
     pub(super) fn with_labels(mut service: Service) -> Self {
-        let labels = if service.spec.is_load_balancer() { service.metadata.labels.take() } else { None };
-        Self { object: trimmed_object(service), labels: labels.unwrap_or_default() }
+        let labels = if service.spec.released.is_load_balancer() { service.metadata.labels.take() } else { None };
+        Self { labels: labels.unwrap_or_default(), ..Self::without_labels(service) }
     }
 }
 
@@ -96,6 +109,17 @@ mod tests {
         let deleted = r#""deletionTimestamp": "2026-01-01T00:00:00Z""#;
         assert_eq!([of(&finalizers), of(deleted)], [(false, false), (true, false)]);
         assert_eq!(of(&format!("{finalizers}, {deleted}")), (true, true));
+    }
+
+    #[test]
+    fn source_ranges_may_be_padded_or_null() {
+        let read = |ranges: serde_json::Value| {
+            let service = serde_json::json!({"metadata": {}, "spec": {"loadBalancerSourceRanges": ranges}});
+            WatchedService::with_labels(serde_json::from_value(service).unwrap()).source_ranges
+        };
+        let expected: [IpNetwork; 2] = ["10.0.0.0/8", "fd00::/8"].map(|text| text.parse().unwrap());
+        assert_eq!(read(serde_json::json!([" 10.0.0.0/8 ", "fd00::/8"])), expected);
+        assert_eq!(read(serde_json::Value::Null), []);
     }
 
     #[test]

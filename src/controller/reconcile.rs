@@ -164,15 +164,15 @@ impl ServiceCache {
 
     /// Replaces all Services.
     pub fn replace(&mut self, all: impl Iterator<Item = ServiceObject>) {
-        self.replace_labelled(all.map(|object| (object, Labels::new())));
+        self.replace_labelled(all.map(|object| (object, Labels::new(), Vec::new())));
     }
 
-    /// Replaces all Services, each of which comes with its labels.
-    pub(super) fn replace_labelled(&mut self, all: impl Iterator<Item = (ServiceObject, Labels)>) {
+    /// Replaces all Services, each of which comes with its labels and its source ranges.
+    pub(super) fn replace_labelled(&mut self, all: impl Iterator<Item = (ServiceObject, Labels, Vec<IpNetwork>)>) {
         let mut deleted: BTreeSet<ObjectName> = self.services.names().cloned().collect();
-        for (object, labels) in all {
+        for (object, labels, source_ranges) in all {
             deleted.remove(&object.full_name());
-            self.apply_labelled(&object, labels);
+            self.apply_labelled(&object, labels, source_ranges);
         }
         for name in &deleted {
             self.remove(name);
@@ -183,11 +183,11 @@ impl ServiceCache {
 
     /// Adds or updates a Service.
     pub(crate) fn apply(&mut self, object: &ServiceObject) {
-        self.apply_labelled(object, Labels::new());
+        self.apply_labelled(object, Labels::new(), Vec::new());
     }
 
-    /// Adds or updates a Service that has these labels.
-    pub(super) fn apply_labelled(&mut self, object: &ServiceObject, labels: Labels) {
+    /// Adds or updates a Service that has these labels and source ranges.
+    pub(super) fn apply_labelled(&mut self, object: &ServiceObject, labels: Labels, source_ranges: Vec<IpNetwork>) {
         let name = self.services.shared_name(object.full_name());
         // A headless Service has no ClusterIP.
         let cluster_ips = object.spec.cluster_ips.iter().filter_map(|text| text.parse().ok());
@@ -198,7 +198,8 @@ impl ServiceCache {
             Some(record) => self.records.insert(name.clone(), record),
             None => self.records.remove(&name),
         };
-        let request = self.parse_service(&name, object, labels);
+        let request =
+            self.parse_service(&name, object, labels).map(|request| ServiceRequest { source_ranges, ..request });
         let is_managed = request.is_some();
         let changed_foreign = self.admission.apply(&name, object, is_managed);
         self.dirty.addresses.extend(changed_foreign);

@@ -112,6 +112,8 @@ pub(crate) struct ServiceVerdict {
     pub(crate) is_status_wrong: bool,
     /// Whether all `served` addresses are bound on this node, or need no binding.
     pub(crate) is_served_here: bool,
+    /// Whether it has policy Local, and an endpoint on this node that is serving, even if it is terminating.
+    pub(crate) has_local_endpoint: bool,
     /// Whether the allocator has to create or update its allocation.
     pub(crate) needs_address: bool,
     /// Whether it is being deleted, and waits for the cloud provider that vipcast replaces.

@@ -13,6 +13,8 @@ pub(super) mod spelling;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
+use ipnetwork::IpNetwork;
+
 use self::addresses::{address_texts, missing_family_warning, override_warning, parse_addresses};
 use self::dhcp::extract_dhcp_requests;
 #[cfg(feature = "daemon")]
@@ -117,6 +119,8 @@ pub(crate) struct ServiceRequest {
     /// Whether the Service is exempt from port filtering.
     pub(crate) skips_port_filter: bool,
     pub(crate) keep_connections: KeepConnections,
+    /// `spec.loadBalancerSourceRanges`. Only the watch reads it.
+    pub(crate) source_ranges: Vec<IpNetwork>,
     /// The errors in its settings. Each becomes an Event.
     pub(crate) errors: Vec<String>,
 }
@@ -205,6 +209,7 @@ pub(crate) fn read(object: &ServiceObject, config: &ServicesConfig) -> Option<Se
         vip_host: annotations.get(VIP_HOST).cloned(),
         skips_port_filter: object.is_enabled(SKIP_PORT_FILTER),
         keep_connections: KeepConnections::parse(object, &mut errors),
+        source_ranges: Vec::new(),
         errors,
     })
 }

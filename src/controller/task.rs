@@ -6,7 +6,7 @@
 //!                └─► egress, conntrack flushes, VLANs
 //! ```
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -80,6 +80,8 @@ pub(crate) struct ControllerOutputs {
     pub(crate) desired: publish::Receiver<DesiredServices>,
     pub(crate) placements: publish::Receiver<Placements>,
     pub(crate) effects: publish::Receiver<Effects>,
+    /// The addresses that have left this node, but whose replies it still sends.
+    pub(crate) carried: publish::Sender<BTreeSet<IpAddr>>,
     pub(crate) pool_usage: publish::Sender<BTreeMap<PoolId, usage::PoolUsage>>,
     /// The leases that Services need.
     pub(crate) leases: publish::Receiver<Leases>,
@@ -128,6 +130,7 @@ pub(crate) fn start(
     let effects = publish::Sender::new(Effects::default());
     let mut outputs = ControllerOutputs {
         effects: effects.subscribe(),
+        carried: publish::Sender::default(),
         pool_usage: publish::Sender::default(),
         desired: desired.subscribe(),
         placements: placements.subscribe(),
@@ -144,11 +147,8 @@ pub(crate) fn start(
         return outputs;
     };
 
-    if config.election.is_none() && services.lease.is_none() {
-        outputs.neighbours = Some(watch_neighbours(config, nodes.addresses(&api)));
-    }
-
     let controller = Controller { config, services, api: &api, nodes, inputs: &inputs, interface };
+    outputs.neighbours = controller.neighbours();
     let pool = controller.watch_pools(tasks, &notices);
     let writer = controller.writer(&outputs, &notices);
     let reconciled = controller.spawn_reconciler(tasks, initial, pool.clone(), &outputs.placements, &writer);
@@ -163,7 +163,8 @@ pub(crate) fn start(
     let inventory = nodes.inventory(&api);
     let store = Arc::new(OwnedStore::new(Box::new(KubernetesStore::new(api.clone())), outputs.owners.clone()));
     let connections_lease = Records::new(&lease, services).connections(&config.node_name);
-    let connections = controller.keep_connections(tasks, &connections_lease, store.clone(), &reconciled, effects);
+    let connections =
+        controller.keep_connections(tasks, &connections_lease, store.clone(), &reconciled, effects, &outputs);
     let channels = Channels {
         connections,
         reconciled,
@@ -208,6 +209,14 @@ impl Controller<'_> {
         }
     }
 
+    /// Starts the watch of the other nodes, unless an election reports them.
+    fn neighbours(&self) -> Option<publish::Receiver<Vec<OtherNode>>> {
+        if self.config.election.is_some() || self.services.lease.is_some() {
+            return None;
+        }
+        Some(watch_neighbours(self.config, self.nodes.addresses(self.api)))
+    }
+
     /// Starts the tasks that keep open connections through a move. `lease` holds this node's record of them.
     fn keep_connections(
         &self,
@@ -216,6 +225,7 @@ impl Controller<'_> {
         store: SharedStore,
         reconciled: &publish::Receiver<Reconciled>,
         effects: publish::Sender<Effects>,
+        outputs: &ControllerOutputs,
     ) -> connections::Handle {
         let Self { config, api, nodes, inputs, .. } = *self;
         if config.keeps_connections() {
@@ -223,6 +233,8 @@ impl Controller<'_> {
         }
         let inputs = connections::Inputs {
             config: config.keep_connections,
+            has_return_path: config.symmetric_return_path,
+            carried: outputs.carried.clone(),
             node: config.node_name.clone(),
             api: api.clone(),
             lease: lease.clone(),

@@ -54,6 +54,7 @@ pub mod service;
 pub mod source_server;
 pub mod streams;
 pub mod tcp_traffic;
+pub(crate) mod tunnel;
 pub mod update_monitor;
 pub mod vipcast;
 pub mod vty;

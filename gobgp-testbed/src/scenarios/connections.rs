@@ -2,6 +2,9 @@
 //!
 //! The nodes filter reverse paths strictly, and the client receives no ICMP errors.
 
+mod faults;
+mod firewall;
+
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -67,6 +70,31 @@ pub(super) const CONNECTIONS: &[Scenario] = &[
         name: "83-connections-link",
         description: "connections are reset if their node loses the Service's link, although the tunnel works",
         run: Run::Cluster(link_loss),
+    },
+    Scenario {
+        name: "83-connections-firewall",
+        description: "forwarding respects source ranges and an output filter, and a firewall can be saved and reloaded",
+        run: Run::Cluster(firewall::run),
+    },
+    Scenario {
+        name: "83-connections-mtu",
+        description: "a forwarded upload is fast and not fragmented, and downloads adapt to a smaller path MTU",
+        run: Run::Cluster(faults::mtu),
+    },
+    Scenario {
+        name: "83-connections-pods",
+        description: "connections are reset if their pod fails, and moves without connections leave nothing",
+        run: Run::Cluster(faults::pods),
+    },
+    Scenario {
+        name: "83-connections-return-path",
+        description: "with --symmetricReturnPath, a rollout keeps connections and a stop resets them",
+        run: Run::Cluster(faults::return_path),
+    },
+    Scenario {
+        name: "83-connections-upgrade",
+        description: "an upgrade from the latest release keeps connections with the flag, and removes its tunnel without",
+        run: Run::Cluster(faults::upgrade),
     },
 ];
 
@@ -163,15 +191,20 @@ fn bgp(cluster: &mut Cluster) -> Result<()> {
     let _firewall = NetworkChange::input_filter(cluster.site.node(3)?, "udp dport 7481 drop")?;
     let streams = fixture.open()?;
     fixture.select(1, "true")?;
+    wait_unreachable(cluster.site.node(1)?, "n3")?;
+    streams.wait_reset(TIMEOUT)
+}
+
+/// Waits until `node` reports that it cannot forward to `carrier`.
+fn wait_unreachable(node: &Host, carrier: &str) -> Result<()> {
     wait::until("the finding", TIMEOUT, || {
-        let status = control.status(BOOT)?;
+        let status = Control::of(node).status(BOOT)?;
         let findings = status.items_at("/findings");
         let finding = findings.iter().find(|finding| finding.text_at("/code") == "connections_unreachable");
         let text = finding.with_context(|| format!("the findings are {findings:?}"))?.to_string();
-        ensure!(text.contains("n3") && text.contains("UDP port 7481"), "the finding is {text}");
+        ensure!(text.contains(carrier) && text.contains("UDP port 7481"), "the finding is {text}");
         Ok(())
-    })?;
-    streams.wait_reset(TIMEOUT)
+    })
 }
 
 /// Without the flag and the annotation, a rollout creates no tunnel, rule or Lease. It ends on n1 again.
@@ -210,11 +243,21 @@ fn ecmp(cluster: &mut Cluster) -> Result<()> {
     fixture.wait_paths(&router, 3)?;
     expect_alive("a new process", &[&on_n1, &spread])?;
 
+    fixture.set_ready(&[2, 3])?;
+    fixture.wait_paths(&router, 2)?;
+    expect_alive("a rollout", &[&on_n1, &spread])?;
+    fixture.set_ready(&[1, 2, 3])?;
+    fixture.wait_paths(&router, 3)?;
+
     let output = Control::of(cluster.site.node(1)?).run(&["drain"])?;
     ensure!(output.out.contains("open connections still pass through it"), "{output:?}");
     fixture.wait_paths(&router, 2)?;
     expect_alive("a drain", &[&on_n1, &spread])?;
-    expect_reset_by_failure(cluster, 1, on_n1)
+    expect_reset_by_failure(cluster, 1, on_n1)?;
+
+    drop(spread);
+    fixture.stop_all()?;
+    cluster.site.lab.nodes.iter().skip(1).try_for_each(expect_no_tunnel)
 }
 
 fn metallb(cluster: &mut Cluster) -> Result<()> {
@@ -370,10 +413,14 @@ fn expect_reset_by_failure(cluster: &Cluster, number: u8, streams: Streams) -> R
 }
 
 fn expect_no_state(cluster: &Cluster) -> Result<()> {
-    for node in &cluster.site.lab.nodes {
-        let state = [node.ip("link")?, node.ip("rule")?, node.ip("-6 rule")?, node.exec("nft", &["list", "ruleset"])?];
-        ensure!(!state.concat().contains("vipcast-relay"), "{} has a part of the tunnel", node.name());
-    }
+    cluster.site.lab.nodes.iter().try_for_each(expect_no_tunnel)
+}
+
+fn expect_no_tunnel(node: &Host) -> Result<()> {
+    let state = [node.ip("link")?, node.ip("rule")?, node.ip("-6 rule")?, node.exec("nft", &["list", "ruleset"])?];
+    let state = state.concat();
+    let has_part = state.contains("vipcast-relay") || state.contains("lookup 117999");
+    ensure!(!has_part, "{} has a part of the tunnel", node.name());
     Ok(())
 }
 
@@ -391,7 +438,8 @@ struct Fixture {
     nodes: Vec<Host>,
     _servers: Vec<StreamServer>,
     pods: Vec<Pod>,
-    _filter: NetworkChange,
+    /// Makes the client drop ICMP errors.
+    filter: Option<NetworkChange>,
     network: PodNetwork,
 }
 
@@ -417,7 +465,7 @@ impl Fixture {
             nodes: cluster.site.lab.nodes.clone(),
             _servers: pods.iter().map(|pod| StreamServer::start(&pod.host)).collect::<Result<_>>()?,
             pods,
-            _filter: filter,
+            filter: Some(filter),
             network,
         })
     }
@@ -446,10 +494,23 @@ impl Fixture {
         Ok(())
     }
 
-    /// The connections must also work while the process is down.
-    fn restart(&mut self, cluster: &mut Cluster, number: u8, streams: &[&Streams]) -> Result<()> {
+    /// Stops a process, and returns its settings.
+    fn stop(&mut self, number: u8) -> Result<VipcastSpec> {
         let (spec, vipcast) = self.vipcasts.remove(&number).context("no such process")?;
         vipcast.terminate(TIMEOUT)?;
+        Ok(spec)
+    }
+
+    /// Stops all processes at once, as the deletion of their DaemonSet does.
+    fn stop_all(&mut self) -> Result<()> {
+        let vipcasts = std::mem::take(&mut self.vipcasts);
+        vipcasts.values().try_for_each(|(_, vipcast)| vipcast.term())?;
+        vipcasts.values().try_for_each(|(_, vipcast)| vipcast.wait_exit(TIMEOUT).map(drop))
+    }
+
+    /// The connections must also work while the process is down.
+    fn restart(&mut self, cluster: &mut Cluster, number: u8, streams: &[&Streams]) -> Result<()> {
+        let spec = self.stop(number)?;
         // kube-proxy depends on `nft`, which aborts on some rules that the kernel accepts.
         cluster.site.lab.nodes.iter().try_for_each(|node| node.exec("nft", &["list", "ruleset"]).map(drop))?;
         wait::holds("the connections", DOWNTIME, || expect_alive(&format!("the exit on n{number}"), streams))?;

@@ -204,6 +204,7 @@ pub(super) struct Vips {
     default_interface: Arc<str>,
     facts: Facts,
     state: AnnouncerState,
+    carried: BTreeSet<IpAddr>,
     addresses: Set<IpAddr>,
     /// The addresses that are configured for each interface.
     by_interface: BTreeMap<(Arc<str>, IpVersion), BTreeSet<IpAddr>>,
@@ -215,6 +216,7 @@ impl Vips {
             default_interface: default_interface.into(),
             facts: Facts::default(),
             state: AnnouncerState::default(),
+            carried: BTreeSet::new(),
             addresses: Set::new(),
             by_interface: BTreeMap::new(),
         }
@@ -229,11 +231,12 @@ impl Vips {
         self.by_interface.keys()
     }
 
-    /// Evaluates the VIPs that have changed since the last call.
-    pub(super) fn update(&mut self, facts: &Facts, state: &AnnouncerState) {
+    /// Evaluates the VIPs that have changed since the last call. The `carried` ones still have open connections here.
+    pub(super) fn update(&mut self, facts: &Facts, state: &AnnouncerState, carried: &BTreeSet<IpAddr>) {
         let mut changed: BTreeSet<Vip> = facts.changed_vips(&self.facts).collect();
         changed.extend(state.bound.changed_keys(&self.state.bound));
         changed.extend(state.backend.outstanding.changed_keys(&self.state.backend.outstanding));
+        changed.extend(carried.symmetric_difference(&self.carried).copied().map(Vip::new));
 
         for vip in changed {
             let address = vip.address();
@@ -248,11 +251,13 @@ impl Vips {
                 self.insert(address, self.name_of(&claim.interface));
             } else {
                 // An address that is no longer claimed attracts traffic until it is withdrawn.
-                self.addresses.put(address, state.bound.contains(&vip) || state.backend.outstanding.contains(&vip));
+                let attracts = state.bound.contains(&vip) || state.backend.outstanding.contains(&vip);
+                self.addresses.put(address, attracts || carried.contains(&address));
             }
         }
         self.facts = facts.clone();
         self.state = state.clone();
+        self.carried.clone_from(carried);
     }
 
     fn insert(&mut self, address: IpAddr, interface: Option<Arc<str>>) {
@@ -380,6 +385,7 @@ mod tests {
         let mut facts = Facts::default();
         let mut state = AnnouncerState::default();
         let mut vips = Vips::new("eth0");
+        let mut carried = BTreeSet::new();
         for step in 0..1000 {
             let vip = Vip::new([192, 0, 2, random.random_range(0..4)].into());
             let interface = interfaces[random.random_range(0..3)].clone();
@@ -390,9 +396,14 @@ mod tests {
                 _ => state.backend.outstanding.put(vip, random.random_bool(0.3)),
             };
 
+            if random.random_bool(0.2) && !carried.remove(&vip.address()) {
+                carried.insert(vip.address());
+            }
+
             let mut fresh = Vips::new("eth0");
-            fresh.update(&facts, &state);
-            vips.update(&facts, &state);
+            fresh.update(&facts, &state, &carried);
+            vips.update(&facts, &state, &carried);
+            assert!(carried.iter().all(|address| vips.addresses.contains(address)), "step {step}");
             assert_eq!(vips.addresses, fresh.addresses, "step {step}");
             assert_eq!(vips.by_interface, fresh.by_interface, "step {step}");
         }

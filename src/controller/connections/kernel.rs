@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use tokio::task::spawn_blocking;
@@ -82,8 +82,13 @@ impl Kernel {
 
     /// Evaluates the last probes and sends the next.
     pub(super) fn probe(&mut self) {
+        let received = self.plan.iter().flat_map(|plan| &plan.received);
+        // The destinations are sorted by family.
+        let mut services: Vec<SocketAddr> = received.copied().collect();
+        services.dedup_by_key(|service| service.is_ipv4());
+
         for (hop, peer) in &mut self.peers {
-            let has_reply = peer.probe.as_ref().is_some_and(Probe::take_reply);
+            let has_reply = peer.probe.as_mut().is_some_and(Probe::take_reply);
             peer.credit = if has_reply { MAX_MISSES } else { peer.credit.saturating_sub(1) };
             // The fault may be on this side, where a network manager removes unknown routes.
             if peer.credit == MAX_MISSES / 2 {
@@ -91,12 +96,12 @@ impl Kernel {
             }
             peer.probe = peer.probe.take().or_else(|| Probe::open(*hop).ok());
             // A probe that cannot be sent is missed.
-            let _ = peer.probe.as_ref().map(Probe::send);
+            let _ = peer.probe.as_ref().map(|probe| probe.send(&services));
         }
     }
 
-    /// Makes the kernel follow `routing`. With `outlives_process`, the rules stay after an exit.
-    pub(super) async fn apply(&mut self, routing: &Routing, outlives_process: bool) -> io::Result<()> {
+    /// Makes the kernel follow `routing`. After an exit, the tunnel stays open for `retention`.
+    pub(super) async fn apply(&mut self, routing: &Routing, retention: Option<Duration>) -> io::Result<()> {
         self.peers.retain(|hop, _| routing.plan.peers.contains(hop));
         for hop in &routing.plan.peers {
             self.peers.entry(*hop).or_insert(Peer { probe: None, credit: MAX_FIRST_MISSES });
@@ -108,7 +113,7 @@ impl Kernel {
             self.change(&routing.plan, bereft).await?;
         }
         if let Some(relay) = &mut self.relay {
-            relay.outlives_process = outlives_process;
+            relay.retention = retention;
         }
 
         while let Some(due) = self.prompts.first_entry().filter(|entry| *entry.key() <= now()) {

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
+use ipnetwork::IpNetwork;
 use serde::{Deserialize, Serialize};
 
 use crate::base::keyed::Map;
@@ -57,8 +58,12 @@ pub(super) type Carried = BTreeMap<IpAddr, Period>;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Kept {
     pub(super) ports: BTreeSet<u16>,
+    /// The networks of the only clients, for the ports that have source ranges in this family.
+    pub(super) clients: BTreeMap<u16, BTreeSet<IpNetwork>>,
     pub(super) limit: Duration,
     pub(super) announcement: Announcement,
+    /// Whether this node's connections can be alive. Otherwise they would hang here, so it is no carrier.
+    pub(super) can_carry: bool,
 }
 
 /// A carrier's place in the ring. Its name breaks ties.
@@ -206,6 +211,16 @@ impl Ledger {
         self.own.clear();
     }
 
+    /// Whether the stored record names an address for which this node has no rules. Its clients hang until that changes.
+    pub(super) fn has_abandoned(&self, now: WallTime) -> bool {
+        self.stored.iter().any(|(address, stored)| now < stored.until && !self.own.contains_key(address))
+    }
+
+    /// Whether this node announced the address at the last update.
+    pub(super) fn is_serving(&self, address: IpAddr) -> bool {
+        self.own.get(&address).is_some_and(|own| own.is_serving)
+    }
+
     /// Whether a count must not wait, because its result may add an address to the record.
     pub(super) fn needs_count(&self, now: WallTime) -> bool {
         let has_settled = |own: &Tenancy| self.counted_at < own.settled_at && own.settled_at <= now;
@@ -213,6 +228,9 @@ impl Ledger {
     }
 
     fn tenancy(&self, now: WallTime, address: IpAddr, kept: &Kept) -> Option<Tenancy> {
+        if !kept.can_carry {
+            return None;
+        }
         let previous = self.own.get(&address).copied();
         let running = previous.filter(|tenancy| now < tenancy.period.until);
         let stored = self.stored.get(&address).copied().filter(|stored| now < stored.until);
@@ -293,7 +311,10 @@ impl Ledger {
         let is_owned = |address| self.entries.get(&address).is_some_and(|entry| entry.owner == self.node);
         let still_forwards =
             self.addresses(now).into_iter().any(|address| is_owned(address) && is_recorded_elsewhere(address));
-        is_on_the_way || still_forwards || !self.carried(now).is_empty()
+        // With ECMP, only a node that still advertises the address has segments to pass on.
+        let is_advertised = |address| self.recorded(now, address).any(|(_, period)| period.until == WallTime::NEVER);
+        let has_sender = |address| self.entries.get(&address).is_some() || is_advertised(address);
+        is_on_the_way || still_forwards || self.carried(now).into_keys().any(has_sender)
     }
 
     /// Derives the kernel's rules. `silent` has the hops whose probes get no reply.
@@ -343,6 +364,9 @@ impl Ledger {
         let hop = if kept.announcement == Announcement::Placed { first } else { next };
         let visits = u8::try_from(reachable.len() + SPARE_VISITS).unwrap_or_default();
         routing.plan.starts.entry(Start { hop, visits }).or_default().extend(destinations);
+        for (port, networks) in &kept.clients {
+            routing.plan.clients.entry(networks.clone()).or_default().insert(SocketAddr::new(address, *port));
+        }
         routing.carriers.insert(address, reachable.iter().map(|(_, node, _)| Node::clone(node)).collect());
     }
 

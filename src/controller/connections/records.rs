@@ -35,6 +35,23 @@ pub(super) struct Record {
     pub(super) addresses: Carried,
 }
 
+/// The record that this node wants to have.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Desired {
+    pub(super) record: Record,
+    /// Whether the write must not wait, even if it only removes addresses.
+    pub(super) is_urgent: bool,
+}
+
+impl Desired {
+    /// Whether the write can wait. It cannot if it adds an address, or lets the tunnel be removed.
+    pub(super) fn can_wait(&self, stored: &Carried) -> bool {
+        let addresses = &self.record.addresses;
+        let is_subset = addresses.iter().all(|(address, period)| stored.get(address) == Some(period));
+        !self.is_urgent && is_subset && stored.is_empty() == addresses.is_empty()
+    }
+}
+
 /// The records by the name of their Lease. `None` until the API has answered.
 pub(super) type Records = Option<BTreeMap<String, Record>>;
 
@@ -67,28 +84,23 @@ pub(super) fn stored(records: &Records, name: &ObjectName) -> Carried {
     records.as_ref().and_then(|all| all.get(name)).map(|record| record.addresses.clone()).unwrap_or_default()
 }
 
-/// Whether a write of `desired` can wait. It cannot if it adds an address, or lets the tunnel be removed.
-pub(super) fn suffices(stored: &Carried, desired: &Carried) -> bool {
-    stored.is_empty() == desired.is_empty()
-        && desired.iter().all(|(address, period)| stored.get(address) == Some(period))
-}
-
 /// Writes the `desired` record whenever the watch shows another one.
 pub(super) async fn publish(
     mut store: Box<dyn LeaseStore>,
     name: ObjectName,
-    mut desired: publish::Receiver<Option<Record>>,
+    mut desired: publish::Receiver<Option<Desired>>,
     mut records: publish::Receiver<Records>,
 ) {
     let mut written_at = now();
     loop {
         let current = stored(&records.get_and_update(), &name);
-        let outdated = Option::clone(&desired.get_and_update()).filter(|record| record.addresses != current);
-        if let Some(record) = &outdated
-            && (!suffices(&current, &record.addresses) || now() >= written_at + SHORTENING_INTERVAL)
+        let outdated = Option::clone(&desired.get_and_update()).filter(|wanted| wanted.record.addresses != current);
+        if let Some(wanted) = &outdated
+            && (!wanted.can_wait(&current) || now() >= written_at + SHORTENING_INTERVAL)
         {
             written_at = now();
-            if let Err(error) = write_record(store.as_mut(), &name, CONNECTIONS, serde_json::json!(record)).await {
+            if let Err(error) = write_record(store.as_mut(), &name, CONNECTIONS, serde_json::json!(wanted.record)).await
+            {
                 // The route logs the failures of API servers.
                 tracing::debug!(event = "connections_record_failed", "failed to write Lease {name}: {error}");
             }

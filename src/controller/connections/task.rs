@@ -12,10 +12,10 @@ use futures::future::OptionFuture;
 use ipnetwork::IpNetwork;
 use tokio::task::{JoinHandle, spawn_blocking};
 
-use super::Moves;
 use super::kernel::{Kernel, PROBE_INTERVAL};
-use super::ledger::{Announcement, Kept, Ledger, MAX_CARRIERS, Routing, WallTime};
-use super::records::{self, Record, Records};
+use super::ledger::{Announcement, Carried, Kept, Ledger, MAX_CARRIERS, Routing, WallTime};
+use super::records::{self, Desired, Record, Records};
+use super::{Lifecycle, Moves};
 use crate::base::clock::{Timer, now, wall};
 use crate::base::findings::{Code, Finding, Findings, Kind, Publisher};
 use crate::base::observed::AnnouncerState;
@@ -49,6 +49,8 @@ const COUNT_REST_FACTOR: u32 = 20;
 /// What the task is built from.
 pub(in crate::controller) struct Inputs {
     pub(in crate::controller) config: KeepConnectionsConfig,
+    /// Whether replies depend on the rules of `--symmetricReturnPath`, which end with the process.
+    pub(in crate::controller) has_return_path: bool,
     pub(in crate::controller) node: String,
     pub(in crate::controller) api: Endpoints,
     /// The Lease with this node's record.
@@ -61,6 +63,8 @@ pub(in crate::controller) struct Inputs {
     pub(in crate::controller) nodes: Receiver<NodeAddresses>,
     pub(in crate::controller) inventory: Receiver<Option<Arc<Inventory>>>,
     pub(in crate::controller) effects: Sender<Effects>,
+    /// The addresses that have left this node, but whose replies it still sends.
+    pub(in crate::controller) carried: Sender<BTreeSet<IpAddr>>,
     pub(in crate::controller) findings: Publisher,
 }
 
@@ -76,7 +80,7 @@ struct Task {
     moves: Receiver<Moves>,
     applied: Sender<u64>,
     records: Receiver<Records>,
-    record: Sender<Option<Record>>,
+    record: Sender<Option<Desired>>,
     ledger: Ledger,
     kernel: Kernel,
     /// The Services as last seen, and those of them that keep connections under ECMP.
@@ -113,7 +117,7 @@ pub(super) fn spawn(tasks: &mut Tasks, mut inputs: Inputs, moves: Receiver<Moves
         let mut exit = moves.clone();
         tokio::select! {
             () = lists => {}
-            Ok(moves) = exit.wait_for(|moves| moves.is_exiting) => {
+            Ok(moves) = exit.wait_for(Moves::is_exiting) => {
                 applied.set(moves.serial);
                 return std::future::pending().await;
             }
@@ -184,31 +188,41 @@ impl Task {
         self.ledger.follow(wall_now(), &moves.entries);
         let kept = self.kept_addresses(&moves);
         self.ledger.update(wall_now(), &kept);
-        if moves.is_exiting && !self.is_exiting {
+        if moves.is_exiting() && !self.is_exiting {
             self.is_exiting = true;
             self.ledger.settle();
             self.count = self.start_count(&kept);
         }
-        if self.count.is_none()
-            && !self.kernel.has_failed()
-            && (now() >= self.next_count || self.ledger.needs_count(wall_now()))
-        {
+        let is_due = !self.is_exiting && now() >= self.next_count;
+        if self.count.is_none() && !self.kernel.has_failed() && (is_due || self.ledger.needs_count(wall_now())) {
             self.count = self.start_count(&kept);
         }
 
-        let routing = self.route(&kept);
-        self.kernel.apply(&routing, self.ledger.is_relied_on(wall_now())).await?;
+        let retention = self.retention(&kept);
+        let is_finished = self.is_exiting && self.count.is_none() && retention.is_none();
+        let routing = if is_finished { Routing::default() } else { self.route(&kept) };
+        self.kernel.apply(&routing, retention).await?;
         if self.kernel.has_failed() {
             self.ledger.abandon();
         }
-        let carried = self.ledger.carried(wall_now());
-        let is_published = self.count.is_none() && records::suffices(&self.ledger.stored, &carried);
-        self.record.set(Some(Record { node: self.inputs.node.clone(), addresses: carried }));
+        let addresses = if is_finished { Carried::new() } else { self.ledger.carried(wall_now()) };
+        let record = Record { node: self.inputs.node.clone(), addresses };
+        let desired = Desired { record, is_urgent: self.ledger.has_abandoned(wall_now()) };
+        let is_published = self.count.is_none() && desired.can_wait(&self.ledger.stored);
+        self.record.set(Some(desired));
         if is_published || !self.is_exiting {
             self.applied.set(moves.serial);
         }
         self.report(&routing);
         Ok(!kept.is_empty() || self.kernel.has_prompts())
+    }
+
+    /// How long the tunnel has to stay open if the process exits now.
+    fn retention(&self, kept: &BTreeMap<IpAddr, Kept>) -> Option<Duration> {
+        if self.inputs.has_return_path || !self.ledger.is_relied_on(wall_now()) {
+            return None;
+        }
+        kept.values().map(|kept| kept.limit).max()
     }
 
     fn read_records(&mut self) {
@@ -243,8 +257,8 @@ impl Task {
             self.ecmp_services.iter().filter_map(|name| verdicts.get(name)).flat_map(|verdict| &verdict.addresses),
         );
         let announcer = self.inputs.announcer.get();
-        addresses.retain(|address| !moves.is_cut_off(&self.inputs.node, *address, &announcer));
-        addresses.into_iter().filter_map(|address| Some((address, self.kept(address, moves.is_exiting)?))).collect()
+        addresses.retain(|address| !moves.has_fault(&self.inputs.node, *address, &announcer));
+        addresses.into_iter().filter_map(|address| Some((address, self.kept(address, moves.lifecycle)?))).collect()
     }
 
     /// Whether a router may send the address's traffic here. A BGPAdvertisement can cover it with a shorter prefix.
@@ -266,18 +280,45 @@ impl Task {
     }
 
     /// Only the TCP ports of Services are kept, so the API server's clients are reset even at a shared address.
-    fn kept(&self, address: IpAddr, is_exiting: bool) -> Option<Kept> {
-        let mut kept = Kept { ports: BTreeSet::new(), limit: Duration::ZERO, announcement: Announcement::Placed };
+    fn kept(&self, address: IpAddr, lifecycle: Lifecycle) -> Option<Kept> {
+        let mut kept = Kept {
+            ports: BTreeSet::new(),
+            clients: BTreeMap::new(),
+            limit: Duration::ZERO,
+            announcement: Announcement::Placed,
+            can_carry: false,
+        };
         for verdict in self.keeping_services(address) {
-            let tcp_ports = verdict.request.ports.iter().filter(|port| i32::from(port.number()) == libc::IPPROTO_TCP);
-            kept.ports.extend(tcp_ports.map(|port| port.port));
+            let request = &verdict.request;
+            // As in kube-proxy, the ranges of one family do not restrict the other.
+            let ranges = request.source_ranges.iter().filter(|range| range.is_ipv4() == address.is_ipv4());
+            let clients: BTreeSet<IpNetwork> = ranges.copied().collect();
+            for port in request.ports.iter().filter(|port| i32::from(port.number()) == libc::IPPROTO_TCP) {
+                kept.ports.insert(port.port);
+                if !clients.is_empty() {
+                    kept.clients.insert(port.port, clients.clone());
+                }
+            }
             kept.limit = kept.limit.max(limit(verdict, self.inputs.config.limit));
+            kept.can_carry |= !request.is_local || verdict.has_local_endpoint;
             if verdict.nodes == Nodes::All {
-                let is_advertised_here = !is_exiting && self.is_advertised(address);
+                let is_advertised_here = lifecycle != Lifecycle::Exiting && self.is_advertised(address);
                 kept.announcement = Announcement::Ecmp { is_advertised_here };
             }
         }
+
+        let is_withdrawn = kept.announcement == Announcement::Ecmp { is_advertised_here: false };
+        if is_withdrawn && lifecycle == Lifecycle::Running && self.ledger.is_serving(address) && self.is_disconnected()
+        {
+            kept.can_carry = false;
+        }
         if kept.ports.is_empty() { None } else { Some(kept) }
+    }
+
+    /// Whether all BGP sessions are down.
+    fn is_disconnected(&self) -> bool {
+        let peers = self.inputs.peers.get();
+        !peers.is_empty() && !peers.values().any(PeerStatus::established)
     }
 
     fn route(&self, kept: &BTreeMap<IpAddr, Kept>) -> Routing {
@@ -365,6 +406,8 @@ impl Task {
         connections.deadlines = self.deadlines(&connections.carried);
         self.inputs.effects.update(|effects| effects.connections = connections);
 
+        self.inputs.carried.set(self.ledger.draining(now).map(|(address, _)| address).collect());
+
         let Inputs { node: own, config, .. } = &self.inputs;
         let mut findings = Findings::new();
         for node in &routing.unreachable {
@@ -372,8 +415,10 @@ impl Task {
                 "its open connections are reset after a move, because {own} cannot reach it through the tunnel"
             );
             let remedy = format!(
-                "if it is running, allow UDP port {}, IP fragments and ICMP echo between the Nodes' addresses",
-                config.port
+                "if it is running, allow UDP port {}, IP fragments and ICMP echo between the Nodes' addresses, and all \
+                 packets that enter or leave the interface {}",
+                config.port,
+                relay::NAME
             );
             findings.insert(Finding::warning(UNREACHABLE, Kind::Node.named(node), cause, remedy));
         }

@@ -193,8 +193,10 @@ impl Driver {
         let lease = self.services_lease();
         let actions = self.poll(inventory, lease);
         self.setup.channels.connections.follow(self.placer.agent.plan(), self.placer.profile());
-        if matches!(stage, ShutdownStage::Stop | ShutdownStage::Release) {
-            self.setup.channels.connections.exit();
+        match stage {
+            ShutdownStage::Run => {}
+            ShutdownStage::HandOver => self.setup.channels.connections.stop(),
+            ShutdownStage::Stop | ShutdownStage::Release => self.setup.channels.connections.exit(),
         }
         let deadline = actions.deadline;
         let is_holder = lease.term.is_some();

@@ -260,7 +260,7 @@ impl Placer {
         let membership = self.agent.membership();
         let cannot_write = self.agent.failure().is_some() || self.profile.is_none() || membership.is_taken();
         let is_revoked = membership.stored_state() == Some(MemberState::Revoked);
-        (is_revoked && !awaits_connections) || cannot_write
+        (is_revoked || cannot_write) && !awaits_connections
     }
 
     fn has_valid_membership(&self, now: Instant) -> bool {

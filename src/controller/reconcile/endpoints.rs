@@ -35,6 +35,8 @@ pub(in crate::controller) struct SliceSummary {
     is_serving: bool,
     /// The nodes with ready endpoints or, if there are none, with serving ones.
     nodes: Box<[NodeEndpoints]>,
+    /// The other nodes with serving endpoints.
+    terminating: Box<[Box<str>]>,
     servers: Box<[IpAddr]>,
 }
 
@@ -55,12 +57,14 @@ impl SliceSummary {
     pub(in crate::controller) fn counted(name: String, readiness: &Readiness, count: impl Fn(&str) -> u32) -> Self {
         let nodes =
             readiness.nodes().iter().map(|node| NodeEndpoints { node: node.as_str().into(), count: count(node) });
+        let terminating = readiness.serving.difference(readiness.nodes()).map(|node| node.as_str().into());
         Self {
             name: name.into(),
             is_v6: readiness.is_v6,
             is_ready: readiness.is_ready,
             is_serving: readiness.is_serving,
             nodes: nodes.collect(),
+            terminating: terminating.collect(),
             servers: readiness.servers.iter().copied().collect(),
         }
     }
@@ -97,6 +101,15 @@ impl EndpointCache {
             }
         }
         joined
+    }
+
+    /// Whether a node has a ready endpoint of a Service, or one that is terminating and still serving.
+    pub(super) fn is_serving_on(&self, service: &ObjectName, node: &str) -> bool {
+        let mut slices = self.slices.get(service).into_iter().flatten();
+        slices.any(|slice| {
+            let mut nodes = slice.nodes.iter().map(|entry| &entry.node).chain(&slice.terminating);
+            nodes.any(|other| other.eq_ignore_ascii_case(node))
+        })
     }
 
     /// The number of ready endpoints of one family that a Service has on a node.

@@ -94,6 +94,7 @@ impl ServiceCache {
             evidence: Evidence { unannounced: self.unannounced(request, &admitted, &claims), joined },
             is_status_wrong: status == StatusState::Outdated && !awaits_binding,
             is_served_here: !served.is_empty() && is_bound,
+            has_local_endpoint: request.is_local && self.endpoints.is_serving_on(name, &self.host.node),
             needs_address: self.needs_address(name, request, applicant, &addresses),
             awaits_cleanup: request.awaits_cleanup && self.config.pool.is_some(),
             addresses,

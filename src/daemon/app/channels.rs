@@ -1,6 +1,7 @@
 //! Hands each component the subscriptions that it reads.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use super::announcing::AnnouncerHandles;
@@ -130,8 +131,9 @@ impl Channels {
         }
     }
 
-    pub(super) fn for_return_path(&self) -> return_path::Subscriptions {
+    pub(super) fn for_return_path(&self, carried: publish::Receiver<BTreeSet<IpAddr>>) -> return_path::Subscriptions {
         return_path::Subscriptions {
+            carried,
             facts: self.facts.clone(),
             announcer: self.announcer.clone(),
             links: self.links.clone(),

@@ -66,7 +66,7 @@ pub(super) async fn start_components(
     // The inputs of ownership: the addresses of Services, this node's health and drain state, and the lease store.
     let mut controller =
         controller::task::start(tasks, &config, api, nodes, channels.for_controller(&facts), &interface);
-    let return_path = start_return_path(tasks, &config, &channels, &interface);
+    let return_path = start_return_path(tasks, &config, &channels, &controller, &interface);
     let conditions = monitor::watch(tasks, &config, controller.listed(), channels.for_health(), &interface);
     tasks.spawn("draining", drain::run(drain_control.drains(), speaker.clone(), drained));
     let (store, member) = store::open(tasks, &config, api, &channels.vips, is_clean)?;
@@ -127,12 +127,14 @@ fn start_return_path(
     tasks: &mut Tasks,
     config: &Config,
     channels: &Channels,
+    controller: &controller::task::ControllerOutputs,
     interface: &str,
 ) -> Option<return_path::Handle> {
     if !config.symmetric_return_path {
         return None;
     }
-    Some(return_path::start(tasks, channels.for_return_path(), interface, config.egress.fwmark_mask))
+    let inputs = channels.for_return_path(controller.carried.subscribe());
+    Some(return_path::start(tasks, inputs, interface, config.egress.fwmark_mask))
 }
 
 /// Starts the event history and the status endpoints.

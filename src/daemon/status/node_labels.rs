@@ -382,6 +382,7 @@ mod tests {
             refusals: Vec::new(),
             is_status_wrong: false,
             is_served_here: true,
+            has_local_endpoint: false,
             needs_address: false,
         }
     }

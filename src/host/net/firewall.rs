@@ -1,7 +1,8 @@
 //! nftables tables for the Service port filter, the load balancer's redirect, the return path, egress and the relay.
 //!
 //! Each table is owned by a netlink socket (`NFT_TABLE_F_OWNER`, Linux 5.12), so the kernel removes it when the process
-//! exits and `nft flush ruleset` leaves it alone. Only the egress guard and parts of the relay have no owner.
+//! exits and `nft flush ruleset` leaves it alone. Only the egress guard and what the relay leaves for the next process
+//! have no owner.
 
 mod batch;
 mod egress;
@@ -10,6 +11,7 @@ mod relay;
 mod return_path;
 mod rules;
 mod sets;
+mod tunnel;
 
 use std::collections::BTreeSet;
 use std::io::{self, ErrorKind};

@@ -42,3 +42,11 @@ pub(super) fn ignore_missing(result: io::Result<()>) -> io::Result<()> {
         result => result,
     }
 }
+
+/// Treats the creation of an object that exists as a success.
+pub(super) fn ignore_existing(result: io::Result<()>) -> io::Result<()> {
+    match result {
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
+        result => result,
+    }
+}

@@ -3,6 +3,8 @@
 //! Such an interface carries IP packets without an Ethernet header, and each route names its remote node. There are no
 //! neighbor or forwarding entries.
 
+mod gate;
+
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -16,6 +18,7 @@ use rtnetlink::packet_route::route::{
     RouteLwTunnelEncap, RouteMessage, RouteProtocol, RouteType,
 };
 
+pub(super) use self::gate::ADMITTED;
 use super::interface::{link_lookup, set_ipv4_option};
 use super::ip_version::IpVersion;
 use super::mark::PROTOCOL;
@@ -23,7 +26,7 @@ use super::netlink::Socket;
 use super::step::ignore_missing;
 
 /// What the kernel needs for a tunnel, as shown in errors.
-pub(super) const REQUIRES: &str = "the module vxlan and CONFIG_LWTUNNEL";
+pub(super) const REQUIRES: &str = "CONFIG_LWTUNNEL and the modules vxlan, sch_ingress and cls_bpf";
 /// From linux/ip.h.
 const IPV4_DEVCONF_RP_FILTER: u16 = 8;
 /// Loose mode is the highest value, so it overrides `all.rp_filter`.
@@ -74,11 +77,12 @@ impl Device {
         socket.create(NewLink(link))
     }
 
-    /// Sets the address, the reverse-path filter and the MTU, and brings the interface up. Returns its index.
+    /// Sets the [`gate`], the address, the reverse-path filter and the MTU, and brings the interface up. Returns its index.
     ///
     /// The main table routes no packet's source through the tunnel, so a strict reverse-path filter would drop them all.
     pub(super) fn configure(self, socket: &mut Socket, mtu: u16) -> io::Result<u32> {
         let index = self.index(socket)?;
+        gate::install(socket, index)?;
 
         let mut address = AddressMessage::default();
         address.header.family = AddressFamily::Inet;

@@ -32,6 +32,7 @@ const PREREQUISITES: &[(&str, Prerequisite)] = &[
     ("82-metallb-migration", Prerequisite::Metallb),
     ("82-metallb-upgrade", Prerequisite::Release(Release::Format4)),
     ("82-metallb-vrf", Prerequisite::Machine),
+    ("83-connections-upgrade", Prerequisite::Release(Release::Latest)),
 ];
 
 /// Slow scenarios of the second tier. It also has those with any prerequisite but the latest release.
@@ -82,7 +83,11 @@ const SECOND_TIER: &[&str] = &[
     "83-connections-link",
     "83-connections-metallb",
     "83-connections-metallb-ecmp",
+    "83-connections-mtu",
+    "83-connections-pods",
     "83-connections-racks",
+    "83-connections-return-path",
+    "83-connections-upgrade",
     "90-alerts",
     "90-pages",
 ];

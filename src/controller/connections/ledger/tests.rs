@@ -22,6 +22,8 @@ struct Cluster {
     advertising: BTreeSet<u8>,
     /// The nodes that have no connection.
     idle: BTreeSet<u8>,
+    /// The nodes whose pod has failed.
+    podless: BTreeSet<u8>,
     dead: BTreeSet<Hop>,
 }
 
@@ -35,6 +37,7 @@ impl Cluster {
             entries: Map::new(),
             advertising: none(),
             idle: none(),
+            podless: none(),
             dead: BTreeSet::new(),
         }
     }
@@ -46,10 +49,9 @@ impl Cluster {
             announcement = Announcement::Placed;
             addresses = self.ledgers[&number].addresses(self.now);
         }
-        addresses
-            .into_iter()
-            .map(|address| (address, Kept { ports: [80].into(), limit: LIMIT, announcement }))
-            .collect()
+        let can_carry = !self.podless.contains(&number);
+        let kept = Kept { ports: [80].into(), clients: BTreeMap::new(), limit: LIMIT, announcement, can_carry };
+        addresses.into_iter().map(|address| (address, kept.clone())).collect()
     }
 
     fn advance(&mut self, duration: Duration) {
@@ -214,4 +216,39 @@ fn with_ecmp_each_node_reaches_all_others_up_to_the_limit() {
     cluster.advertising.extend(0..18);
     cluster.advance(Duration::ZERO);
     assert_eq!(cluster.routing(0).crowded, [VIP]);
+}
+
+#[test]
+fn a_node_whose_pod_fails_before_or_after_the_move_is_no_carrier() {
+    let mut cluster = Cluster::new(3);
+    cluster.podless.insert(0);
+    cluster.hand_over(0, 1);
+    assert_eq!(cluster.ledgers[&0].draining(cluster.now).count(), 0);
+    cluster.hand_over(1, 2);
+    cluster.advance(RECORD_DELAY);
+    assert_eq!(cluster.visited(2), [1, 2].into());
+
+    let ledger = cluster.ledgers.get_mut(&1).unwrap();
+    ledger.stored = ledger.carried(cluster.now);
+    assert!(!ledger.has_abandoned(cluster.now));
+    cluster.podless.insert(1);
+    cluster.advance(Duration::ZERO);
+    assert!(cluster.ledgers[&1].has_abandoned(cluster.now));
+
+    // A new pod does not have the connections.
+    cluster.podless.clear();
+    cluster.advance(Duration::ZERO);
+    assert_eq!(cluster.visited(2), [2].into());
+}
+
+#[test]
+fn with_ecmp_a_tunnel_is_left_only_while_another_node_advertises() {
+    let mut cluster = Cluster::new(2);
+    cluster.advertising.extend(0..2);
+    cluster.advance(Duration::ZERO);
+    for (number, is_relied_on) in [(0, true), (1, false)] {
+        cluster.advertising.remove(&number);
+        cluster.advance(Duration::ZERO);
+        assert_eq!(cluster.ledgers[&number].is_relied_on(cluster.now), is_relied_on);
+    }
 }

@@ -280,6 +280,7 @@ fn verdict(name: &str, created: i64) -> ServiceVerdict {
         refusals: Vec::new(),
         is_status_wrong: false,
         is_served_here: false,
+        has_local_endpoint: false,
         needs_address: false,
     }
 }

@@ -141,10 +141,20 @@ impl Batch {
     }
 
     /// Adds a set that exactly one rule must use, and that is deleted with it. Returns its name.
+    ///
+    /// It must not be empty, because `nft` cannot load its own listing of such a set.
     pub(super) fn add_anonymous_set(&mut self, key: KeyType, elements: impl Iterator<Item = Vec<u8>>) -> String {
-        let name = format!("__set{}", rand::random::<u32>());
+        let name = anonymous_name();
         let flags = SetAttribute::Flags(SetFlags::Anonymous | SetFlags::Constant);
         self.add_set_with(&name, key, [flags], elements.map(|key| vec![element_key(&key)]));
+        name
+    }
+
+    /// Like [`Self::add_anonymous_set`], for ranges that do not overlap.
+    pub(super) fn add_anonymous_interval_set(&mut self, key: KeyType, intervals: &[Interval]) -> String {
+        let name = anonymous_name();
+        let flags = SetAttribute::Flags(SetFlags::Anonymous | SetFlags::Constant | SetFlags::Interval);
+        self.add_set_with(&name, key, [flags], interval_elements(intervals));
         name
     }
 
@@ -199,12 +209,7 @@ impl Batch {
 
     /// Adds a set of ranges, which must not overlap.
     pub(super) fn add_interval_set(&mut self, name: &str, key: KeyType, intervals: &[Interval]) {
-        let elements = intervals.iter().flat_map(|interval| {
-            let start = vec![element_key(&interval.first)];
-            let end = interval.end.as_deref().map(interval_end);
-            std::iter::once(start).chain(end)
-        });
-        self.add_set_with(name, key, [SetAttribute::Flags(SetFlags::Interval)], elements);
+        self.add_set_with(name, key, [SetAttribute::Flags(SetFlags::Interval)], interval_elements(intervals));
     }
 
     fn add_set_with(
@@ -282,7 +287,19 @@ pub(super) fn element_dump(family: NetfilterProtoFamily, table: &str, set: &str)
 
 /// The lifetime of a set's elements, which the kernel takes in milliseconds.
 fn timeout(lifetime: Duration) -> SetAttribute {
-    SetAttribute::Timeout(lifetime.as_secs() * 1000)
+    SetAttribute::Timeout(u64::try_from(lifetime.as_millis()).unwrap_or(u64::MAX))
+}
+
+fn anonymous_name() -> String {
+    format!("__set{}", rand::random::<u32>())
+}
+
+fn interval_elements(intervals: &[Interval]) -> impl Iterator<Item = Vec<SetElementAttribute>> {
+    intervals.iter().flat_map(|interval| {
+        let start = vec![element_key(&interval.first)];
+        let end = interval.end.as_deref().map(interval_end);
+        std::iter::once(start).chain(end)
+    })
 }
 
 fn interval_end(key: &[u8]) -> Vec<SetElementAttribute> {

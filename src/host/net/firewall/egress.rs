@@ -22,6 +22,7 @@ use super::expr::{
     snat_to, snat_to_itself, update_set, verdict,
 };
 use super::sets::{add_addresses, add_networks, add_ports, family_set_name};
+use super::tunnel::{ACCEPTED, add_gate_chains, admit};
 use super::{AFTER_DNAT, Firewall, POSTROUTING, PREROUTING};
 use crate::host::net::egress::{GUARD_LIFETIME, NAME, Plan, Policy, Route, SENDER_LIFETIME};
 use crate::host::net::fwmark::{EgressMark, MarkMask};
@@ -34,15 +35,11 @@ use crate::wire::udp::UDP;
 const BEFORE_MASQUERADING: i32 = libc::NF_IP_PRI_NAT_SRC - 10;
 /// Runs after all source NAT, so that it sees the address with which a packet leaves.
 const AFTER_SNAT: i32 = libc::NF_IP_PRI_NAT_SRC + 10;
-/// Only the confirmation of conntrack entries comes later.
-const AFTER_ALL_FILTERS: i32 = libc::NF_IP_PRI_LAST - 1;
 /// `IPS_DST_NAT`: the conntrack status bit of a connection whose destination was translated.
 pub(super) const DNAT: u32 = 0x20;
 
 // The names of the chains that only this table has.
 const INPUT: &str = "input";
-/// Sees only the packets that every filter has accepted.
-const ACCEPTED: &str = "accepted";
 const FORWARD: &str = "forward";
 /// The sets of nodes whose tunnel packets have recently arrived.
 const SENDERS: &str = "senders";
@@ -78,7 +75,7 @@ impl Firewall {
             }
             if let Some(port) = plan.tunnel_port {
                 protect_tunnel(batch, &plan.nodes, port, mtu);
-                record_senders(batch, port);
+                admit_senders(batch, port);
             }
         })
     }
@@ -237,13 +234,13 @@ fn max_segment_size(family: IpVersion, mtu: u16) -> u16 {
     mtu.saturating_sub(family.header_length() + TCP_HEADER)
 }
 
-/// Remembers the sources of the tunnel packets that no chain has dropped.
-fn record_senders(batch: &mut Batch, port: u16) {
-    batch.add_chain(ACCEPTED, ChainType::Filter, LocalIn, AFTER_ALL_FILTERS);
+/// Admits the tunnel packets that no chain has dropped, and remembers their sources.
+fn admit_senders(batch: &mut Batch, port: u16) {
+    add_gate_chains(batch, NAME);
     for family in IpVersion::ALL {
         let set = family_set_name(SENDERS, family);
         batch.add_dynamic_set(&set, KeyType::address(family), SENDER_LIFETIME);
-        batch.add_rule(ACCEPTED, [to_tunnel_port(family, port), update_set(&set, &[Field::Source(family)])]);
+        batch.add_rule(ACCEPTED, [to_tunnel_port(family, port), admit(), update_set(&set, &[Field::Source(family)])]);
     }
 }
 

@@ -33,7 +33,6 @@ const NFTA_EXTHDR_OP: u16 = 6;
 const NFTA_EXTHDR_SREG: u16 = 7;
 const NFT_EXTHDR_OP_TCPOPT: u32 = 1;
 const NFTA_DUP_SREG_ADDR: u16 = 1;
-const NFTA_DUP_SREG_DEV: u16 = 2;
 const NFTA_REJECT_TYPE: u16 = 1;
 const NFTA_CT_DREG: u16 = 1;
 const NFTA_CT_KEY: u16 = 2;
@@ -121,6 +120,10 @@ pub(super) enum Field {
     Ttl(IpVersion),
     /// `th sport`
     SourcePort,
+    /// `icmp type` or `icmpv6 type`
+    IcmpType,
+    /// `icmp code` or `icmpv6 code`
+    IcmpCode,
     /// `tcp flags`
     TcpFlags,
     /// `ip daddr` or `ip6 daddr`
@@ -210,6 +213,8 @@ impl Field {
                 load_payload(register, libc::NFT_PAYLOAD_NETWORK_HEADER, IPV6_HOP_LIMIT_OFFSET, 1)
             }
             Self::SourcePort => transport(0, PORT_LENGTH),
+            Self::IcmpType => transport(0, 1),
+            Self::IcmpCode => transport(1, 1),
             Self::TcpFlags => transport(TCP_FLAGS_OFFSET, TCP_FLAGS_LENGTH),
             Self::Destination(IpVersion::V4) => address(IPV4_DESTINATION_OFFSET),
             Self::Destination(IpVersion::V6) => address(IPV6_DESTINATION_OFFSET),
@@ -282,13 +287,13 @@ pub(super) fn update_set(set: &str, fields: &[Field]) -> Statement {
     [load_all(fields), vec![Expressions::Other { expression_type: "dynset".to_owned(), attributes }]].concat()
 }
 
-/// `dup to GATEWAY device INDEX`, in a table of the gateway's family. In prerouting it decrements the copy's TTL.
-pub(super) fn duplicate_to(gateway: IpAddr, index: u32) -> Statement {
-    let device = u32::from(REGISTER) + IPV6_ADDRESS_LENGTH / REGISTER_LENGTH;
-    let attributes = vec![be32(NFTA_DUP_SREG_ADDR, REGISTER.into()), be32(NFTA_DUP_SREG_DEV, device)];
+/// `dup to GATEWAY`, in a table of the gateway's family. In prerouting it decrements the copy's TTL.
+///
+/// It names no device, because a saved ruleset could then be loaded only while that device exists.
+pub(super) fn duplicate_to(gateway: IpAddr) -> Statement {
+    let attributes = vec![be32(NFTA_DUP_SREG_ADDR, REGISTER.into())];
     vec![
         immediate(REGISTER, DataAttribute::Value(octets(gateway))),
-        immediate(device.into(), data(index)),
         Expressions::Other { expression_type: "dup".to_owned(), attributes },
     ]
 }
@@ -299,8 +304,19 @@ pub(super) fn reset() -> Statement {
     vec![Expressions::Other { expression_type: "reject".to_owned(), attributes }]
 }
 
-/// `ip ttl set TTL` or `ip6 hoplimit set TTL`, for a TCP segment.
-pub(super) fn set_tcp_ttl(family: IpVersion, ttl: u8) -> Statement {
+/// `notrack`
+pub(super) fn untrack() -> Statement {
+    vec![Expressions::Other { expression_type: "notrack".to_owned(), attributes: Vec::new() }]
+}
+
+/// `meta mark set VALUE`
+pub(super) fn set_packet_mark(value: u32) -> Statement {
+    let store = Expressions::Meta(vec![Meta::Key(MetaKey::Mark), Meta::SourceRegister(REGISTER)]);
+    vec![immediate(REGISTER, data(value)), store]
+}
+
+/// `ip ttl set TTL` or `ip6 hoplimit set TTL`, for a packet of this `protocol`.
+pub(super) fn set_ttl(family: IpVersion, protocol: u8, ttl: u8) -> Statement {
     let mut write =
         vec![Payload::SourceRegister(REGISTER), Payload::Base(libc::NFT_PAYLOAD_NETWORK_HEADER.cast_unsigned())];
     let value = match family {
@@ -308,7 +324,7 @@ pub(super) fn set_tcp_ttl(family: IpVersion, ttl: u8) -> Statement {
         IpVersion::V4 => {
             write.extend([Payload::Offset(IPV4_TTL_OFFSET), Payload::Len(2)]);
             write.extend([Payload::CsumType(ChecksumType::Inet), Payload::CsumOffset(IPV4_CHECKSUM_OFFSET)]);
-            vec![ttl, IPPROTO_TCP]
+            vec![ttl, protocol]
         }
         IpVersion::V6 => {
             write.extend([Payload::Offset(IPV6_HOP_LIMIT_OFFSET), Payload::Len(1)]);

@@ -48,7 +48,7 @@ pub(super) fn port_key(protocol: u8, port: u16) -> Vec<u8> {
 }
 
 /// The address ranges of the networks. The kernel rejects overlapping ranges, so they are merged.
-fn intervals(family: IpVersion, networks: &BTreeSet<IpNetwork>) -> Vec<Interval> {
+pub(super) fn intervals(family: IpVersion, networks: &BTreeSet<IpNetwork>) -> Vec<Interval> {
     let of_family = networks.iter().filter(|network| IpVersion::of(network.ip()) == family);
     let ranges: BTreeSet<(u128, u128)> = of_family.copied().map(address_range).collect();
 

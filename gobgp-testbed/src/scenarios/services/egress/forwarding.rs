@@ -20,6 +20,7 @@ use crate::parts::pods::{Pod, set_ready_endpoints};
 use crate::parts::prometheus::wait_alert;
 use crate::parts::service::Service;
 use crate::parts::source_server::{self, Flow, PORT};
+use crate::parts::tunnel::expect_closed_by_filter;
 use crate::process::Process;
 use crate::scenarios::TIMEOUT;
 use crate::scenarios::expect::{NetworkChange, print_timing};
@@ -91,8 +92,12 @@ pub(in crate::scenarios::services) fn from_all_nodes(cluster: &mut Cluster) -> R
     wait_clean(cluster.site.node(SPARE_NODE)?, &["table inet vipcast-egress"])?;
     wait_sources(&remote_pod, fixture.vips)?;
 
-    // The next process removes what a killed one left, if no Service needs it.
+    // A reload of the host's firewall deletes the guard.
     forwarder.kill();
+    n3.nft("delete table inet vipcast-egress")?;
+    expect_closed_by_filter(&cluster.site.lab, &n3, REMOTE_NODE, "vipcast-egress", TUNNEL_PORT)?;
+
+    // The next process removes what a killed one left, if no Service needs it.
     web.delete()?;
     cluster.site.lab.power_on_all()?;
     for number in 1..=3 {

@@ -3,7 +3,7 @@
 //! The tunnel has no authentication, and whoever gets a packet through it sends from the Service's address. The nodes
 //! therefore filter it by the outer and the inner addresses.
 
-use std::net::{IpAddr, Ipv4Addr, UdpSocket};
+use std::net::{IpAddr, SocketAddrV4};
 use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
@@ -14,8 +14,8 @@ use crate::host::Host;
 use crate::lab::{Net, node_address};
 use crate::parts::egress::{EgressFixture, server};
 use crate::parts::pods::Pod;
-use crate::parts::probe::internet_checksum;
 use crate::parts::source_server::PORT;
+use crate::parts::tunnel;
 use crate::scenarios::TIMEOUT;
 use crate::scenarios::expect::{NetworkChange, neighbor_host};
 use crate::wait;
@@ -74,48 +74,5 @@ fn send_tunnelled(sender: &Host, tunnel_ip: IpAddr, inner_source: &Pod) -> Resul
     let ([IpAddr::V4(pod_ip), _], [IpAddr::V4(server_ip), _]) = (inner_source.addresses, server()) else {
         bail!("the first address of the pod or of the server is not IPv4");
     };
-    let payload = [vxlan_gpe_header(), ipv4_header(pod_ip, server_ip), empty_udp_datagram()].concat();
-    sender.in_namespace(|| {
-        let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?;
-        socket.send_to(&payload, (tunnel_ip, TUNNEL_PORT))?;
-        Ok(())
-    })
-}
-
-/// The tunnel's header for an IPv4 packet.
-fn vxlan_gpe_header() -> Vec<u8> {
-    /// The VNI and the next protocol are present.
-    const FLAGS: u8 = 0x0c;
-    const NEXT_PROTOCOL_IPV4: u8 = 1;
-    /// The network identifier that vipcast's routes into the tunnel set.
-    const VNI: u32 = 118;
-
-    let [_, vni_high, vni_middle, vni_low] = VNI.to_be_bytes();
-    vec![FLAGS, 0, 0, NEXT_PROTOCOL_IPV4, vni_high, vni_middle, vni_low, 0]
-}
-
-/// The IPv4 header for [`empty_udp_datagram`].
-fn ipv4_header(source: Ipv4Addr, destination: Ipv4Addr) -> Vec<u8> {
-    /// Version 4, and a header of five 32-bit words.
-    const VERSION_AND_LENGTH: u8 = 0x45;
-    /// This header and that of UDP.
-    const TOTAL_LENGTH: u8 = 28;
-    const TTL: u8 = 64;
-    const PROTOCOL_UDP: u8 = 17;
-
-    // The type of service, the identification and the fragment offset are zero.
-    let fields = [VERSION_AND_LENGTH, 0, 0, TOTAL_LENGTH, 0, 0, 0, 0, TTL, PROTOCOL_UDP];
-    let addresses = [source.octets(), destination.octets()].concat();
-    let checksum = internet_checksum(&[&fields[..], &addresses].concat());
-    [&fields[..], &checksum, &addresses].concat()
-}
-
-/// A datagram to the server's port that consists of its header.
-fn empty_udp_datagram() -> Vec<u8> {
-    /// Any port will do, because nobody waits for the reply.
-    const SOURCE_PORT: u16 = 12345;
-    const LENGTH: u16 = 8;
-    const NO_CHECKSUM: u16 = 0;
-
-    [SOURCE_PORT, PORT, LENGTH, NO_CHECKSUM].map(u16::to_be_bytes).concat()
+    tunnel::send(sender, (tunnel_ip, TUNNEL_PORT).into(), pod_ip, SocketAddrV4::new(server_ip, PORT))
 }

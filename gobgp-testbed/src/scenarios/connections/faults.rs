@@ -1,0 +1,174 @@
+//! Forwarding with small MTUs, failed pods, a return path and an earlier release.
+
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail, ensure};
+
+use super::{
+    DOWNTIME, Fixture, LAN_VIPS, arp_spec, expect_alive, expect_no_state, expect_no_tunnel, expect_usable, keeping,
+    wait_metric,
+};
+use crate::cluster::Cluster;
+use crate::host::Host;
+use crate::lab::{CLIENT_HOST, Net};
+use crate::outcome::timing;
+use crate::parts::kubeproxy::ProxyMode;
+use crate::parts::pods::set_ready_endpoints;
+use crate::parts::release::Release;
+use crate::parts::router::RouterKind;
+use crate::parts::streams::{self, IdleStream};
+use crate::scenarios::TIMEOUT;
+use crate::scenarios::expect::{NetworkChange, print_timing, start_multipath_router};
+use crate::{clock, wait};
+
+pub(super) fn mtu(cluster: &mut Cluster) -> Result<()> {
+    let router = start_multipath_router(&mut cluster.site, RouterKind::Bird)?;
+    let mut fixture = Fixture::new(cluster, &LAN_VIPS, ProxyMode::Nftables)?;
+    fixture.filter = None;
+    fixture.start(cluster, arp_spec)?;
+    let on_n1 = fixture.open()?;
+    let mut idle = fixture.open_idle()?;
+    let direct = idle.iter_mut().map(fastest_upload).collect::<Result<Vec<_>>>()?;
+    fixture.roll_out(2)?;
+    expect_alive("a rollout", &[&on_n1])?;
+
+    let n2 = cluster.site.node(2)?;
+    let before = fragments(n2)?;
+    for (stream, direct) in idle.iter_mut().zip(direct) {
+        let forwarded = fastest_upload(stream)?;
+        print_timing("direct upload", direct);
+        print_timing("forwarded upload", forwarded);
+        timing!(forwarded <= direct * 2, "an upload takes {forwarded:?} instead of {direct:?}");
+    }
+    let created = fragments(n2)? - before;
+    ensure!(created == 0, "the uploads have caused {created} fragments");
+
+    // The errors about n1's replies pass n2 on their way.
+    fixture.roll_out(3)?;
+    let mut narrow_paths = Vec::new();
+    for client in [Net::Client.v4(CLIENT_HOST).to_string(), Net::Client.v6(CLIENT_HOST).to_string()] {
+        let route = format!("{client} dev {} mtu lock 1400", Net::Client.device());
+        narrow_paths.push(NetworkChange::ip(
+            router.host(),
+            &format!("route add {route}"),
+            &format!("route del {route}"),
+        )?);
+    }
+    expect_alive("a smaller MTU on the path to the client", &[&on_n1])?;
+    expect_usable(idle)
+}
+
+/// The shortest time for one block, which other load on the machine affects least.
+fn fastest_upload(stream: &mut IdleStream) -> Result<Duration> {
+    let mut fastest = Duration::MAX;
+    for _ in 0..30 {
+        let from = clock::now();
+        stream.upload()?;
+        fastest = fastest.min(clock::since(from));
+    }
+    Ok(fastest)
+}
+
+/// The number of IPv4 fragments that a node has created.
+fn fragments(node: &Host) -> Result<u64> {
+    let counters = node.exec("cat", &["/proc/net/snmp"])?;
+    let mut lines = counters.lines().map(str::split_whitespace);
+    let (names, values) = lines.next().zip(lines.next()).context("there are no IP counters")?;
+    let (_, value) = names.zip(values).find(|(name, _)| *name == "FragCreates").context("FragCreates is missing")?;
+    Ok(value.parse()?)
+}
+
+pub(super) fn pods(cluster: &mut Cluster) -> Result<()> {
+    start_multipath_router(&mut cluster.site, RouterKind::Bird)?;
+    let mut fixture = Fixture::new(cluster, &LAN_VIPS, ProxyMode::Nftables)?;
+    fixture.start(cluster, arp_spec)?;
+    fixture.roll_out(3)?;
+    fixture.roll_out(1)?;
+    wait::until("moves without connections to leave nothing", TIMEOUT, || expect_no_state(cluster))?;
+    let [pod1, pod2, pod3] = &fixture.pods[..] else { bail!("there are not three pods") };
+
+    // The owner's pod loses its network, and leaves the endpoints.
+    let streams = fixture.open()?;
+    pod1.host.ip("link set eth0 down")?;
+    set_ready_endpoints(&fixture.service, streams::PORT, &[pod2])?;
+    streams.wait_reset(TIMEOUT)?;
+    wait_metric(cluster.site.node(1)?, "vipcast_kept_connections 0")?;
+
+    // The same happens to a terminating pod after the move.
+    let streams = fixture.open()?;
+    fixture.roll_out(3)?;
+    expect_alive("a rollout", &[&streams])?;
+    pod2.host.ip("link set eth0 down")?;
+    set_ready_endpoints(&fixture.service, streams::PORT, &[pod3])?;
+    streams.wait_reset(TIMEOUT)?;
+
+    // Each stop moves the addresses, which have no connections.
+    fixture.set_ready(&[1, 2, 3])?;
+    for number in [3, 1, 2] {
+        fixture.stop(number)?;
+    }
+    expect_no_state(cluster)
+}
+
+pub(super) fn return_path(cluster: &mut Cluster) -> Result<()> {
+    start_multipath_router(&mut cluster.site, RouterKind::Bird)?;
+    let mut fixture = Fixture::new(cluster, &LAN_VIPS[..1], ProxyMode::Nftables)?;
+    // The preferred default route of each node leads nowhere.
+    let mut dead_ends = Vec::new();
+    for node in &cluster.site.lab.nodes {
+        dead_ends.push(NetworkChange::ip(node, "link add wan0 type veth peer name wan1", "link del wan0")?);
+        for command in [
+            "link set wan0 up",
+            "link set wan1 up",
+            "address add 10.83.0.2/24 dev wan0",
+            "route prepend default via 10.83.0.1",
+        ] {
+            node.ip(command)?;
+        }
+    }
+    fixture.start(cluster, |cluster, number| Ok(arp_spec(cluster, number)?.switch("symmetricReturnPath")))?;
+
+    let on_n1 = fixture.open()?;
+    fixture.roll_out(2)?;
+    wait::holds("the connections", DOWNTIME, || expect_alive("a rollout", &[&on_n1]))?;
+
+    let on_n2 = fixture.open()?;
+    fixture.set_ready(&[2, 3])?;
+    fixture.stop(2)?;
+    expect_no_tunnel(cluster.site.node(2)?)?;
+    on_n2.wait_reset(TIMEOUT)?;
+    expect_alive("the stop of another node", &[&on_n1])
+}
+
+pub(super) fn upgrade(cluster: &mut Cluster) -> Result<()> {
+    let release = Release::Latest.program()?;
+    start_multipath_router(&mut cluster.site, RouterKind::Bird)?;
+    let mut fixture = Fixture::new(cluster, &LAN_VIPS, ProxyMode::Nftables)?;
+    let by_default =
+        |cluster: &Cluster, number| arp_spec(cluster, number).map(|spec| spec.without("servicesKeepConnections"));
+    fixture.start(cluster, |cluster, number| by_default(cluster, number).map(|spec| spec.program(release.clone())))?;
+    let on_n1 = fixture.open()?;
+    fixture.roll_out(2)?;
+    let on_n2 = fixture.open()?;
+    fixture.set_ready(&[1, 2, 3])?;
+
+    // Each release forwards to the other.
+    for number in [1, 2] {
+        fixture.stop(number)?;
+        let spec = keeping(by_default(cluster, number)?).flag("kubeProxyHealthAddress", "off");
+        fixture.start_vipcast(cluster, number, spec)?;
+        wait::holds("the connections", DOWNTIME, || expect_alive("an upgrade", &[&on_n1, &on_n2]))?;
+    }
+    fixture.roll_out(3)?;
+    let on_n3 = fixture.open()?;
+    fixture.roll_out(1)?;
+    expect_alive("two rollouts between the releases", &[&on_n1, &on_n2, &on_n3])?;
+
+    fixture.stop(3)?;
+    let n3 = cluster.site.node(3)?.clone();
+    ensure!(expect_no_tunnel(&n3).is_err(), "the release has left no tunnel");
+    let spec = by_default(cluster, 3)?.flag("kubeProxyHealthAddress", "off");
+    fixture.start_vipcast(cluster, 3, spec)?;
+    wait::until("the tunnel to be removed", TIMEOUT, || expect_no_tunnel(&n3))?;
+    on_n3.wait_reset(TIMEOUT)
+}
