@@ -28,6 +28,7 @@ mod fabric;
 mod fast;
 mod files;
 mod flags;
+mod footprint;
 mod frozen;
 mod graceful_restart;
 mod graceful_shutdown;
@@ -139,6 +140,7 @@ fn all() -> impl Iterator<Item = &'static Scenario> {
         .chain(capabilities::CAPABILITIES)
         .chain(preflight::PREFLIGHT)
         .chain(migration::MIGRATION)
+        .chain(footprint::FOOTPRINT)
         .chain(image::IMAGE)
         .chain(last_resort::LAST_RESORT)
         .chain([&encodings::ENCODINGS, &sole_candidate::SOLE_CANDIDATE, &dns_names::NAMES, &resolver::RESOLVER])

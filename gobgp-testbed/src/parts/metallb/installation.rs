@@ -211,10 +211,12 @@ impl Installation {
     /// # Errors
     /// If the program is missing.
     pub fn start_speakers(&self, cluster: &Cluster) -> Result<Vec<Process>> {
-        for number in node_numbers() {
-            self.create_pod(&format!("speaker-n{number}"), SPEAKER_APP, number)?;
-        }
+        node_numbers().try_for_each(|number| self.create_speaker_pod(number))?;
         node_numbers().map(|number| spawn_speaker(cluster, number, &self.speaker_args)).collect()
+    }
+
+    pub(crate) fn create_speaker_pod(&self, number: u8) -> Result<()> {
+        self.create_pod(&format!("speaker-n{number}"), SPEAKER_APP, number)
     }
 
     /// Creates a Pod with the status of one that runs on node `number`.

@@ -15,6 +15,7 @@ pub(super) enum Prerequisite {
 }
 
 const PREREQUISITES: &[(&str, Prerequisite)] = &[
+    ("58-footprint-metallb", Prerequisite::Metallb),
     ("71-lan-vlan-on-bond", Prerequisite::Machine),
     ("72-fast-upgrade", Prerequisite::Release(Release::Format2)),
     ("75-fabric-upgrade", Prerequisite::Release(Release::Format3)),
