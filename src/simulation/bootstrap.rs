@@ -247,6 +247,24 @@ fn a_member_that_restarts_while_it_is_cut_off_does_not_serve() {
 }
 
 #[test]
+fn a_member_that_is_cut_off_while_it_serves_alone_yields_when_the_partition_heals() {
+    for seed in SEEDS {
+        let mut cluster = Cluster::new(seed, 3, 1);
+        cluster.bootstrap(0);
+        cluster.inject(FaultKind::DeadLink(0));
+        cluster.start([1, 2]);
+        cluster.run(JOIN);
+        let leader = cluster.owner();
+        assert_ne!(leader, 0, "seed {seed}");
+
+        cluster.heal(FaultKind::DeadLink(0));
+        cluster.run(JOIN);
+        cluster.expect(JOIN, &[&[leader]]);
+        cluster.expect_lease_holders(&[leader]);
+    }
+}
+
+#[test]
 fn a_host_that_does_not_respond_prevents_it_until_it_refuses() {
     for seed in SEEDS {
         let mut cluster = Cluster::new(seed, 3, 1);

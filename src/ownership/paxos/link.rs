@@ -135,13 +135,10 @@ impl Link {
         self.diagnostics.last_error()
     }
 
-    /// Tries the member's addresses in turn, and returns the first connection. Failing that, it returns a refusal, which
-    /// shows that the host is up, or else the last error.
+    /// Tries the member's addresses in turn, and returns the first connection.
     async fn connect(&self) -> Result<Connection> {
         let own_addresses = self.directory.of(&self.own.host);
-        // This is the result if the member has no address at all.
-        let mut last_error =
-            Error::new(ErrorKind::NotFound, "failed to resolve the host name; check --remotePeers (vip_peers) and DNS");
+        let mut errors = Vec::new();
         // An unreachable address must leave time for the member's other ones.
         let connect_timeout = REQUEST_TIMEOUT / ADDRESSES_PER_REQUEST;
         for address in self.directory.of(&self.member.host) {
@@ -150,16 +147,13 @@ impl Link {
             if let Some(source) = own_addresses.iter().find(|own| own.is_ipv4() == address.is_ipv4()) {
                 bind_source(&socket, *source)?;
             }
-            let error = match timeout(connect_timeout, socket.connect((address, self.member.port).into())).await {
+            match timeout(connect_timeout, socket.connect((address, self.member.port).into())).await {
                 Ok(Ok(stream)) => return self.handshake(stream).await,
-                Ok(Err(error)) => error,
-                Err(_) => ErrorKind::TimedOut.into(),
-            };
-            if last_error.kind() != ErrorKind::ConnectionRefused {
-                last_error = error;
+                Ok(Err(error)) => errors.push(error),
+                Err(_) => errors.push(ErrorKind::TimedOut.into()),
             }
         }
-        Err(last_error)
+        Err(connect_error(errors))
     }
 
     /// Starts TLS if the members share a key.
@@ -170,6 +164,15 @@ impl Link {
         let name = ServerName::try_from("vipcast").map_err(Error::other)?;
         Ok(framed(tls.connector.connect(name, stream).await?))
     }
+}
+
+/// Reduces the errors of a member's addresses to one. It is a refusal only if all have refused, because the member
+/// may listen on an address that did not answer.
+fn connect_error(errors: Vec<Error>) -> Error {
+    let error = errors.into_iter().max_by_key(|error| error.kind() != ErrorKind::ConnectionRefused);
+    error.unwrap_or_else(|| {
+        Error::new(ErrorKind::NotFound, "failed to resolve the host name; check --remotePeers (vip_peers) and DNS")
+    })
 }
 
 /// Binds `socket` to `source` and any port. A missing address is reported as the configuration error that it is.
@@ -248,4 +251,19 @@ fn check_clock_skew(member_micros: u64) -> Result<()> {
     let seconds = skew.as_secs();
     let direction = if member_micros > local_micros { "ahead of" } else { "behind" };
     Err(Error::other(format!("the member's clock is {seconds} s {direction} this node's; synchronise both with NTP")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_member_has_refused_only_if_all_its_addresses_have() {
+        use ErrorKind::{ConnectionRefused, NotFound, TimedOut};
+        let kind = |kinds: &[ErrorKind]| connect_error(kinds.iter().copied().map(Error::from).collect()).kind();
+        assert_eq!(kind(&[ConnectionRefused, ConnectionRefused]), ConnectionRefused);
+        assert_eq!(kind(&[ConnectionRefused, TimedOut]), TimedOut);
+        assert_eq!(kind(&[TimedOut, ConnectionRefused]), TimedOut);
+        assert_eq!(kind(&[]), NotFound);
+    }
 }

@@ -206,7 +206,7 @@ options! { ELECTION_ROWS:
              --leaderElection, it enables that election",
         )
         .kube_vip_between("v0.1.1", "v0.3.9")
-        .differs("not Raft, so vipcast and kube-vip members cannot be mixed; a minority never owns the VIP")
+        .differs("not Raft, so vipcast and kube-vip members cannot be mixed; a minority needs --startAsLeader to own the VIP")
         .file_key("election.localMember")
         .restart_with(reload::ELECTION);
 
