@@ -33,6 +33,9 @@ const MIN_VERIFY_INTERVAL: Duration = Duration::from_secs(2);
 const RECHECK_DELAY: Duration = Duration::from_millis(500);
 /// The delay after a cancelled request, which may still take effect.
 const CANCEL_DELAY: Duration = Duration::from_millis(200);
+/// The longest backoff of a leader that lacks an address. After a shared outage, it must notice the recovery within the
+/// 12 s for which it keeps the lease.
+const MAX_LEADER_DELAY: Duration = Duration::from_secs(8);
 /// A move takes at most two steps: unassign and assign.
 const MAX_STEPS: usize = 2;
 
@@ -315,7 +318,8 @@ impl<C: ElasticIpApi> ElasticIpSync<C> {
                 }
                 let holdings = self.holdings();
                 self.health.record_failed_round(now(), &text, &holdings);
-                retry_delay
+                let lacks_address = holdings.values().any(|holding| *holding == Holding::Unconfirmed);
+                if lacks_address { retry_delay.min(MAX_LEADER_DELAY) } else { retry_delay }
             }
         };
         self.log_failures();

@@ -93,8 +93,5 @@ fn expect_no_move_in_outage(cluster: &mut Cluster, metal: &Metal) -> Result<()> 
     }
 
     metal.set_faults(&[])?;
-    wait::until("a new leader to get the address", OUTAGE, || {
-        let leader = cluster.wait_leader(Duration::ZERO)?;
-        wait_assigned(cluster, metal, leader, Duration::ZERO).map(drop)
-    })
+    wait_assigned(cluster, metal, successor, OUTAGE).map(drop)
 }

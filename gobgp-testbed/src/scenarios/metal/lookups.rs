@@ -43,8 +43,11 @@ fn check_devices(site: &Site, metal: &Metal) -> Result<()> {
     expect_row(site, &spec.clone().flag("address", "10.88.0.41"), "ERROR", &["Elastic IP", "no IP reservation"])?;
     expect_row(site, &spec.clone().env("bgp_enable", "true"), "ERROR", &["Equinix Metal BGP", "BGP is not enabled"])?;
 
-    metal.rename_device(1, "renamed")?;
+    // The filter returns only the other device.
     metal.rename_device(2, "n1.production.example")?;
+    expect_row(site, &spec.clone().flag("nodeName", "n1"), "ok", &["Equinix Metal device", &device(1)])?;
+
+    metal.rename_device(1, "renamed")?;
     expect_row(site, &spec, "ERROR", &["no device in the project is named n1.test.example", "--metalDevice"])?;
     let requests = metal.requests();
     ensure!(requests.iter().all(|request| request.contains(" GET ")), "check has made a change: {requests:#?}");

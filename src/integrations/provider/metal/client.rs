@@ -103,11 +103,12 @@ impl Metal {
         }
         candidates.sort_by(|one, other| one.id.cmp(&other.id));
         candidates.dedup_by(|one, other| one.id == other.id);
+        candidates.retain(|candidate| candidate.is_strong_match(node));
         if let Ok(device) = find_device(&candidates, node) {
             return Ok(device);
         }
 
-        // The specification does not say that the filter ignores case. The error also lists the other devices.
+        // The specification does not say that the filter ignores case, so the whole list may have a better match.
         let devices = self.list_devices(project, "").await?;
         find_device(&devices, node)
             .map_err(|reason| MetalError::permanent("find this node's device", &reason.to_string()))

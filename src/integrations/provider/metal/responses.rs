@@ -217,6 +217,12 @@ impl DeviceEntry {
         if are_both_qualified { None } else { Some(DeviceMatch::FirstLabel) }
     }
 
+    /// Whether more than the first label says that this is the node's device.
+    #[cfg(feature = "daemon")]
+    pub(super) fn is_strong_match(&self, node: NodeIdentity<'_>) -> bool {
+        self.match_with(node) > Some(DeviceMatch::FirstLabel)
+    }
+
     /// An Elastic IP does not count, because a node binds it while it is still assigned to another device.
     fn has_any_address(&self, addresses: &[IpAddr]) -> bool {
         let permanent = self.ip_addresses.iter().flatten().filter(|entry| entry.management != Some(false));
