@@ -170,7 +170,7 @@ impl Channels {
         retention::Subscriptions {
             for_control_plane: conditions.for_control_plane.clone(),
             for_services: conditions.for_services.clone(),
-            peers: self.sessions.clone(),
+            peers: self.peers.clone(),
             links: self.links.clone(),
             evidence: self.liveness.evidence.clone(),
         }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use crate::base::time::Instant;
 use crate::base::vip::{NodeHealth, Retention};
 use crate::ownership::liveness::{Contact, Evidence};
+use crate::ownership::peering::is_on_this_host;
 use crate::ownership::session::STALE_ROUTE_LIFETIME;
 use crate::protocols::bgp::{PeerKey, PeerStatus};
 
@@ -72,6 +73,8 @@ struct PeerHistory {
     state: PeerSync,
     had_routes: bool,
     routes_lost_at: Option<Instant>,
+    /// Whether it is a routing daemon on this node. Only a connection may show that.
+    is_on_this_host: bool,
 }
 
 /// The history of this node's sessions and of its path.
@@ -108,7 +111,7 @@ impl RouterSync {
         let is_blocked = match reachability {
             Reachability::Full => false,
             Reachability::RackOnly => true,
-            Reachability::None => peers.keys().any(|key| key.host.is_loopback()),
+            Reachability::None => self.peers.values().any(|peer| peer.is_on_this_host),
         };
         if is_blocked {
             self.blocked_since.get_or_insert(now);
@@ -179,7 +182,8 @@ impl PeerHistory {
         self.had_routes = status.established() && !status.outstanding.is_empty();
 
         // A daemon on this node may have restarted too, and its router may still hold the old session.
-        let delay = if key.host.is_loopback() { UNSEEN_SESSION_DELAY } else { Duration::ZERO };
+        self.is_on_this_host |= is_on_this_host(key, status);
+        let delay = if self.is_on_this_host { UNSEEN_SESSION_DELAY } else { Duration::ZERO };
         self.state = if status.established() {
             self.state.with_session(now, status.is_deferring, delay)
         } else {
@@ -229,6 +233,8 @@ impl PeerSync {
 
 #[cfg(test)]
 mod tests {
+    use std::net::IpAddr;
+
     use super::*;
     use crate::base::peer::BGP_PORT;
     use crate::protocols::bgp::PeerHost;
@@ -248,7 +254,7 @@ mod tests {
 
     const LEAF: &str = "10.0.0.1";
     const SECOND_LEAF: &str = "10.0.0.2";
-    const LOCAL_DAEMON: &str = "127.0.0.1";
+    const OWN_ADDRESS: &str = "10.0.0.9";
 
     fn at(seconds: u64) -> Instant {
         Instant::from_boot(Duration::from_secs(seconds))
@@ -265,6 +271,7 @@ mod tests {
             let mut status = PeerStatus::unknown(at(now), false);
             if !matches!(session, Down) {
                 status.state = StateName::Established;
+                status.local = Some((OWN_ADDRESS.parse::<IpAddr>().unwrap(), 40_000).into());
             }
             status.is_deferring = matches!(session, Deferring);
             if matches!(session, JustLost) {
@@ -346,10 +353,12 @@ mod tests {
 
     #[test]
     fn a_daemon_on_the_node_gets_time_to_reach_its_routers() {
-        let sync = &mut new_sync();
-        assert_eq!(update(sync, 1, &[(LOCAL_DAEMON, Up)], Reachability::Full), Some(121));
-        assert_eq!(update(sync, 200, &[(LOCAL_DAEMON, Up)], Reachability::None), None);
-        assert_eq!(update(sync, 230, &[(LOCAL_DAEMON, Up)], Reachability::Full), Some(260));
+        for daemon in ["127.0.0.1", OWN_ADDRESS] {
+            let sync = &mut new_sync();
+            assert_eq!(update(sync, 1, &[(daemon, Up)], Reachability::Full), Some(121));
+            assert_eq!(update(sync, 200, &[(daemon, Up)], Reachability::None), None);
+            assert_eq!(update(sync, 230, &[(daemon, Up)], Reachability::Full), Some(260));
+        }
     }
 
     #[test]
