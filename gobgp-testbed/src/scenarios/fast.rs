@@ -181,6 +181,11 @@ pub(super) const FAST: &[Scenario] = &[
         run: Run::Cluster(|cluster| fabric_upgrade::run(cluster, Release::Latest, Fence::Origin)),
     },
     Scenario {
+        name: "75-fabric-upgrade-ibgp",
+        description: "as above, with the default fence and iBGP in each rack",
+        run: Run::Cluster(fabric_upgrade::with_ibgp),
+    },
+    Scenario {
         name: "76-steady-router",
         description: "the only router restarts four times: neither the control-plane VIP nor an elected Service moves",
         run: Run::Cluster(no_failover::router_restarts),

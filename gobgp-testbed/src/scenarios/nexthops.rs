@@ -286,14 +286,15 @@ fn expect_refused(vipcast: &Process, router: &Router, line: &str) -> Result<()> 
     session.never_up()
 }
 
-/// Each node has a case of its own. A fourth one, in which nothing is left to choose, reuses node 1.
+/// Each node has a case of its own. A last one, in which nothing is left to choose, reuses node 1.
 fn strict_capabilities(site: &mut Site) -> Result<()> {
     let strict = |node, families: &[Family]| Neighbor {
         families: families.to_vec(),
         has_strict_capabilities: true,
         ..Neighbor::new(node_address(node))
     };
-    let neighbors = vec![strict(1, &[Family::V4]), strict(2, &[Family::V4]), strict(3, &Family::BOTH)];
+    let neighbors =
+        vec![strict(1, &[Family::V4]), strict(2, &[Family::V4]), strict(3, &Family::BOTH), strict(4, &[Family::V6])];
     let frr = site.router(RouterKind::Frr, RouterConfig { neighbors, ..RouterConfig::new(RouterKind::Frr) })?;
     let dual_stack = |site: &Site, node| site.spec(node, &[&frr]).flag("address", format!("{VIP},{VIP6}"));
 
@@ -305,7 +306,9 @@ fn strict_capabilities(site: &mut Site) -> Result<()> {
     let ipv4_only = site.vipcast(1, &site.spec(1, &[&frr]))?;
     let too_many = site.vipcast(2, &dual_stack(site, 2))?;
     let too_few = site.vipcast(3, &site.spec(3, &[&frr]))?;
-    for node in 1..=3 {
+    site.add_node()?;
+    site.vipcast(4, &dual_stack(site, 4))?;
+    for node in 1..=4 {
         frr.wait_established(node_address(node), TIMEOUT)?;
     }
     let failure = |cause| event("session_state").field_has("reason", cause);

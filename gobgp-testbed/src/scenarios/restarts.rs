@@ -67,7 +67,7 @@ fn start_leader(cluster: &mut Cluster, spec: &VipcastSpec) -> Result<Rc<Process>
     Ok(vipcast)
 }
 
-/// Waits until the router has only n1's route, with the MED of the current term.
+/// Waits until the router has only n1's route, with a leader's MED.
 fn wait_route_via_n1(cluster: &Cluster, router: &Router) -> Result<()> {
     wait_paths(router, PREFIX, &[external(node_address(1), Some(fence(cluster)?.med))])
 }

@@ -42,7 +42,7 @@ fn holder_leadership() -> Value {
     with(follower_leadership(), holder_fields)
 }
 
-/// Waits until the router has only the route of `leader`, with the MED of the current term.
+/// Waits until the router has only the route of `leader`, with a leader's MED.
 fn wait_leader_route(cluster: &Cluster, router: &Router, leader: u8) -> Result<()> {
     let med = fence(cluster)?.med;
     wait_paths(router, PREFIX, &[external(node_address(leader), Some(med))])

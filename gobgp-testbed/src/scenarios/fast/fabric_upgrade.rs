@@ -10,7 +10,7 @@ use super::setups;
 use super::upgrade::wait_candidate;
 use crate::cluster::Cluster;
 use crate::events::event;
-use crate::fabric::Layout;
+use crate::fabric::{Layout, NodeAs};
 use crate::lab::node_numbers;
 use crate::parts::release::Release;
 use crate::parts::vipcast::VipcastSpec;
@@ -54,8 +54,18 @@ impl Fence {
 
 /// Replaces the nodes one at a time, first with the current release and then with the earlier `release` again.
 pub(super) fn run(cluster: &mut Cluster, release: Release, fence: Fence) -> Result<()> {
+    run_on(cluster, Layout::THREE_RACKS, release, fence)
+}
+
+/// On iBGP, the latest release's LOCAL_PREF beats that of any successor.
+pub(super) fn with_ibgp(cluster: &mut Cluster) -> Result<()> {
+    let layout = Layout { node_as: NodeAs::PerRack, ..Layout::THREE_RACKS };
+    run_on(cluster, layout, Release::Latest, Fence::Default)
+}
+
+fn run_on(cluster: &mut Cluster, layout: Layout, release: Release, fence: Fence) -> Result<()> {
     let old_release = release.program()?;
-    let mut racks = Racks::start(cluster, Layout::THREE_RACKS, |spec| fence.configure(spec, &old_release))?;
+    let mut racks = Racks::start(cluster, layout, |spec| fence.configure(spec, &old_release))?;
     for router in racks.fabric.routers() {
         // On a busy machine, a router that waits for a CPU would lose pings. Real-time scheduling is best effort.
         let _ = router.set_realtime();

@@ -46,10 +46,11 @@ pub(super) fn run(cluster: &mut Cluster, kind: RouterKind) -> Result<()> {
     let reference = with_kube_vip(cluster, layout)?;
     cluster.reset().context(SetupFailed)?;
 
-    let label = "vipcast";
-    for (client, outage) in with_vipcast(cluster, layout, label)? {
-        let limit = *reference.get(&client).context("kube-vip had no such client")? + TOLERANCE;
-        timing!(outage <= limit, "{label}, {client}: the outage lasted {outage:?}; the bound is {limit:?}");
+    for fence in ["med", "origin", "none"] {
+        for (client, outage) in with_vipcast(cluster, layout, fence)? {
+            let limit = *reference.get(&client).context("kube-vip had no such client")? + TOLERANCE;
+            timing!(outage <= limit, "fence {fence}, {client}: the outage lasted {outage:?}; the bound is {limit:?}");
+        }
     }
     Ok(())
 }
@@ -128,8 +129,9 @@ fn start_kube_vip(cluster: &Cluster, fabric: &Fabric, node: u8) -> Result<Proces
     kubevip::start(cluster.site.node(node)?, &paths::cached("kube-vip")?, environment)
 }
 
-fn with_vipcast(cluster: &mut Cluster, layout: Layout, label: &str) -> Result<Outages> {
-    let racks = Racks::start(cluster, layout, setups::with_elected_services)?;
+fn with_vipcast(cluster: &mut Cluster, layout: Layout, fence: &str) -> Result<Outages> {
+    let label = &format!("fence {fence}");
+    let racks = Racks::start(cluster, layout, |spec| setups::with_elected_services(spec).flag("bgpFence", fence))?;
     racks.wait_ready(cluster)?;
     let service = service_of_leader(cluster, &racks)?;
     let clients = Clients::start(cluster, &racks.fabric, service)?;

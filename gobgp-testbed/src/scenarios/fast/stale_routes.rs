@@ -20,6 +20,7 @@ use crate::json::Lookup as _;
 use crate::lab::VIP;
 use crate::nodes::Fault;
 use crate::outcome::SetupFailed;
+use crate::parts::frr;
 use crate::parts::router::{Origin, RouterKind};
 use crate::scenarios::TIMEOUT;
 use crate::site::PREFIX;
@@ -205,6 +206,10 @@ pub(super) fn default_fence(cluster: &mut Cluster) -> Result<()> {
         })?;
         racks.client.expect_outage_below(&label, from, MAX_POWER_LOSS_OUTAGE)?;
     }
+
+    // Each restart withdraws one route, whichever program runs.
+    let flaps = frr::count_flaps(racks.fabric.spine.host(), PREFIX)?;
+    ensure!((1..=u64::from(PLANNED_RESTARTS)).contains(&flaps), "the spine has counted {flaps} flaps");
     Ok(())
 }
 
