@@ -1,12 +1,21 @@
-//! Checks kube-proxy's health endpoint.
+//! Checks the health endpoint of kube-proxy, or of Cilium's agent on a node where kube-proxy has never answered.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
+
+use http::{Request, StatusCode};
 
 use crate::base::clock::now;
 use crate::base::publish;
 use crate::base::time::Instant;
+use crate::integrations::http::Client;
 use crate::integrations::kube::{HttpProber, ProbeError, ProbeTarget};
+
+/// The default health endpoints of kube-proxy and of Cilium's agent.
+const KUBE_PROXY: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 10256);
+pub(crate) const CILIUM_AGENT: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 9879);
+/// The agent's response has no body of interest.
+const MAX_BODY_BYTES: usize = 1024;
 
 /// The interval and timeout of the check.
 const INTERVAL: Duration = Duration::from_secs(2);
@@ -16,7 +25,7 @@ const MAX_ABSENCE: Duration = Duration::from_secs(30);
 /// outdated or its Node is being deleted, but a single one may be a connection that broke as it exited.
 const MAX_ERRORS: u32 = 2;
 
-/// The state of kube-proxy on this node.
+/// The state of kube-proxy or its replacement on this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Proxy {
     Unknown,
@@ -28,10 +37,10 @@ pub(crate) enum Proxy {
 }
 
 /// The result of one check.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 enum CheckResult {
     Passed,
-    /// Nothing listens or responds, for this reason.
+    /// Nothing listens or responds, or Cilium's agent fails, for this reason.
     Unreachable(String),
     Error(String),
 }
@@ -73,22 +82,49 @@ impl CheckHistory {
     }
 }
 
-/// Checks kube-proxy's health endpoint until the process exits.
+/// The endpoints that show whether this node forwards the traffic of Services.
+struct HealthEndpoints {
+    kube_proxy: HttpProber,
+    /// Cilium's agent, until kube-proxy answers for the first time.
+    cilium: Option<Client>,
+}
+
+impl HealthEndpoints {
+    fn new(kube_proxy: SocketAddr, cilium: Option<SocketAddr>) -> Self {
+        let kube_proxy = HttpProber::new(ProbeTarget {
+            url: format!("http://{kube_proxy}/healthz"),
+            server_name: None,
+            ca: None,
+            kubeconfig: None,
+            vips: publish::constant(Vec::new()),
+            kubernetes_addr: None,
+        });
+        let cilium = cilium.and_then(|address| Client::for_origin(&format!("http://{address}"), None).ok());
+        Self { kube_proxy, cilium }
+    }
+
+    async fn check(&mut self) -> CheckResult {
+        let result = check_kube_proxy(&mut self.kube_proxy).await;
+        if !matches!(result, CheckResult::Unreachable(_)) {
+            self.cilium = None;
+        }
+        let Some(agent) = &self.cilium else { return result };
+        match check_cilium(agent).await {
+            Ok(()) => CheckResult::Passed,
+            // Its eBPF programs keep forwarding whatever the agent reports, so an error has the grace of an absence.
+            Err(reason) => CheckResult::Unreachable(format!("Cilium's agent: {reason}")),
+        }
+    }
+}
+
+/// Checks the health endpoint until the process exits. Cilium's agent stands in only for the default `address`.
 pub(crate) async fn monitor(address: SocketAddr, state: publish::Sender<Proxy>) {
-    let url = format!("http://{address}/healthz");
-    let vips = publish::constant(Vec::new());
-    let mut prober = HttpProber::new(ProbeTarget {
-        url,
-        server_name: None,
-        ca: None,
-        kubeconfig: None,
-        vips,
-        kubernetes_addr: None,
-    });
+    let cilium = if address == KUBE_PROXY { Some(CILIUM_AGENT) } else { None };
+    let mut endpoints = HealthEndpoints::new(address, cilium);
     // A kube-proxy that has never responded gets no grace period.
     let mut history = CheckHistory::Down;
     loop {
-        let check = run_check(&mut prober).await;
+        let check = endpoints.check().await;
         history = history.advance(now(), &check);
         log_change(*state.get(), history.state(), check);
         state.set(history.state());
@@ -96,12 +132,24 @@ pub(crate) async fn monitor(address: SocketAddr, state: publish::Sender<Proxy>) 
     }
 }
 
-async fn run_check(prober: &mut HttpProber) -> CheckResult {
+async fn check_kube_proxy(prober: &mut HttpProber) -> CheckResult {
     match tokio::time::timeout(INTERVAL, prober.check()).await {
         Ok(Ok(())) => CheckResult::Passed,
         Ok(Err(ProbeError::Refused(reason))) => CheckResult::Unreachable(reason),
         Ok(Err(ProbeError::Failed(reason) | ProbeError::Fault(reason))) => CheckResult::Error(reason),
         Err(_) => CheckResult::Unreachable("timed out".to_owned()),
+    }
+}
+
+async fn check_cilium(agent: &Client) -> Result<(), String> {
+    // Without this header the agent fails in an API outage, which all nodes share.
+    let request = Request::get("/healthz").header("require-k8s-connectivity", "false");
+    let request = request.body(Vec::new()).map_err(|error| error.to_string())?;
+    match tokio::time::timeout(INTERVAL, agent.send(request, MAX_BODY_BYTES)).await {
+        Ok(Ok(response)) if response.status == StatusCode::OK => Ok(()),
+        Ok(Ok(response)) => Err(response.status.to_string()),
+        Ok(Err(error)) => Err(error.details()),
+        Err(_) => Err("timed out".to_owned()),
     }
 }
 
@@ -112,16 +160,73 @@ fn log_change(before: Proxy, after: Proxy, check: CheckResult) {
         (Proxy::Suspect, Proxy::Down, CheckResult::Unreachable(reason) | CheckResult::Error(reason)) => tracing::warn!(
             reason,
             event = "kube_proxy_unhealthy",
-            "kube-proxy is unhealthy; Services move to other nodes if any can serve them"
+            "kube-proxy or its replacement is unhealthy; Services move to other nodes if any can serve them"
         ),
-        (Proxy::Down, Proxy::Healthy, _) => tracing::info!(event = "kube_proxy_healthy", "kube-proxy is healthy"),
+        (Proxy::Down, Proxy::Healthy, _) => {
+            tracing::info!(event = "kube_proxy_healthy", "kube-proxy or its replacement is healthy")
+        }
         _ => {}
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
+    use tokio::net::TcpSocket;
+    use tokio::task::JoinHandle;
+
     use super::*;
+
+    /// A port that refuses connections until it is given to [`respond_once`].
+    fn closed_port() -> (TcpSocket, SocketAddr) {
+        let socket = TcpSocket::new_v4().unwrap();
+        socket.bind((Ipv4Addr::LOCALHOST, 0).into()).unwrap();
+        let address = socket.local_addr().unwrap();
+        (socket, address)
+    }
+
+    /// Answers one request, closes the port, and returns the request's head.
+    fn respond_once(socket: TcpSocket, status: &'static str) -> JoinHandle<String> {
+        let listener = socket.listen(1).unwrap();
+        tokio::spawn(async move {
+            let mut stream = BufReader::new(listener.accept().await.unwrap().0);
+            let mut head = String::new();
+            while !head.ends_with("\r\n\r\n") {
+                assert_ne!(stream.read_line(&mut head).await.unwrap(), 0);
+            }
+            let response = format!("HTTP/1.1 {status}\r\nconnection: close\r\ncontent-length: 0\r\n\r\n");
+            stream.write_all(response.as_bytes()).await.unwrap();
+            head
+        })
+    }
+
+    #[tokio::test]
+    async fn cilium_stands_in_for_a_kube_proxy_that_has_never_answered() {
+        let failure = CheckResult::Unreachable("Cilium's agent: 500 Internal Server Error".to_owned());
+        for (status, expected) in [("200 OK", CheckResult::Passed), ("500 Internal Server Error", failure)] {
+            let (_kube_proxy, kube_proxy_address) = closed_port();
+            let (agent, agent_address) = closed_port();
+            let mut endpoints = HealthEndpoints::new(kube_proxy_address, Some(agent_address));
+            assert!(matches!(endpoints.check().await, CheckResult::Unreachable(_)));
+
+            let request = respond_once(agent, status);
+            assert_eq!(endpoints.check().await, expected);
+            assert!(request.await.unwrap().contains("require-k8s-connectivity: false"));
+        }
+    }
+
+    #[tokio::test]
+    async fn cilium_does_not_hide_the_death_of_kube_proxy() {
+        let (kube_proxy, kube_proxy_address) = closed_port();
+        let (agent, agent_address) = closed_port();
+        let mut endpoints = HealthEndpoints::new(kube_proxy_address, Some(agent_address));
+        let _agent = respond_once(agent, "200 OK");
+        let request = respond_once(kube_proxy, "200 OK");
+        assert_eq!(endpoints.check().await, CheckResult::Passed);
+
+        request.await.unwrap();
+        assert_ne!(endpoints.check().await, CheckResult::Passed);
+    }
 
     /// The states after checks at the regular interval: `+` passes, `-` finds nothing, and `!` gets an error.
     fn states(checks: &str) -> String {
