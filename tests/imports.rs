@@ -98,6 +98,7 @@ const PURE: &[&str] = &[
     "src/controller/schedule.rs",
     "src/controller/status/queue.rs",
     "src/controller/writer",
+    "src/daemon/checks/cilium/conflicts.rs",
     "src/daemon/control/protocol.rs",
     "src/daemon/hooks/owned.rs",
     "src/daemon/hooks/schedule.rs",

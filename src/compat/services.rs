@@ -189,7 +189,9 @@ convert_fields! {
         refusals = errors
     ],
     converted: [by_dhcp = dhcp_requests, origin = address_source],
-    newer: |_| { marks: BTreeSet::new(), keep_connections: Default::default(), source_ranges: Vec::new() }
+    newer: |_| {
+        marks: BTreeSet::new(), keep_connections: Default::default(), has_class: false, source_ranges: Vec::new()
+    }
 }
 
 /// Parses a Service. Returns `None` if vipcast does not manage it.

@@ -119,6 +119,8 @@ pub(crate) struct ServiceRequest {
     /// Whether the Service is exempt from port filtering.
     pub(crate) skips_port_filter: bool,
     pub(crate) keep_connections: KeepConnections,
+    /// Whether it has a `spec.loadBalancerClass`.
+    pub(crate) has_class: bool,
     /// `spec.loadBalancerSourceRanges`. Only the watch reads it.
     pub(crate) source_ranges: Vec<IpNetwork>,
     /// The errors in its settings. Each becomes an Event.
@@ -209,6 +211,7 @@ pub(crate) fn read(object: &ServiceObject, config: &ServicesConfig) -> Option<Se
         vip_host: annotations.get(VIP_HOST).cloned(),
         skips_port_filter: object.is_enabled(SKIP_PORT_FILTER),
         keep_connections: KeepConnections::parse(object, &mut errors),
+        has_class: spec.load_balancer_class.is_some(),
         source_ranges: Vec::new(),
         errors,
     })

@@ -2,6 +2,7 @@
 //!
 //! The controller adds the findings about Services and pools.
 
+pub(crate) mod cilium;
 pub(crate) mod host;
 pub(crate) mod network;
 pub(crate) mod permissions;
@@ -47,12 +48,14 @@ pub(crate) struct Checks {
     pub(crate) links: publish::Receiver<Links>,
     pub(crate) sources: Sources,
     pub(crate) list: publish::Sender<Findings>,
+    pub(crate) data_plane: publish::Sender<cilium::DataPlane>,
 }
 
 impl Checks {
     pub(crate) fn start(self, tasks: &mut Tasks, api: Option<Endpoints>) {
         Publisher::new(&self.list).set(host::check_process(&self.config.get()).collect());
         if let Some(api) = api {
+            tasks.spawn("Cilium checks", cilium::follow(self.clone(), api.clone()));
             tasks.spawn("permission checks", self.clone().follow_permissions(api));
         }
         tasks.spawn("host checks", self.clone().follow_host());

@@ -46,7 +46,7 @@ pub use address::{Addresses, Binding, Form};
 pub(crate) use anchor::{ANCHOR, remove_abandoned};
 pub(crate) use arp_responder::ArpResponder;
 pub use datagrams::Datagrams;
-pub(crate) use dump::altnames;
+pub(crate) use dump::{altnames, interface_addresses};
 pub use error::Error;
 pub(crate) use error::FailureCount;
 pub use firewall::{Allowed, Firewall};

@@ -91,6 +91,10 @@ rules:
   - get
 {{- end }}
 {{- if include "vipcast.readsServices" . }}
+- apiGroups: [""]
+  resourceNames: [cilium-config]
+  resources: [configmaps]
+  verbs: [get]
 - apiGroups: [networking.k8s.io]
   resources: [servicecidrs]
   verbs: [list, watch]

@@ -18,6 +18,7 @@ use crate::controller::DesiredServices;
 use crate::controller::task::{ControllerInputs, ControllerOutputs};
 use crate::daemon::balance::setup::Balancer;
 use crate::daemon::checks::Checks;
+use crate::daemon::checks::cilium::DataPlane;
 use crate::daemon::hooks::Progress;
 use crate::daemon::reload::ReloadStatus;
 use crate::daemon::status::node_labels;
@@ -61,6 +62,8 @@ pub(super) struct Channels {
     pub(super) liveness: Liveness,
     /// The list to which all checks publish.
     findings: publish::Sender<Findings>,
+    /// What forwards the traffic of Services on this node.
+    data_plane: publish::Sender<DataPlane>,
 }
 
 /// The sources of the status apart from the controller, the elections and the health monitor.
@@ -112,6 +115,7 @@ impl Channels {
             drained,
             liveness,
             findings: publish::Sender::default(),
+            data_plane: publish::Sender::default(),
         }
     }
 
@@ -182,7 +186,8 @@ impl Channels {
 
     pub(super) fn for_checks(&self, config: publish::Receiver<Config>, interface: String, sources: Sources) -> Checks {
         let sources = Sources { announcer: self.bindings.clone(), peers: self.sessions.clone(), ..sources };
-        Checks { config, interface, links: self.links.clone(), sources, list: self.findings.clone() }
+        let data_plane = self.data_plane.clone();
+        Checks { config, interface, links: self.links.clone(), sources, list: self.findings.clone(), data_plane }
     }
 
     pub(super) fn for_status(
@@ -206,6 +211,7 @@ impl Channels {
             effects: services.effects,
             pool_usage: services.pool_usage.subscribe(),
             findings: self.findings.subscribe(),
+            data_plane: self.data_plane.subscribe(),
             condition: conditions.shown,
             for_services: conditions.for_services,
             health: conditions.health,

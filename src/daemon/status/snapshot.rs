@@ -13,6 +13,7 @@ use crate::controller::effects::Effects;
 use crate::controller::ipam::usage::PoolUsage;
 use crate::controller::model::PoolId;
 use crate::daemon::balance::setup::Balancer;
+use crate::daemon::checks::cilium::DataPlane;
 use crate::daemon::hooks::Progress;
 use crate::daemon::reload::{ReloadEvent, ReloadStatus};
 use crate::ownership::drain::DrainState;
@@ -111,6 +112,7 @@ pub(crate) struct Sources {
     pub(crate) effects: publish::Receiver<Effects>,
     pub(crate) pool_usage: publish::Receiver<BTreeMap<PoolId, PoolUsage>>,
     pub(crate) findings: publish::Receiver<Findings>,
+    pub(crate) data_plane: publish::Receiver<DataPlane>,
     /// `None` without a hook.
     pub(crate) hooks: Option<publish::Receiver<Progress>>,
 }
@@ -282,6 +284,7 @@ mod tests {
             effects: closed(),
             pool_usage: closed(),
             findings: closed(),
+            data_plane: closed(),
             hooks: None,
         };
         thread::spawn(move || {

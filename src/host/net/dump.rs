@@ -1,6 +1,7 @@
 //! Lists the kernel's links, addresses and routes, filtered in the kernel as far as it allows.
 
 use std::io;
+use std::net::IpAddr;
 
 use rtnetlink::packet_core::Parseable as _;
 use rtnetlink::packet_route::address::AddressMessage;
@@ -10,6 +11,7 @@ use rtnetlink::packet_route::{AddressFamily, RouteNetlinkMessage};
 use rtnetlink::sys::protocols::NETLINK_ROUTE;
 
 use super::error::{Error, refused};
+use super::mark::address_of;
 use super::netlink::Socket;
 
 /// Lists all links, keeping what `select` extracts.
@@ -44,6 +46,11 @@ fn link_dump_request() -> RouteNetlinkMessage {
 /// Lists the addresses of one family, or all with `Unspec`, in the kernel's order.
 pub(super) async fn addresses(family: AddressFamily) -> Result<Vec<AddressMessage>, Error> {
     select_addresses(family, Some).await
+}
+
+/// Lists all addresses, including VIPs, each with the index of its link.
+pub(crate) async fn interface_addresses() -> Result<Vec<(IpAddr, u32)>, Error> {
+    select_addresses(AddressFamily::Unspec, |message| Some((address_of(&message)?, message.header.index))).await
 }
 
 /// Like [`addresses`], keeping only what `select` extracts.

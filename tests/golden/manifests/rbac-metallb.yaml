@@ -140,6 +140,14 @@ rules:
   verbs:
   - get
 - apiGroups:
+  - ""
+  resourceNames:
+  - cilium-config
+  resources:
+  - configmaps
+  verbs:
+  - get
+- apiGroups:
   - networking.k8s.io
   resources:
   - servicecidrs

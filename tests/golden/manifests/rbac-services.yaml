@@ -41,6 +41,14 @@ rules:
   verbs:
   - create
 - apiGroups:
+  - ""
+  resourceNames:
+  - cilium-config
+  resources:
+  - configmaps
+  verbs:
+  - get
+- apiGroups:
   - networking.k8s.io
   resources:
   - servicecidrs

@@ -62,6 +62,14 @@ rules:
   verbs:
   - create
 - apiGroups:
+  - ""
+  resourceNames:
+  - cilium-config
+  resources:
+  - configmaps
+  verbs:
+  - get
+- apiGroups:
   - networking.k8s.io
   resources:
   - servicecidrs

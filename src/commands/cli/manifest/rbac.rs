@@ -12,12 +12,13 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde_json::{Value, json};
 
 use self::rules::{
-    CRDS, LEASES, NamespaceRules, POOL, Rule, cluster_rules, confined_lease_namespaces, metallb_rules,
+    CILIUM, CRDS, LEASES, NamespaceRules, POOL, Rule, cluster_rules, confined_lease_namespaces, metallb_rules,
     rules_by_namespace,
 };
 use super::options::Options;
 use super::{Manifest, to_strings, yaml};
 use crate::controller::metallb::Kind;
+use crate::daemon::checks::cilium;
 use crate::settings::options::{SERVICES_NAMESPACE, SERVICES_POOL};
 
 const RBAC: &str = "rbac.authorization.k8s.io";
@@ -165,12 +166,14 @@ pub(super) fn object_meta(name: &str, namespace: Option<&str>) -> ObjectMeta {
     ObjectMeta { name: Some(name.to_owned()), namespace: namespace.map(str::to_owned), ..ObjectMeta::default() }
 }
 
-/// Builds the policy rules, restricting ConfigMaps to the pools and CRDs to MetalLB's.
+/// Builds the policy rules, restricting ConfigMaps to the pools and Cilium's, and CRDs to MetalLB's.
 fn policy_rules(options: &Options<'_>, rules: Vec<Rule>) -> Vec<PolicyRule> {
     let mut policies = Vec::new();
     for rule in rules {
         let resource_names = if rule == POOL {
             Some(pool_names(options))
+        } else if rule == CILIUM {
+            Some(to_strings(&[cilium::CONFIG_MAP]))
         } else if rule == CRDS {
             Some(Kind::CONFIGURATION.map(Kind::definition).to_vec())
         } else {

@@ -36,6 +36,8 @@ const EVENTS: Rule = Rule::new(CORE, &["events"], &["create"]);
 const ENDPOINTS: Rule = Rule::new(CORE, &["endpoints"], &["list", "watch"]);
 /// For the address pool.
 pub(super) const POOL: Rule = Rule::new(CORE, &["configmaps"], &["list", "watch"]);
+/// For the findings about Cilium's settings. vipcast works without it.
+pub(super) const CILIUM: Rule = Rule::new(CORE, &["configmaps"], &["get"]);
 /// For distinguishing the deletion of a MetalLB object from that of its CRD.
 pub(super) const CRDS: Rule = Rule::new("apiextensions.k8s.io", &["customresourcedefinitions"], &["get"]);
 
@@ -107,6 +109,7 @@ pub(super) fn cluster_rules(options: &Options<'_>) -> Vec<Rule> {
         rules.extend([Rule::from_access(&access::NAMESPACES), CRDS]);
     }
     if options.has_services() {
+        rules.push(CILIUM);
         rules.extend(RESERVATIONS);
     }
     // A ClusterRole has no namespaces, so a rule that several of them need appears once.
