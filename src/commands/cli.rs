@@ -63,7 +63,7 @@ fn run_control(request: &ControlRequest, wait: Option<ConnectionWait>) -> ExitCo
         return ExitCode::FAILURE;
     }
     match wait.map(|wait| control::wait_for_connections(request, &caller, wait, |note| report(note))) {
-        Some(Ok(())) => print("no open connections remain\n"),
+        Some(Ok(line)) => print(line),
         Some(Err(error)) => fail(error),
         None => code,
     }

@@ -107,9 +107,21 @@ pub(crate) fn drain(path: &Path, persistent: bool, timeout: Duration) -> Result<
     Ok(status)
 }
 
+/// What has become of a drained node's open connections. The worse outcome sorts last.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Connections {
+    Ended,
+    /// The data plane bypasses conntrack, so the move has reset them.
+    NotKept,
+}
+
 /// Waits until no other node forwards open connections to this one. The limit of their Services bounds the wait.
 /// Each of these Services is reported once.
-pub(crate) fn wait_for_connections(path: &Path, timeout: Option<Duration>, report: fn(&str)) -> Result<(), Error> {
+pub(crate) fn wait_for_connections(
+    path: &Path,
+    timeout: Option<Duration>,
+    report: fn(&str),
+) -> Result<Connections, Error> {
     let start = now();
     let mut reported = BTreeSet::new();
     loop {
@@ -119,7 +131,7 @@ pub(crate) fn wait_for_connections(path: &Path, timeout: Option<Duration>, repor
             return Err(Error::Refused("wait for open connections: the drain was cancelled".to_owned()));
         }
         if status.drain.done && !features.keeps_connections {
-            return Ok(());
+            return Ok(if features.bypasses_conntrack { Connections::NotKept } else { Connections::Ended });
         }
         for (service, until) in &features.kept_until {
             if reported.insert(service.clone()) {

@@ -51,7 +51,7 @@ impl Controllable for RunningNode {
             advice,
             metallb_namespace: self.config.metallb_namespace.clone(),
             standby: standby_vips(&snapshot),
-            service_features: ServiceFeatures::new(&self.sources.effects.get()),
+            service_features: ServiceFeatures::new(&self.sources.effects.get(), *self.sources.data_plane.get()),
             ..self.report(&snapshot, moment, |report| report.document())
         }
     }

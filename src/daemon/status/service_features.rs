@@ -10,6 +10,8 @@ use super::features::{CONTINUATION, LabelledLine};
 use super::timestamps::Utc;
 #[cfg(feature = "daemon")]
 use crate::controller::effects::Effects;
+#[cfg(feature = "daemon")]
+use crate::daemon::checks::cilium::DataPlane;
 
 /// The number of egress addresses, and of problems, that the text and the web page list.
 const MAX_SHOWN: usize = 10;
@@ -33,6 +35,8 @@ pub(crate) struct ServiceFeatures {
     pub(crate) has_uncounted_connections: bool,
     /// When the kept connections of each Service are reset.
     pub(crate) kept_until: BTreeMap<String, String>,
+    /// Whether Cilium replaces kube-proxy, so that connections can be neither counted nor kept.
+    pub(crate) bypasses_conntrack: bool,
 }
 
 /// One address of a Service with egress.
@@ -99,7 +103,7 @@ fn truncated_lines(label: &'static str, lines: impl ExactSizeIterator<Item = Str
 #[cfg(feature = "daemon")]
 impl ServiceFeatures {
     /// `None` if no Service uses these features.
-    pub(crate) fn new(effects: &Effects) -> Option<Self> {
+    pub(crate) fn new(effects: &Effects, data_plane: DataPlane) -> Option<Self> {
         let egress = effects.egress.iter().map(|egress| Egress {
             service: egress.service.to_string(),
             address: egress.address.map(|address| address.to_string()),
@@ -111,6 +115,7 @@ impl ServiceFeatures {
         let forwarded = forwarded.map(|(address, nodes)| (*address, nodes.iter().map(ToString::to_string).collect()));
         let deadlines = effects.connections.deadlines.iter();
         let features = Self {
+            bypasses_conntrack: data_plane == DataPlane::Cilium,
             has_uncounted_connections: effects.connections.is_uncounted,
             kept_until: deadlines.map(|(service, until)| (service.to_string(), Utc(*until).to_string())).collect(),
             kept_connections: effects.connections.carried.clone(),

@@ -12,7 +12,7 @@ use serde::Serialize;
 use super::{ConnectionWait, ControlRequest, Operation};
 use crate::base::text::{escape, escape_json};
 use crate::commands::cli::processes::{SOCKET_OFF, other_sockets};
-use crate::daemon::control::client;
+use crate::daemon::control::client::{self, Connections};
 use crate::daemon::control::protocol::{Command, Request};
 use crate::daemon::status::document::NodeStatus;
 use crate::daemon::status::table;
@@ -125,21 +125,26 @@ fn selected_socket(request: &ControlRequest, caller: &Caller) -> PathBuf {
     request.socket.clone().unwrap_or_else(|| default.into())
 }
 
-/// Waits until the processes that `request` has drained have no open connections.
+/// Waits until the processes that `request` has drained have no open connections, and returns the line to print.
 pub(in crate::commands::cli) fn wait_for_connections(
     request: &ControlRequest,
     caller: &Caller,
     wait: ConnectionWait,
     report: fn(&str),
-) -> Result<(), Error> {
+) -> Result<&'static str, Error> {
     let own = selected_socket(request, caller);
     let others = if concerns_whole_node(request, caller) { other_sockets(&own) } else { Vec::new() };
     let query = Operation::Status { json: false, ready: false };
     let replies = others.into_iter().chain([own]).map(|socket| Reply::request(&query, socket));
+    let mut worst = Connections::Ended;
     for Reply { socket, .. } in Vec::from_iter(replies.filter(Reply::has_process)) {
-        client::wait_for_connections(&socket, wait.timeout, report)?;
+        let outcome = client::wait_for_connections(&socket, wait.timeout, report)?;
+        worst = worst.max(outcome);
     }
-    Ok(())
+    Ok(match worst {
+        Connections::Ended => "no open connections remain\n",
+        Connections::NotKept => "open connections cannot be kept, because Cilium replaces kube-proxy; they are reset\n",
+    })
 }
 
 /// Whether the request goes to all processes of the node instead of the selected one.
