@@ -17,7 +17,7 @@ use crate::host::Host;
 use crate::process::Process;
 use crate::random::Random;
 
-/// The port on 127.0.0.1.
+/// The default port on 127.0.0.1.
 pub const PORT: u16 = 8080;
 /// The line that the helper prints for each connection.
 const CONNECTION_LINE: &str = "connection";
@@ -69,10 +69,18 @@ impl Healthz {
     /// # Errors
     /// If the helper cannot be started.
     pub fn start(host: &Host, response: Response) -> Result<Self> {
+        Self::start_on(host, PORT, response)
+    }
+
+    /// Like [`Self::start`], on another port. A host can have only one server.
+    ///
+    /// # Errors
+    /// If the helper cannot be started.
+    pub fn start_on(host: &Host, port: u16, response: Response) -> Result<Self> {
         let control_file = host.file("healthz.control");
         fs::write(&control_file, response.as_str())?;
         let process = start_server(host, "healthz", |command| {
-            command.arg(&control_file);
+            command.arg(&control_file).arg(port.to_string());
         })?;
         Ok(Self { process, control_file })
     }
@@ -107,8 +115,8 @@ fn count_lines(output: &str, prefix: &str) -> usize {
 ///
 /// # Errors
 /// If the port is in use.
-pub fn helper(control_file: &str) -> Result<()> {
-    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, PORT))?;
+pub fn helper(control_file: &str, port: u16) -> Result<()> {
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port))?;
     println!("{LISTENING}");
     for stream in listener.incoming() {
         let stream = stream?;

@@ -5,6 +5,7 @@
 
 mod bgp;
 mod bgp_edits;
+mod cilium;
 mod coexistence;
 mod conflicts;
 mod conntrack;
@@ -171,6 +172,12 @@ pub(super) const SERVICES: &[Scenario] = &[
         name: "80-services-ecmp",
         description: "--bgp: an unhealthy node withdraws its Services only while a healthier node advertises them",
         run: Run::Cluster(health::ecmp),
+    },
+    Scenario {
+        name: "80-services-cilium",
+        description: "beside an imitated Cilium, a node without an agent yields, drain --wait reports resets, and \
+             settings that break egress are findings",
+        run: Run::Cluster(cilium::run),
     },
     Scenario {
         name: "80-services-upgrade",

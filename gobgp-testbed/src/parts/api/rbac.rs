@@ -9,6 +9,7 @@ const GROUP: &str = "rbac.authorization.k8s.io";
 const API_VERSION: &str = "rbac.authorization.k8s.io/v1";
 const KUBE_VIP_ROLE: &str = "system:kube-vip-role";
 const EVENTS_ROLE: &str = "testbed-events";
+const CILIUM_ROLE: &str = "testbed-cilium";
 
 impl Api {
     /// Creates kube-vip's `ClusterRole`, which cannot patch or delete Leases, and binds [`VIPCAST_USER`] to it.
@@ -52,6 +53,18 @@ impl Api {
         ];
         self.create_cluster_role(EVENTS_ROLE, &rules)?;
         self.bind_cluster_role(EVENTS_ROLE, EVENTS_ROLE, &vipcast_subject())
+    }
+
+    /// Lets [`VIPCAST_USER`] read Cilium's ConfigMap.
+    ///
+    /// # Errors
+    /// If the server rejects the request.
+    pub fn grant_cilium_config(&self) -> Result<()> {
+        let rule = json!({
+            "apiGroups": [""], "resources": ["configmaps"], "resourceNames": ["cilium-config"], "verbs": ["get"],
+        });
+        self.create_cluster_role(CILIUM_ROLE, &[rule])?;
+        self.bind_cluster_role(CILIUM_ROLE, CILIUM_ROLE, &vipcast_subject())
     }
 
     fn create_cluster_role(&self, name: &str, rules: &[Value]) -> Result<()> {
