@@ -42,7 +42,10 @@ pub(crate) struct ClusterReserved {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[cfg_attr(not(feature = "daemon"), expect(dead_code, reason = "only the daemon watches the networks"))]
 pub(super) enum ClusterNetwork {
+    /// A network that the administrator has configured.
     Pods,
+    /// The `podCIDR` of a Node. A CNI plugin with its own ranges does not use it.
+    PodCidr,
     Services,
 }
 

@@ -508,7 +508,9 @@ impl ServiceCache {
         dirty.addresses.extend(host.vacant.changed_keys(&before.vacant));
         dirty.addresses.extend(host.cluster.addresses.changed_keys(&before.cluster.addresses));
         dirty.addresses.extend(host.cluster.floating.changed_keys(&before.cluster.floating));
-        if host.cluster.networks != before.cluster.networks {
+        // The addresses of Nodes decide which parts of a pod network are a LAN.
+        let has_other_lans = host.nodes != before.nodes && !host.cluster.networks.is_empty();
+        if has_other_lans || host.cluster.networks != before.cluster.networks {
             dirty.addresses.extend(&self.results.new_addresses);
         }
         dirty.addresses.extend(host.reserved.changed_keys(&before.reserved));

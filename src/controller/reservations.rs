@@ -232,8 +232,9 @@ pub(super) fn follow(
             }
 
             let mut cluster = merge(answered.values().flat_map(Entries::values), Timestamp::now());
-            let pod_networks = nodes.values().flat_map(|node| &node.pod_networks).chain(&egress.pod_networks);
-            cluster.networks.extend(pod_networks.map(|network| (*network, ClusterNetwork::Pods)));
+            let pod_cidrs = nodes.values().flat_map(|node| &node.pod_networks);
+            cluster.networks.extend(pod_cidrs.map(|network| (*network, ClusterNetwork::PodCidr)));
+            cluster.networks.extend(egress.pod_networks.iter().map(|network| (*network, ClusterNetwork::Pods)));
             cluster.networks.extend(egress.service_networks.iter().map(|network| (*network, ClusterNetwork::Services)));
             cluster.node_names = nodes.by_any_name().map(|(name, _)| name.clone()).collect();
             output.set(Some(cluster));

@@ -7,6 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use ipnetwork::IpNetwork;
+
 use super::ServiceCache;
 use super::results::{AddressState, Evaluation};
 use super::sharing::{AddressUsage, AddressUsages, Holders, Occupants};
@@ -267,15 +269,36 @@ impl ServiceCache {
         if self.services.address_state(address) == AddressState::Kept {
             return None;
         }
-        let (network, kind) = self.host.cluster.networks.iter().find(|(network, _)| network.contains(address))?;
+        let mut covering = self.host.cluster.networks.iter().filter(|(network, _)| network.contains(address));
+        let (network, kind) = covering.find(|(network, kind)| !self.is_overridden(**network, **kind, address))?;
         let (namespace, _) = service.parts();
         if self.admission.pool.offers(namespace, address) {
             return None;
         }
         Some(match kind {
-            ClusterNetwork::Pods => format!("is in the pod network {network}"),
+            ClusterNetwork::Pods | ClusterNetwork::PodCidr => format!("is in the pod network {network}"),
             ClusterNetwork::Services => format!("is in the Service network {network}"),
         })
+    }
+
+    /// Whether an address of `network` belongs to the nodes' LAN instead. kubeadm's pod network often covers that.
+    fn is_overridden(&self, network: IpNetwork, kind: ClusterNetwork, address: IpAddr) -> bool {
+        let Some(lan) = self.lan_of(address) else { return false };
+        match kind {
+            ClusterNetwork::PodCidr => true,
+            // The administrator can set a part of the LAN aside for pods.
+            ClusterNetwork::Pods => network.prefix() <= lan.prefix(),
+            ClusterNetwork::Services => false,
+        }
+    }
+
+    /// The most specific subnet of any node that contains an address, if a Node's own address is in it too. That
+    /// rules out the subnet of a bridge for pods.
+    fn lan_of(&self, address: IpAddr) -> Option<IpNetwork> {
+        let subnets = self.host.cluster.subnets.iter().filter(|subnet| subnet.contains(address));
+        let subnet = *subnets.max_by_key(|subnet| subnet.prefix())?;
+        let has_node = self.host.nodes.as_ref()?.iter().any(|node| subnet.contains(*node));
+        has_node.then_some(subnet)
     }
 
     /// Whether the administrator has both configured a floating IP on nodes and put it into an IPAddressPool.

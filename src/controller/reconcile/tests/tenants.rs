@@ -100,6 +100,32 @@ fn the_status_of_another_controller_vouches_for_nothing() {
 }
 
 #[test]
+fn the_subnet_of_the_nodes_overrides_an_unused_pod_network() {
+    use ClusterNetwork::{PodCidr, Pods, Services};
+    let cases: [(&str, _, &[&str], bool); 8] = [
+        ("10.0.0.0/24", PodCidr, &["10.0.0.0/24"], true),
+        ("10.0.0.16/28", PodCidr, &["10.0.0.0/24"], true),
+        ("10.0.0.0/16", Pods, &["10.0.0.0/24"], true),
+        ("10.0.0.16/28", Pods, &["10.0.0.0/24"], false),
+        ("10.0.0.0/16", Services, &["10.0.0.0/24"], false),
+        // A bridge for pods has the smaller subnet.
+        ("10.0.0.16/28", PodCidr, &["10.0.0.16/28"], false),
+        ("10.0.0.16/28", PodCidr, &["10.0.0.0/24", "10.0.0.16/28"], false),
+        ("10.0.0.0/24", PodCidr, &[], false),
+    ];
+    for (network, kind, subnets, is_accepted) in cases {
+        let mut host = HostState { nodes: Some(Set::new()), ..host() };
+        host.cluster.networks = [(network.parse().unwrap(), kind)].into();
+        host.cluster.subnets = subnets.iter().map(|text| text.parse::<IpNetwork>().unwrap()).collect();
+        // The Node's address arrives last.
+        let mut cache = running(&[web(17)]);
+        cache.reconcile(&host);
+        host.nodes = Some([ip(200)].into());
+        assert_eq!(verdict(cache, &host).addresses == [ip(17)], is_accepted, "{network} {kind:?} {subnets:?}");
+    }
+}
+
+#[test]
 fn what_any_node_reserves_is_refused() {
     let mut host = host();
     host.cluster.addresses =
