@@ -133,6 +133,8 @@ pub(super) fn set_links(services: &mut ServiceCache, links: &Links) {
     services.set_attachments(subnet_interfaces(links));
     services.set_lan_interfaces(links.values().filter(|link| link.is_on_a_lan()).map(|link| LanInterface {
         name: link.name.as_str().into(),
+        device: link.device(links).name.as_str().into(),
+        has_subnet: link.subnet_addresses().next().is_some(),
         has_ipv6: link.addresses().iter().any(IpNetwork::is_ipv6),
     }));
 }

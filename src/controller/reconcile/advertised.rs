@@ -59,8 +59,17 @@ fn allows(advertisement: &L2Advertisement, interface: &str) -> bool {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::controller) struct LanInterface {
     pub(in crate::controller) name: Arc<str>,
-    /// Whether NDP can be too.
+    /// The parent of a macvlan or an ipvlan, and otherwise `name`. Interfaces with the same device are on one LAN.
+    pub(in crate::controller) device: Arc<str>,
+    pub(in crate::controller) has_subnet: bool,
+    /// Whether NDP can be answered too.
     pub(in crate::controller) has_ipv6: bool,
+}
+
+impl LanInterface {
+    fn is_stacked(&self) -> bool {
+        self.device != self.name
+    }
 }
 
 /// The inputs of a cache whose Services are served from pool objects and advertisements.
@@ -93,6 +102,11 @@ impl PoolObjects {
     /// Whether an advertisement names this interface.
     pub(super) fn names_interface(&self, name: &str) -> bool {
         self.model.l2.iter().any(|advertisement| advertisement.interfaces.contains(name))
+    }
+
+    /// Whether this interface is a macvlan or an ipvlan.
+    pub(super) fn is_stacked(&self, name: &str) -> bool {
+        self.lan_interfaces.iter().any(|lan| *lan.name == *name && lan.is_stacked())
     }
 
     /// The advertisements for the addresses of a Service.
@@ -273,11 +287,24 @@ impl Advertisements<'_> {
         Some(self.l2_for_this_node().flat_map(|advertisement| &advertisement.interfaces).map(String::as_str).collect())
     }
 
-    /// The allowed interfaces on which this node can answer for an address now.
-    pub(super) fn usable_interfaces(&self, address: IpAddr) -> Vec<Arc<str>> {
+    /// The allowed interfaces on which this node can answer for an address now, with one for each device.
+    ///
+    /// Reverse path filtering would drop the traffic that a second one attracts. A macvlan does not receive the
+    /// announcements of its parent, so it cannot find that out by itself.
+    fn usable(&self, address: IpAddr) -> Vec<&LanInterface> {
         let all = self.lan_interfaces.iter();
-        let usable = all.filter(|lan| (address.is_ipv4() || lan.has_ipv6) && self.allows_here(&lan.name));
-        usable.map(|lan| lan.name.clone()).collect()
+        let mut usable: Vec<_> =
+            all.filter(|lan| (address.is_ipv4() || lan.has_ipv6) && self.allows_here(&lan.name)).collect();
+        usable.sort_by_key(|lan| (!lan.has_subnet, lan.is_stacked()));
+        let mut devices = BTreeSet::new();
+        usable.retain(|lan| devices.insert(lan.device.clone()));
+        usable.sort();
+        usable
+    }
+
+    /// The names of [`Self::usable`].
+    pub(super) fn usable_interfaces(&self, address: IpAddr) -> Vec<Arc<str>> {
+        self.usable(address).into_iter().map(|lan| lan.name.clone()).collect()
     }
 
     /// The interfaces on which this node answers besides that of `claim`. A Service that names one gets no others.
@@ -285,9 +312,13 @@ impl Advertisements<'_> {
         if request.interface.is_some() {
             return Arc::default();
         }
-        let mut interfaces = self.usable_interfaces(claim.vip.address());
-        interfaces.retain(|name| !matches!(&claim.interface, Interface::Named(primary) if primary == name));
-        interfaces.into()
+        let mut interfaces = self.usable(claim.vip.address());
+        if let Interface::Named(name) = &claim.interface
+            && let Some(primary) = self.lan_interfaces.iter().find(|lan| lan.name == *name)
+        {
+            interfaces.retain(|lan| lan.device != primary.device);
+        }
+        interfaces.into_iter().map(|lan| lan.name.clone()).collect()
     }
 
     /// Why the L2 advertisements keep this node from answering on `binding`.

@@ -273,7 +273,9 @@ impl ServiceCache {
     /// The allowed interface with the most specific subnet that contains an address.
     pub(super) fn attached_interface(&self, address: IpAddr, is_allowed: impl Fn(&str) -> bool) -> Option<&Arc<str>> {
         let attached = self.attachments.iter().filter(|(subnet, name)| subnet.contains(address) && is_allowed(name));
-        attached.max_by_key(|(subnet, _)| subnet.prefix()).map(|(_, name)| name)
+        // If a macvlan and its parent are in one subnet, the route usually belongs to the parent.
+        let is_stacked = |name: &str| self.pooled.as_ref().is_some_and(|pooled| pooled.is_stacked(name));
+        attached.max_by_key(|(subnet, name)| (subnet.prefix(), !is_stacked(name))).map(|(_, name)| name)
     }
 
     /// The primary interface for an address: that of its subnet if possible. [`Interface::None`] if the node has none

@@ -58,6 +58,8 @@ pub struct Link {
     uplink_of: Option<u32>,
     /// The parent link, if this is a VLAN.
     vlan_of: Option<u32>,
+    /// The parent link, if this is a macvlan or an ipvlan. Unlike a VLAN, it is on the LAN of its parent.
+    stacked_on: Option<u32>,
     /// Whether it is a port of any other link, such as a bridge, a bond or a VRF.
     is_port: bool,
     /// Whether it resolves addresses by broadcast, unlike a loopback, dummy or tunnel interface.
@@ -78,6 +80,7 @@ impl Link {
             addresses,
             uplink_of: None,
             vlan_of: None,
+            stacked_on: None,
             is_port: false,
             has_arp: true,
         }
@@ -103,6 +106,11 @@ impl Link {
     pub(crate) fn is_on_a_lan(&self) -> bool {
         let receives_traffic = !self.is_port || self.subnet_addresses().next().is_some();
         self.has_carrier && self.has_arp && self.mac.is_some() && receives_traffic
+    }
+
+    /// The link that connects it to its LAN: the parent of a macvlan or an ipvlan, and otherwise itself.
+    pub(crate) fn device<'a>(&'a self, links: &'a Links) -> &'a Self {
+        self.stacked_on.and_then(|index| links.get(&index)).unwrap_or(self)
     }
 
     /// Whether it has this address.
@@ -215,12 +223,17 @@ fn parse_link(message: &LinkMessage) -> Option<(u32, Link)> {
     let kind = kind_of(message);
     // These link types connect pods and virtual machines.
     let is_external = !matches!(kind, Some(InfoKind::Veth | InfoKind::Tun | InfoKind::Netkit | InfoKind::Dummy));
+    let is_stacked = matches!(kind, Some(InfoKind::MacVlan | InfoKind::MacVtap | InfoKind::IpVlan | InfoKind::IpVtap));
+    // The index of a parent in another network namespace means nothing in this one.
+    let has_foreign_parent =
+        message.attributes.iter().any(|attribute| matches!(attribute, LinkAttribute::LinkNetNsId(_)));
 
     for attribute in &message.attributes {
         match attribute {
             LinkAttribute::PropList(properties) => link.altnames = properties.iter().filter_map(altname).collect(),
             LinkAttribute::Controller(index) if is_external => link.uplink_of = Some(*index),
             LinkAttribute::Link(index) if kind == Some(&InfoKind::Vlan) => link.vlan_of = Some(*index),
+            LinkAttribute::Link(index) if is_stacked && !has_foreign_parent => link.stacked_on = Some(*index),
             _ => {}
         }
     }

@@ -132,6 +132,29 @@ fn an_l2_address_goes_on_an_allowed_interface_or_that_of_the_node_address() {
     assert_eq!(announced(&mut cache, &host), ["L2 on eth0"]);
 }
 
+fn lan(name: &str, device: &str, has_subnet: bool) -> LanInterface {
+    LanInterface { name: name.into(), device: device.into(), has_subnet, has_ipv6: false }
+}
+
+#[test]
+fn of_a_device_and_its_macvlans_only_one_answers() {
+    let cases: [(&[&str], _); 4] = [
+        (&[], "L2 on eth1 and eth0, mv4"),
+        (&["eth1", "mv1"], "L2 on eth1"),
+        (&["eth0", "mv1"], "L2 on mv1 and eth0"),
+        (&["a0", "eth0"], "L2 on eth0"),
+    ];
+    for (listed, expected) in cases {
+        let (mut cache, host) = with_interfaces(listed, None);
+        let attachments = [("10.0.0.11/24", "eth1"), ("10.0.0.12/24", "mv1"), ("192.168.0.11/24", "mv4")];
+        cache.set_attachments(attachments.map(|(subnet, name)| (subnet.parse().unwrap(), name.into())).into());
+        let devices = [lan("eth0", "eth0", false), lan("eth1", "eth1", true), lan("eth4", "eth4", false)];
+        let macvlans = [lan("a0", "eth0", false), lan("mv1", "eth1", true), lan("mv4", "eth4", true)];
+        cache.set_lan_interfaces(devices.into_iter().chain(macvlans));
+        assert_eq!(announced(&mut cache, &host), [expected], "{listed:?}");
+    }
+}
+
 /// Serves `web` with this annotation, on a node whose eth3 has no carrier.
 fn with_interfaces(listed: &[&str], annotation: Option<(&str, &str)>) -> (ServiceCache, HostState) {
     let interfaces = listed.iter().map(ToString::to_string).collect();
@@ -139,7 +162,7 @@ fn with_interfaces(listed: &[&str], annotation: Option<(&str, &str)>) -> (Servic
     service.annotations.extend(annotation.map(|(key, value)| (key.to_owned(), value.to_owned())));
     let mut cache = cache(&model(vec![L2Advertisement { interfaces, ..l2("lan", &["n1"]) }], vec![]), &service);
     let usable = ["cni0", "eth0", "eth1", "eth4", "veth12"];
-    cache.set_lan_interfaces(usable.into_iter().map(|name| LanInterface { name: name.into(), has_ipv6: false }));
+    cache.set_lan_interfaces(usable.into_iter().map(|name| lan(name, name, false)));
     let interfaces = usable.into_iter().chain(["eth3"]).map(str::to_owned).collect();
     (cache, HostState { interfaces, ..host() })
 }

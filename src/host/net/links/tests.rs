@@ -114,3 +114,20 @@ fn the_service_addresses_of_ipvs_are_not_the_hosts_own() {
     let count = |name| Link::new(name, true, &["192.0.2.80/32".parse().unwrap()]).own().count();
     assert_eq!(["kube-ipvs0", "kube-dummy-if", "dummy0"].map(count), [0, 0, 1]);
 }
+
+#[test]
+fn a_macvlan_or_an_ipvlan_shares_the_device_of_its_parent() {
+    let links = Links::from([(2, Link::new("eth0", true, &[]))]);
+    let device = |kind: InfoKind, namespace: Option<i32>| {
+        let mut message = message(AddressFamily::Unspec, true);
+        message.attributes.extend([LinkAttribute::LinkInfo(vec![LinkInfo::Kind(kind)]), LinkAttribute::Link(2)]);
+        message.attributes.extend(namespace.map(LinkAttribute::LinkNetNsId));
+        let (_, link) = parse_link(&message).unwrap();
+        link.device(&links).name.clone()
+    };
+    for kind in [InfoKind::MacVlan, InfoKind::MacVtap, InfoKind::IpVlan, InfoKind::IpVtap] {
+        assert_eq!(device(kind, None), "eth0");
+    }
+    assert_eq!(device(InfoKind::Vlan, None), "eth7");
+    assert_eq!(device(InfoKind::MacVlan, Some(0)), "eth7");
+}
