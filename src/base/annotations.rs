@@ -32,6 +32,8 @@ annotations! {
     ALLOCATED = "vipcast.io/allocated-ips", Parsed;
     /// The `spec.loadBalancerIP` that the owner set after the allocation.
     PINNED = "vipcast.io/pinned-ip", Parsed;
+    /// The labels of the IPAddressPool as JSON, if an advertisement selects it by them. They outlast the pool.
+    POOL_LABELS = "vipcast.io/pool-labels", Parsed;
     /// The namespaces that may share a Service's addresses in strict mode, separated by commas, or `*`.
     SHARE_WITH = "vipcast.io/share-with", Parsed;
 

@@ -26,6 +26,8 @@ pub(crate) struct Model {
     pub(crate) pools: Vec<AddressPool>,
     pub(crate) l2: Vec<L2Advertisement>,
     pub(crate) bgp: Vec<BgpAdvertisement>,
+    /// The labels of the pools that an advertisement selects by label.
+    pub(crate) selected_labels: BTreeMap<PoolId, Labels>,
     /// The IPAddressPools that exist, but are invalid and do not apply.
     pub(crate) rejected_pools: BTreeSet<PoolId>,
     /// The same for advertisements, each as `KIND NAME`.
@@ -38,6 +40,23 @@ impl Model {
     /// The coverage of each advertisement.
     pub(crate) fn coverages(&self) -> impl Iterator<Item = &Coverage> {
         self.l2.iter().map(|l2| &l2.coverage).chain(self.bgp.iter().map(|bgp| &bgp.coverage))
+    }
+
+    /// Whether no IPAddressPool has this name.
+    pub(crate) fn is_deleted(&self, name: &PoolId) -> bool {
+        !self.rejected_pools.contains(name) && self.pools.iter().all(|pool| pool.name != *name)
+    }
+
+    /// The labels that a Service with an address from `pool` should record. The `recorded` ones outlast the pool.
+    pub(crate) fn labels_to_record<'a>(
+        &'a self,
+        pool: Option<&PoolId>,
+        recorded: Option<&'a Labels>,
+    ) -> Option<&'a Labels> {
+        match pool {
+            Some(pool) if !self.is_deleted(pool) => self.selected_labels.get(pool),
+            Some(_) | None => recorded,
+        }
     }
 
     /// The pool that contains an address.
@@ -141,6 +160,8 @@ pub(crate) struct Coverage {
     pub(crate) source: String,
     /// `None` covers every pool. A deleted pool stays listed, because Services keep its addresses.
     pub(crate) pools: Option<BTreeSet<PoolId>>,
+    /// For the pools that were deleted before this process started, and that `pools` therefore lacks.
+    pub(crate) pool_selectors: AnyOf,
     pub(crate) services: AnyOf,
     /// The selected nodes, without those that are excluded from load balancers or whose network is unavailable.
     pub(crate) nodes: BTreeSet<String>,
@@ -151,7 +172,17 @@ pub(crate) struct Coverage {
 impl Coverage {
     /// Whether any node announces the addresses that a Service with these labels has from a pool.
     pub(crate) fn covers(&self, pool: &PoolId, labels: &Labels) -> bool {
-        self.has_pool(pool) && self.services.matches(labels) && !self.nodes.is_empty()
+        self.has_pool(pool) && self.announces(labels)
+    }
+
+    /// Whether any node announces a Service with these labels, if its pool is covered.
+    pub(crate) fn announces(&self, labels: &Labels) -> bool {
+        self.services.matches(labels) && !self.nodes.is_empty()
+    }
+
+    /// Whether `ipAddressPoolSelectors` selects a pool with these labels.
+    pub(crate) fn selects(&self, pool_labels: &Labels) -> bool {
+        !self.pool_selectors.0.is_empty() && self.pool_selectors.matches(pool_labels)
     }
 
     pub(crate) fn has_pool(&self, pool: &PoolId) -> bool {

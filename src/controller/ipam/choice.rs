@@ -28,9 +28,12 @@ impl Applicant<'_> {
         containing.or(self.pool_request.allocated_from.as_ref())
     }
 
-    /// Whether the annotation names the right pool for the addresses in the status.
+    /// Whether the annotations describe the right pool for the addresses in the status.
     pub(super) fn is_recorded(&self, model: &Model) -> bool {
-        self.has_requested_pool() || self.current_pool(model) == self.pool_request.allocated_from.as_ref()
+        let pool = self.current_pool(model);
+        let labels = self.pool_request.pool_labels.as_ref();
+        let has_name = self.has_requested_pool() || pool == self.pool_request.allocated_from.as_ref();
+        has_name && model.labels_to_record(pool, labels) == labels
     }
 
     /// Whether the addresses were allocated from the requested pool. A split or a renaming may have left them to

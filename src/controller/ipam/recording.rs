@@ -16,7 +16,7 @@ use super::ledger::is_same_request;
 use super::pool::Allocation;
 use super::pools::Pools;
 use super::record::Record;
-use crate::base::annotations::{ADDRESSES, ALLOCATED, ALLOCATED_FROM, INTERFACE, PINNED, VIP_HOST};
+use crate::base::annotations::{ADDRESSES, ALLOCATED, ALLOCATED_FROM, INTERFACE, PINNED, POOL_LABELS, VIP_HOST};
 use crate::controller::evidence::Mark;
 use crate::controller::model::Model;
 use crate::controller::objects::WatchedService;
@@ -106,13 +106,21 @@ impl AllocationWrite {
         let addresses = &self.allocation.addresses;
         let annotations = service.metadata.annotations.get_or_insert_default();
         // An allocation is made only from the requested pool, even if another one contains a kept address by now.
-        let requested_pool = self.verdict.pool_request.as_ref().and_then(|request| request.pool.as_ref());
+        let pool_request = self.verdict.pool_request.as_deref();
+        let requested_pool = pool_request.and_then(|request| request.pool.as_ref());
         let containing_pool = addresses.first().and_then(|address| model.pool_of(*address)).map(|pool| &pool.name);
         if let Some(pool) = requested_pool.or(containing_pool) {
             let [key, former_key] = pooled::spellings(ALLOCATED_FROM);
             annotations.insert(key, pool.to_string());
             annotations.remove(&former_key);
         }
+
+        let former_pool = pool_request.and_then(|request| request.allocated_from.as_ref());
+        let recorded_labels = pool_request.and_then(|request| request.pool_labels.as_ref());
+        match model.labels_to_record(containing_pool.or(requested_pool).or(former_pool), recorded_labels) {
+            Some(labels) => annotations.insert(POOL_LABELS.to_owned(), json!(labels).to_string()),
+            None => annotations.remove(POOL_LABELS),
+        };
 
         // Entries without an address belong to other programs, and stay as long as the addresses do.
         let status_addresses = &self.verdict.request.ingress;

@@ -90,6 +90,7 @@ impl Selection {
             source: self.source.clone(),
             excluded_nodes: excluded.map(|(name, _)| (*name).clone()).collect(),
             pools: self.covered_pools(candidates, previous),
+            pool_selectors: self.pool_selectors.clone(),
             services: self.services.clone(),
             nodes: selected.map(|(name, _)| (*name).clone()).collect(),
         }

@@ -141,7 +141,8 @@ fn selectors_resolve_to_eligible_nodes_and_remember_deleted_pools() {
             {"weight": 1, "preference": {}},
         ],
     });
-    cluster.put(Kind::L2Advertisement, "l2", spec);
+    let model = cluster.put(Kind::L2Advertisement, "l2", spec).model;
+    assert_eq!(model.selected_labels.keys().map(|name| &**name).collect::<Vec<_>>(), ["p"]);
     cluster.delete(Kind::Pool, "p");
     let l2 = cluster.translate().model.l2.remove(0);
     assert_eq!(covered(&l2.coverage), Some(vec!["later", "p"]));

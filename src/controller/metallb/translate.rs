@@ -196,8 +196,15 @@ impl Translator {
         self.specs = pass.specs;
         self.coverages = pass.coverages;
         let mut model = Model { pools, l2, bgp, ..Model::default() };
+        model.selected_labels = self.selected_labels(&model);
         self.note_missing_objects(&mut model, &pass.problems);
         Translation { model, peers, problems: pass.problems }
+    }
+
+    fn selected_labels(&self, model: &Model) -> BTreeMap<PoolId, Labels> {
+        let mut selected = self.pool_labels.clone();
+        selected.retain(|_, labels| model.coverages().any(|coverage| coverage.selects(labels)));
+        selected
     }
 
     /// Adds the objects whose absence can explain why a Service is not served.

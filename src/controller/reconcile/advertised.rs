@@ -118,13 +118,18 @@ impl PoolObjects {
             Advertisements { model, lan_interfaces, labels, node, pool, l2: Vec::new(), bgp: Vec::new() };
         let Some(pool) = pool else { return advertisements };
 
+        // The labels of a pool that was deleted before this process started survive only in its Services.
+        let former_labels = if model.is_deleted(pool) { applicant.pool_request.pool_labels.as_ref() } else { None };
+        let covers = |coverage: &Coverage| {
+            let was_selected = former_labels.is_some_and(|former| coverage.selects(former));
+            coverage.covers(pool, labels) || (was_selected && coverage.announces(labels))
+        };
         for (advertisement, group) in self.model.l2.iter().zip(&self.groups) {
-            if advertisement.coverage.covers(pool, labels) {
+            if covers(&advertisement.coverage) {
                 advertisements.l2.push((advertisement, group));
             }
         }
-        advertisements.bgp =
-            self.model.bgp.iter().filter(|advertisement| advertisement.coverage.covers(pool, labels)).collect();
+        advertisements.bgp = self.model.bgp.iter().filter(|advertisement| covers(&advertisement.coverage)).collect();
         advertisements
     }
 }

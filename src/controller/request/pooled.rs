@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use super::{AddressSource, ServiceObject, ServiceRequest, ServiceStatus, family_name, has_family};
 use crate::base::annotations::{
-    ADDRESSES, ALLOCATED_FROM, IGNORE, OPTIONS, REQUESTED_ADDRESSES, REQUESTED_POOL, SHARING_KEY,
+    ADDRESSES, ALLOCATED_FROM, IGNORE, OPTIONS, POOL_LABELS, REQUESTED_ADDRESSES, REQUESTED_POOL, SHARING_KEY,
 };
 use crate::controller::evidence::Mark;
 use crate::controller::model::PoolId;
@@ -23,6 +23,8 @@ pub(crate) struct PoolRequest {
     pub(crate) labels: Labels,
     /// The pool from which the addresses in the status were allocated. It may have been deleted since.
     pub(crate) allocated_from: Option<PoolId>,
+    /// The labels that the allocator has recorded for the pool.
+    pub(crate) pool_labels: Option<Labels>,
 }
 
 /// The addresses that the owner of a Service has chosen.
@@ -97,6 +99,7 @@ pub(in crate::controller) fn read(
         sharing_key: annotation(object, SHARING_KEY).map(str::to_owned),
         labels,
         allocated_from: annotation(object, ALLOCATED_FROM).map(PoolId::from),
+        pool_labels: object.annotations.get(POOL_LABELS).and_then(|text| serde_json::from_str(text).ok()),
     };
     Some(PooledService { request, pool_request })
 }

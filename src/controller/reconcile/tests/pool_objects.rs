@@ -1,7 +1,7 @@
 //! Tests of Services that are served from pool objects and advertisements.
 
 use super::*;
-use crate::base::annotations::WEIGHTED;
+use crate::base::annotations::{POOL_LABELS, WEIGHTED};
 use crate::base::vip::Via;
 use crate::controller::Ingress;
 use crate::controller::model::tests::pool;
@@ -210,6 +210,45 @@ fn a_service_stays_announced_when_its_pool_is_deleted() {
     let verdict = &cache.desired_for(&host()).verdicts[0];
     assert!(!verdict.needs_address && !verdict.is_status_wrong);
     assert_eq!(verdict.refusals, ["10.0.0.1 is in no IPAddressPool but stays assigned; add it to a pool"]);
+}
+
+/// The Service `web` with a record of its pool's labels.
+fn with_pool_labels(labels: &str) -> ServiceObject {
+    let mut service = allocated("Cluster");
+    service.annotations.insert(POOL_LABELS.to_owned(), labels.to_owned());
+    service
+}
+
+#[test]
+fn a_pool_that_was_selected_by_label_and_deleted_stays_announced_after_a_restart() {
+    let pool_selectors = AnyOf(vec![Selector::parse("zone=public").unwrap()]);
+    let coverage = Coverage { pools: Some([].into()), pool_selectors, ..coverage("lan", &["n1"]) };
+    let by_l2 = vec![L2Advertisement { coverage: coverage.clone(), ..L2Advertisement::default() }];
+    let by_bgp = vec![BgpAdvertisement { coverage, ..bgp("lan", &[]) }];
+    let deleted = Pools::Objects(Arc::new(Model { l2: by_l2.clone(), bgp: by_bgp.clone(), ..Model::default() }));
+    let claims =
+        |pools: &Pools, labels: &str| cache(pools, &with_pool_labels(labels)).desired_for(&host()).claims.len();
+
+    assert_eq!(claims(&deleted, r#"{"zone":"public"}"#), 2);
+    assert_eq!(claims(&deleted, r#"{"zone":"internal"}"#), 0);
+    assert_eq!(claims(&deleted, "damaged"), 0);
+    // The annotation is a tenant's input, and cannot override a pool that exists.
+    assert_eq!(claims(&model(by_l2, by_bgp), r#"{"zone":"public"}"#), 0);
+}
+
+#[test]
+fn the_allocator_records_the_labels_of_a_selected_pool_while_it_exists() {
+    let selected_labels = [("lan".into(), [("zone".to_owned(), "public".to_owned())].into())].into();
+    let selected = Model { pools: vec![pool("lan", &["10.0.0.1-10.0.0.5"])], selected_labels, ..Model::default() };
+    let needs_write = |model: &Model, service: &ServiceObject| {
+        let pools = Pools::Objects(Arc::new(model.clone()));
+        cache(&pools, service).desired_for(&host()).verdicts[0].needs_address
+    };
+    let recorded = with_pool_labels(r#"{"zone":"public"}"#);
+    assert!(needs_write(&selected, &allocated("Cluster")));
+    assert!(needs_write(&selected, &with_pool_labels("{}")));
+    assert!(!needs_write(&selected, &recorded));
+    assert!(!needs_write(&Model::default(), &recorded));
 }
 
 #[test]
