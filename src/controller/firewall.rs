@@ -1,7 +1,7 @@
 //! Restricts traffic for Service addresses to the Services' ports (`--onlyAllowTrafficServicePorts`).
 
-pub(super) mod loops;
 mod ports;
+pub(super) mod unbound;
 
 use std::collections::BTreeSet;
 use std::time::Duration;

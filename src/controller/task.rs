@@ -18,7 +18,7 @@ use crate::base::observed::AnnouncerState;
 use crate::base::peer::{DeclaredPeer, PeerProblems};
 use crate::base::publish;
 use crate::base::tasks::Tasks;
-use crate::base::vip::{Facts, Nodes, ObjectName};
+use crate::base::vip::{Facts, Interface, Nodes, ObjectName};
 use crate::controller::connections;
 use crate::controller::effects::{Effects, Reporter};
 use crate::controller::follow::run_reconciler;
@@ -347,9 +347,15 @@ impl Controller<'_> {
                 tasks.spawn("Service firewall", filter);
             }
         }
-        if config.metallb_namespace.is_some() {
-            let guard = firewall::loops::run(inputs.bindings.clone(), inputs.links.clone(), inputs.vips.clone());
-            tasks.spawn("forwarding loop guard", guard);
+        if config.metallb_namespace.is_some() || services.interface == Interface::None {
+            let unbound = firewall::unbound::UnboundTask {
+                answers_ping: config.answers_ping,
+                desired: outputs.desired.clone(),
+                announcer: inputs.bindings.clone(),
+                links: inputs.links.clone(),
+                control_plane: inputs.vips.clone(),
+            };
+            tasks.spawn("unbound addresses", unbound.run());
         }
 
         let facts = inputs.facts.subscribe();

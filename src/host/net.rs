@@ -49,6 +49,7 @@ pub use datagrams::Datagrams;
 pub(crate) use dump::{altnames, interface_addresses};
 pub use error::Error;
 pub(crate) use error::FailureCount;
+pub(crate) use firewall::UnboundRules;
 pub use firewall::{Allowed, Firewall};
 pub(crate) use fwmark::MarkMask;
 pub(crate) use identity::source_towards;
@@ -62,8 +63,8 @@ pub(crate) use ndp_responder::NdpResponder;
 pub(crate) use pacer::Pacer;
 pub use removals::removals;
 pub use routes::Table;
-pub(crate) use routing::BEYOND_THE_GATEWAY;
 pub use routing::gateways;
+pub(crate) use routing::{BEYOND_THE_GATEWAY, uplinks};
 pub(crate) use step::StepError;
 
 /// Drives a netlink socket on a blocking thread until its handles are dropped. A request can block for seconds on the

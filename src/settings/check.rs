@@ -51,8 +51,8 @@ pub(crate) use facts::HostFacts;
 use std::path::PathBuf;
 
 use super::options::{
-    ARP_BURST_RATE, DRAIN_ON_CORDON, EXCLUDE_LABEL, HEARTBEAT_PORT, INTERFACE, KUBECONFIG, KUBERNETES_ADDRESS,
-    NODE_LABELING, PORT, PRESERVE_VIP, RETURN_PATH, SERVICES_HOLDOVER, SHARE_CONTROL_PLANE_VIP,
+    ANSWER_PING, ARP_BURST_RATE, DRAIN_ON_CORDON, EXCLUDE_LABEL, HEARTBEAT_PORT, INTERFACE, KUBECONFIG,
+    KUBERNETES_ADDRESS, NODE_LABELING, PORT, PRESERVE_VIP, RETURN_PATH, SERVICES_HOLDOVER, SHARE_CONTROL_PLANE_VIP,
 };
 use super::{Config, ConfigErrors, Finding, MetalConfig, ProviderConfig, RawConfig};
 use reader::{Reader, Validated};
@@ -174,6 +174,7 @@ fn assemble(reader: &mut Reader<'_>, command: Command) -> Validated<Config> {
     let honors_exclude_label = metallb::implied_switch(reader, &EXCLUDE_LABEL);
     let metallb_namespace = metallb::parse_namespace(reader, store.as_ref().ok());
     let shares_control_plane_vip = reader.switch(&SHARE_CONTROL_PLANE_VIP);
+    let answers_ping = reader.switch(&ANSWER_PING);
     let valid_services = services.as_ref().ok().and_then(Option::as_ref);
     let heartbeat_interval = failover::parse_heartbeat_interval(reader, valid_election, valid_services);
     let heartbeat_port = reader.number(&HEARTBEAT_PORT);
@@ -222,6 +223,7 @@ fn assemble(reader: &mut Reader<'_>, command: Command) -> Validated<Config> {
         selects_interface: services::selects_interface(reader),
         honors_exclude_label: honors_exclude_label?,
         shares_control_plane_vip: shares_control_plane_vip?,
+        answers_ping: answers_ping?,
         metallb_namespace: metallb_namespace?,
         kube_proxy_health: kube_proxy_health?,
         heartbeat_interval: heartbeat_interval?,

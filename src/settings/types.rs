@@ -93,6 +93,8 @@ pub(crate) struct Config {
     pub(crate) honors_exclude_label: bool,
     /// Whether a Service may use a control-plane VIP on another port.
     pub(crate) shares_control_plane_vip: bool,
+    /// Whether the node answers pings of Service addresses that it has not bound.
+    pub(crate) answers_ping: bool,
     /// The health endpoint of kube-proxy, unless the check is off.
     pub(crate) kube_proxy_health: Option<SocketAddr>,
     /// The interval of heartbeats for early takeover, unless they are off.

@@ -26,6 +26,7 @@ mod problems;
 mod selection;
 mod shards;
 mod tenants;
+mod unbound;
 mod upgrade;
 mod vlan;
 mod vrf;
@@ -142,7 +143,7 @@ pub(super) const SERVICES: &[Scenario] = &[
     Scenario {
         name: "80-services-ports",
         description: "--onlyAllowTrafficServicePorts allows only ping and the Service's ports; SIGKILL leaves no rule \
-             behind",
+             behind; an unbound address does not loop, and answers ping on request",
         run: Run::Cluster(ports::ports),
     },
     Scenario {

@@ -154,6 +154,7 @@ convert_fields! {
         selects_interface: false,
         honors_exclude_label: false,
         shares_control_plane_vip: false,
+        answers_ping: false,
         metallb_namespace: None,
         kube_proxy_health: Some(KUBE_PROXY_HEALTH),
         heartbeat_interval: Some(HEARTBEAT_INTERVAL),

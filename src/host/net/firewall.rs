@@ -1,4 +1,5 @@
-//! nftables tables for the Service port filter, the load balancer's redirect, the return path, egress and the relay.
+//! nftables tables for the Service port filter, unbound addresses, the load balancer's redirect, the return path,
+//! egress and the relay.
 //!
 //! Each table is owned by a netlink socket (`NFT_TABLE_F_OWNER`, Linux 5.12), so the kernel removes it when the process
 //! exits and `nft flush ruleset` leaves it alone. Only the egress guard and what the relay leaves for the next process
@@ -12,6 +13,7 @@ mod return_path;
 mod rules;
 mod sets;
 mod tunnel;
+mod unbound;
 
 use std::collections::BTreeSet;
 use std::io::{self, ErrorKind};
@@ -23,8 +25,7 @@ use rtnetlink::packet_core::{NetlinkMessage, NetlinkPayload};
 use rustix::net::{RecvFlags, recv};
 use socket2::{Domain, Protocol, Socket, Type};
 
-use super::address::open_handle;
-use super::routing::Uplinks;
+pub(crate) use self::unbound::UnboundRules;
 
 /// Runs after DNAT, so that route lookups see the same addresses as `rp_filter` and the reply do.
 const AFTER_DNAT: i32 = libc::NF_IP_PRI_NAT_DST + 10;
@@ -102,21 +103,6 @@ impl Firewall {
     /// Like [`Self::allow`], but can also accept the replies to egress connections.
     pub(crate) fn filter_ports(&mut self, allowed: &BTreeSet<Allowed>, accepts_replies: bool) -> io::Result<()> {
         self.replace(|batch| rules::port_filter(batch, allowed, accepts_replies))
-    }
-
-    /// Drops the packets for `addresses` that would be forwarded to the interface of a default route. Other
-    /// interfaces stay open, because some CNI plugins route a Service's traffic into their own.
-    pub(crate) async fn keep_from_uplinks(table: &mut Option<Self>, addresses: BTreeSet<IpAddr>) -> io::Result<()> {
-        if addresses.is_empty() {
-            // Removing a table can be slow too.
-            let Some(unused) = table.take() else { return Ok(()) };
-            return tokio::task::spawn_blocking(|| drop(unused)).await.map_err(io::Error::other);
-        }
-        let uplinks = Uplinks::find(&open_handle().map_err(io::Error::other)?).await;
-        let fill = move |batch: &mut Batch| rules::loop_guard(batch, &addresses, uplinks);
-        let (changed, result) = Self::change(table.take(), |table| table.replace(fill)).await;
-        *table = changed;
-        result
     }
 
     /// Redirects TCP connections for port `from` of `addresses` to the local port `to`, including the node's own

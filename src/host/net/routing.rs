@@ -12,6 +12,7 @@ use rtnetlink::Handle;
 use rtnetlink::packet_route::AddressFamily;
 use rtnetlink::packet_route::route::{RouteAddress, RouteAttribute, RouteFlags, RouteHeader, RouteMessage, RouteType};
 
+use super::address::open_handle;
 use super::ip_version::IpVersion;
 use super::mark::{address_of, host_prefix_length};
 use super::{Error, dump};
@@ -42,8 +43,30 @@ impl Uplinks {
     }
 }
 
-/// The interface of the default route. The second destination is tried if a more specific route covers the first.
+/// The interfaces of all next hops of both default routes. There are none if the kernel cannot be asked.
+pub(crate) async fn uplinks() -> BTreeSet<u32> {
+    let mut indexes = BTreeSet::new();
+    let Ok(handle) = open_handle() else { return indexes };
+    for destinations in [UNROUTED_V4.map(IpAddr::V4), UNROUTED_V6.map(IpAddr::V6)] {
+        let Some(route) = find_default_route(&handle, destinations).await else { continue };
+        for attribute in &route.attributes {
+            match attribute {
+                RouteAttribute::MultiPath(hops) => indexes.extend(hops.iter().map(|hop| hop.interface_index)),
+                other => indexes.extend(link_of(other)),
+            }
+        }
+    }
+    indexes
+}
+
+/// The interface of the default route.
 async fn find_uplink(handle: &Handle, destinations: [IpAddr; 2]) -> Option<u32> {
+    let route = find_default_route(handle, destinations).await?;
+    route.attributes.iter().find_map(link_of)
+}
+
+/// The second destination is tried if a more specific route covers the first.
+async fn find_default_route(handle: &Handle, destinations: [IpAddr; 2]) -> Option<RouteMessage> {
     for destination in destinations {
         let mut request = route_lookup(destination);
         // The reply is then the matching entry with its prefix length, instead of a host route.
@@ -52,7 +75,7 @@ async fn find_uplink(handle: &Handle, destinations: [IpAddr; 2]) -> Option<u32> 
         if let Ok(Some(route)) = handle.route().get(request).execute().try_next().await
             && route.header.destination_prefix_length == DEFAULT_ROUTE_PREFIX_LENGTH
         {
-            return route.attributes.iter().find_map(link_of);
+            return Some(route);
         }
     }
     None

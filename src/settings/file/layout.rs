@@ -135,6 +135,7 @@ static SERVICE_OPTIONS: KeyGroup = KeyGroup::Options {
         "bindInBGP",
         "honorExcludeLabel",
         "shareControlPlaneVIP",
+        "answerPing",
         "holdover",
         "kubeProxyHealthAddress",
     ],

@@ -108,6 +108,15 @@ options! { SERVICE_ROWS:
         .file_key("services.shareControlPlaneVIP")
         .restart_if(|old, new| old.shares_control_plane_vip != new.shares_control_plane_vip);
 
+        ANSWER_PING = switch(
+            "servicesAnswerPing",
+            &["svc_answer_ping"],
+            "answer pings of Service addresses that are not bound, from the clients in loadBalancerSourceRanges",
+        )
+        .extension()
+        .file_key("services.answerPing")
+        .restart_if(|old, new| old.answers_ping != new.answers_ping);
+
         SERVICES_HOLDOVER = switch(
             "servicesHoldover",
             &["svc_holdover"],

@@ -10,6 +10,13 @@ fn alone(flags: &[(&str, &str)]) -> Result<Checked, ConfigErrors> {
 }
 
 #[test]
+fn pings_are_answered_only_on_request() {
+    assert!(!alone(&[]).unwrap().config.answers_ping);
+    assert!(alone(&[("servicesAnswerPing", "true")]).unwrap().config.answers_ping);
+    assert!(config_of_file("services:\n  answerPing: true\n").answers_ping);
+}
+
+#[test]
 fn the_namespace_alone_enables_services() {
     let Checked { config, warnings, notes } = alone(&[("address", "10.88.0.40")]).unwrap();
     assert_eq!([warnings, notes].concat(), []);

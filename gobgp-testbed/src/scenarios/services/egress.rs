@@ -52,11 +52,25 @@ fn wait_flow(flow: &Flow, length: usize, expected: IpAddr) -> Result<()> {
     })
 }
 
+/// Lists the nftables tables, apart from the one that any Service in BGP mode causes.
+fn tables_without_loop_guard(node: &Host) -> Result<String> {
+    let mut tables = String::new();
+    for table in node.exec("nft", &["list", "tables"])?.lines() {
+        let is_guard =
+            table.contains("vipcast") && node.exec("nft", &[&format!("list {table}")])?.contains("loop-guard");
+        if !is_guard {
+            tables.push_str(table);
+            tables.push('\n');
+        }
+    }
+    Ok(tables)
+}
+
 /// Waits until a node has no table, interface or policy rule of vipcast, apart from the `expected` lines.
 fn wait_clean(node: &Host, expected: &[&str]) -> Result<()> {
     wait::until(&format!("{} to have no egress state", node.name()), TIMEOUT, || {
-        let tables = node.exec("nft", &["list", "tables"])?;
-        let state = [tables, node.ip("-br link")?, node.ip("rule")?, node.ip("-6 rule")?].concat();
+        let state =
+            [tables_without_loop_guard(node)?, node.ip("-br link")?, node.ip("rule")?, node.ip("-6 rule")?].concat();
         // vipcast's policy rules have no name, but they are the only ones that match a packet mark.
         let leftovers =
             Vec::from_iter(state.lines().filter(|line| line.contains("vipcast") || line.contains("fwmark")));

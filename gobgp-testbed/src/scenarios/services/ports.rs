@@ -64,7 +64,8 @@ pub(super) fn ports(cluster: &mut Cluster) -> Result<()> {
         ensure!(!tables.contains("vipcast"), "the tables are {tables}");
         Ok(())
     })?;
-    web.delete()
+    web.delete()?;
+    super::unbound::check(cluster)
 }
 
 /// Requests `/healthz` from vipcast's status port at this address.

@@ -102,8 +102,6 @@ pub(super) enum Field {
     InputName,
     /// `oifname`
     OutputName,
-    /// `oif`
-    OutputIndex,
     /// `ip saddr` or `ip6 saddr`
     Source(IpVersion),
     /// `ct original ip saddr`: the source before SNAT.
@@ -197,7 +195,6 @@ impl Field {
             Self::Protocol => meta(MetaKey::L4Proto),
             Self::InputName => meta(MetaKey::Iifname),
             Self::OutputName => meta(MetaKey::Oifname),
-            Self::OutputIndex => meta(MetaKey::Oif),
             Self::Source(IpVersion::V4) => address(IPV4_SOURCE_OFFSET),
             Self::Source(IpVersion::V6) => address(IPV6_SOURCE_OFFSET),
             Self::OriginalSource(IpVersion::V4) => conntrack(libc::NFT_CT_SRC_IP, Some(IP_CT_DIR_ORIGINAL)),
@@ -343,6 +340,12 @@ pub(super) fn verdict(code: i32) -> Statement {
 /// `dnat to :PORT`. Unlike `redirect`, it keeps the address, so it also works on an unnumbered interface.
 pub(super) fn dnat_to_port(family: IpVersion, port: u16) -> Statement {
     vec![load_port(port), nat(libc::NFT_NAT_DNAT, family, NFTA_NAT_REG_PROTO_MIN)]
+}
+
+/// `dnat to ADDRESS`
+pub(super) fn dnat_to(address: IpAddr) -> Statement {
+    let load = immediate(REGISTER, DataAttribute::Value(octets(address)));
+    vec![load, nat(libc::NFT_NAT_DNAT, IpVersion::of(address), NFTA_NAT_REG_ADDR_MIN)]
 }
 
 /// `snat to ADDRESS`

@@ -1,18 +1,17 @@
-//! The chains, sets and rules of the Service port filter, of the loop guard and of the load balancer's redirect.
+//! The chains, sets and rules of the Service port filter and of the load balancer's redirect.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use netlink_packet_netfilter::nftables::InetHookNumber::{Forward, LocalIn, LocalOut, PreRouting};
+use netlink_packet_netfilter::nftables::InetHookNumber::{LocalIn, LocalOut, PreRouting};
 
 use super::batch::{Batch, ChainType, KeyType};
 use super::expr::{
     Field, IP_CT_DIR_ORIGINAL, IPPROTO_TCP, Statement, dnat_to_port, in_set, octets, set_tcp_port, verdict,
 };
-use super::sets::{add_addresses, family_set_name, port_key};
+use super::sets::{family_set_name, port_key};
 use super::{Allowed, OUTPUT, PREROUTING};
 use crate::host::net::ip_version::IpVersion;
-use crate::host::net::routing::Uplinks;
 
 /// Runs before kube-proxy's DNAT changes the destination.
 pub(super) const BEFORE_KUBE_PROXY: i32 = libc::NF_IP_PRI_MANGLE;
@@ -24,7 +23,6 @@ const AFTER_HOST_FIREWALL: i32 = libc::NF_IP_PRI_NAT_SRC - 10;
 
 /// The chain of the port filter.
 const SERVICES: &str = "services";
-const LOOP_GUARD: &str = "loop-guard";
 const BEFORE_FIREWALL_CHAIN: &str = "before-firewall";
 const AFTER_FIREWALL_CHAIN: &str = "after-firewall";
 
@@ -68,19 +66,6 @@ fn drop_other_traffic(batch: &mut Batch, family: IpVersion, allowed: &BTreeSet<A
     }
     let not_icmp = Field::Protocol.is_not(&[icmp(family)]);
     batch.add_rule(SERVICES, [family.matches(), is_for_service, not_icmp, verdict(libc::NF_DROP)]);
-}
-
-/// Drops the packets for `addresses` that kube-proxy has not translated, and that would leave by an uplink.
-pub(super) fn loop_guard(batch: &mut Batch, addresses: &BTreeSet<IpAddr>, uplinks: Uplinks) {
-    batch.add_chain(LOOP_GUARD, ChainType::Filter, Forward, libc::NF_IP_PRI_FILTER);
-    for (family, uplink) in [(IpVersion::V4, uplinks.v4), (IpVersion::V6, uplinks.v6)] {
-        let Some(uplink) = uplink else { continue };
-        let set = &family_set_name("addresses", family);
-        add_addresses(batch, set, family, addresses.iter(), None);
-        let is_to_uplink = Field::OutputIndex.is(&uplink.to_ne_bytes());
-        let is_for_service = in_set(&[Field::Destination(family)], set);
-        batch.add_rule(LOOP_GUARD, [family.matches(), is_to_uplink, is_for_service, verdict(libc::NF_DROP)]);
-    }
 }
 
 /// Translates TCP port `from` of `addresses` to port `to`, for remote and local clients.

@@ -119,6 +119,37 @@ fn redirect_covers_both_families_and_local_clients() {
 }
 
 #[test]
+fn the_loop_guard_covers_both_families_on_every_uplink() {
+    let addresses = ["10.0.0.1", "fd00::1"].map(|address| address.parse().unwrap()).into();
+    let rules = UnboundRules::LoopGuard { addresses, uplinks: vec!["eth0".to_owned(), "eth1".to_owned()] };
+    let messages = decode(|batch| rules.add_to(batch));
+    let v4 = "loop-guard: meta 8 15; cmp 8 0 2; payload 8 1 16 4; lookup addresses4 8; meta 8 7";
+    let v6 = "loop-guard: meta 8 15; cmp 8 0 10; payload 8 1 24 16; lookup addresses6 8; meta 8 7";
+    let expected = [(v4, "eth0"), (v4, "eth1"), (v6, "eth0"), (v6, "eth1")];
+    let lines: Vec<_> = bytecode(&messages).iter().map(|line| line.replace('\0', "")).collect();
+    assert_eq!(lines, expected.map(|(matches, name)| format!("{matches}; cmp 8 0 {name}; immediate 0 0")));
+    assert_eq!(keys(&messages, "addresses4"), [[10, 0, 0, 1]]);
+}
+
+#[test]
+fn only_the_echo_requests_of_admitted_clients_are_translated() {
+    let clients = BTreeSet::from(["192.0.2.0/24".parse().unwrap()]);
+    let open = (BTreeSet::new(), BTreeSet::from(["fd00::1".parse().unwrap()]));
+    let restricted = (clients, BTreeSet::from([IpAddr::from([10, 0, 0, 1])]));
+    let targets = vec![IpAddr::from([10, 0, 0, 11]), "fd00::11".parse().unwrap()];
+    let rules = UnboundRules::Ping { by_clients: [open, restricted].into(), targets };
+    let v6 = format!(
+        "meta 8 15; cmp 8 0 10; meta 8 16; cmp 8 0 58; payload 8 2 0 1; cmp 8 0 128; payload 8 1 24 16; \
+         lookup pinged0v6 8; immediate 8 0xfd{:030}; nat 1 10 8",
+        11
+    );
+    let v4 = "meta 8 15; cmp 8 0 2; meta 8 16; cmp 8 0 1; payload 8 2 0 1; cmp 8 0 8; payload 8 1 16 4; \
+              lookup pinged1v4 8; payload 8 1 12 4; lookup clients1v4 8; immediate 8 0xa00000b; nat 1 2 8";
+    let expected = [v6.as_str(), v4].map(|rule| [format!("prerouting: {rule}"), format!("output: {rule}")]).concat();
+    assert_eq!(bytecode(&decode(|batch| rules.add_to(batch))), expected);
+}
+
+#[test]
 fn only_redirected_connections_have_their_port_swapped_and_restored() {
     let port = "meta 8 16; cmp 8 0 6; payload 8 2 2 2; cmp 8 0";
     let redirected = "ct 8 1; cmp 8 0 0; ct 8 12 0; cmp 8 0 6443; ct 8 11 1; cmp 8 0 40000";
