@@ -76,12 +76,15 @@ impl Moves {
     /// Whether `node` has lost the address's link, or gives the address up because of a fault. Nothing then shows that
     /// its connections are alive.
     fn has_fault(&self, node: &str, address: IpAddr, announcer: &AnnouncerState) -> bool {
-        let Profile { impairments, links, .. } = &self.profile;
-        let lacks_carrier = links.iter().any(|link| link.contains(address) && !link.has_carrier);
+        let lacks_carrier = self.profile.links.iter().any(|link| link.contains(address) && !link.has_carrier);
         let is_yielding = self.entries.get(&address).and_then(Entry::yielding).is_some_and(|from| **from == *node);
         let has_lan_error = announcer.backend.lan_errors.contains_key(&Vip::new(address));
-        let is_impaired = impairments.iter().copied().any(is_fault);
-        lacks_carrier || (is_yielding && (is_impaired || has_lan_error))
+        lacks_carrier || (is_yielding && (self.is_impaired() || has_lan_error))
+    }
+
+    /// Whether this node's health has a fault.
+    fn is_impaired(&self) -> bool {
+        self.profile.impairments.iter().copied().any(is_fault)
     }
 }
 
@@ -121,9 +124,10 @@ impl Handle {
 
     /// Passes the plan on. Starts a wait if an address begins to move from or to this node.
     pub(super) fn follow(&mut self, plan: Option<&Plan>, profile: Option<&Profile>) {
-        let Some(plan) = plan else { return };
         let previous = self.moves.get();
-        let mut changes = plan.entries.changes_since(&previous.entries).peekable();
+        // With ECMP there is no plan, but the profile counts.
+        let entries = plan.map_or(&previous.entries, |plan| &plan.entries);
+        let mut changes = entries.changes_since(&previous.entries).peekable();
         let is_same_profile = profile.is_none_or(|profile| *profile == previous.profile);
         if changes.peek().is_none() && is_same_profile {
             return;
@@ -132,7 +136,7 @@ impl Handle {
         let is_involved =
             changes.any(|change| change.new.is_some_and(moves_here) && !change.old.is_some_and(moves_here));
         let profile = profile.cloned().unwrap_or_default();
-        self.send(Moves { entries: plan.entries.clone(), profile, ..Moves::clone(&previous) }, is_involved);
+        self.send(Moves { entries: entries.clone(), profile, ..Moves::clone(&previous) }, is_involved);
     }
 
     /// Starts a wait at the first list of Services, if this node joins others that keep connections under ECMP.

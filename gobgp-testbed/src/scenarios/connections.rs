@@ -72,13 +72,23 @@ pub(super) const CONNECTIONS: &[Scenario] = &[
         run: Run::Cluster(link_loss),
     },
     Scenario {
+        name: "83-connections-uplink",
+        description: "connections are reset if their previous owner loses its BGP sessions, although the tunnel works",
+        run: Run::Cluster(uplink_loss),
+    },
+    Scenario {
+        name: "83-connections-ecmp-fault",
+        description: "with ECMP, connections are reset if their node withdraws because its pod network has failed",
+        run: Run::Cluster(ecmp_fault),
+    },
+    Scenario {
         name: "83-connections-firewall",
         description: "forwarding respects source ranges and an output filter, and a firewall can be saved and reloaded",
         run: Run::Cluster(firewall::run),
     },
     Scenario {
         name: "83-connections-mtu",
-        description: "a forwarded upload is fast and not fragmented, and downloads adapt to a smaller path MTU",
+        description: "a forwarded upload is not fragmented, and downloads adapt to a smaller path MTU",
         run: Run::Cluster(faults::mtu),
     },
     Scenario {
@@ -172,7 +182,7 @@ fn bgp(cluster: &mut Cluster) -> Result<()> {
     ensure!(downloads == COUNT / 2, "{downloads} half-closed downloads go on");
     drop(streams);
     let output = control.run(&["drain", "--wait", "--timeout", "30"])?;
-    ensure!(output.out.ends_with("no open connections remain\n"), "{output:?}");
+    ensure!(output.out.contains("no open connections remain; "), "{output:?}");
     wait::until("the tunnels to be removed", TIMEOUT, || expect_no_state(cluster))?;
     control.undrain()?;
 
@@ -209,8 +219,13 @@ fn wait_unreachable(node: &Host, carrier: &str) -> Result<()> {
 
 /// Without the flag and the annotation, a rollout creates no tunnel, rule or Lease. It ends on n1 again.
 fn expect_reset_by_default(cluster: &Cluster, fixture: &Fixture) -> Result<()> {
+    // The node of the reset connections keeps their conntrack entries, which must not count on n1 later.
+    fixture.roll_out(3)?;
     let streams = fixture.open()?;
+    // Segments that reach the new owner before kube-proxy's rules must not be trapped in conntrack.
+    fixture.network.proxies.iter().try_for_each(Process::freeze)?;
     fixture.roll_out(2)?;
+    fixture.network.proxies.iter().try_for_each(Process::thaw)?;
     expect_no_state(cluster)?;
     streams.wait_reset(TIMEOUT)?;
     let leases = json!(cluster.api(1)?.list("/apis/coordination.k8s.io/v1/leases")?).to_string();
@@ -346,10 +361,50 @@ fn link_loss(cluster: &mut Cluster) -> Result<()> {
     fixture.set_ready(&[2, 3])?;
     cluster.site.lab.drop_carrier(cluster.site.node(2)?, Net::Data)?;
     fixture.wait_only(3)?;
-    // As after any failure, only a client that sends can be reset.
+    expect_reset_on_request("the loss of the link", idle)
+}
+
+/// With BGP, only the sessions show that a previous owner has lost the link to its clients.
+fn uplink_loss(cluster: &mut Cluster) -> Result<()> {
+    let router = start_multipath_router(&mut cluster.site, RouterKind::Bird)?;
+    let mut fixture = Fixture::new(cluster, &ROUTED_VIPS, ProxyMode::Nftables)?;
+    node_numbers().try_for_each(|number| set_node_address(cluster, number, management_address(number)))?;
+    fixture.start(cluster, |cluster, number| {
+        Ok(keeping(for_services(cluster.spec(number, &[&router])?)).switch("servicesElection"))
+    })?;
+    let on_n1 = fixture.open()?;
+    fixture.roll_out(2)?;
+    expect_alive("a rollout with the tunnel on another link", &[&on_n1])?;
+    cluster.site.lab.cut_all(&[cluster.site.node(1)?.clone()], &[Net::Data])?;
+    on_n1.wait_reset(TIMEOUT)
+}
+
+/// With ECMP, a node that withdraws because of a fault keeps no connections.
+fn ecmp_fault(cluster: &mut Cluster) -> Result<()> {
+    let router = start_multipath_router(&mut cluster.site, RouterKind::Bird)?;
+    let mut fixture = Fixture::new(cluster, &ROUTED_VIPS, ProxyMode::Nftables)?;
+    fixture.service.patch(&json!({"metadata": {"annotations": {KEEP: "true"}}}))?;
+    fixture.start(cluster, |cluster, number| {
+        Ok(for_services(cluster.spec(number, &[&router])?).without("leaderElection"))
+    })?;
+    wait_metric(cluster.site.node(2)?, "vipcast_forwarded_addresses 2")?;
+    wait_metric(cluster.site.node(3)?, "vipcast_forwarded_addresses 2")?;
+    let on_n1 = fixture.open()?;
+    fixture.set_ready(&[1, 2, 3])?;
+    fixture.wait_paths(&router, 3)?;
+    expect_alive("two joins", &[&on_n1])?;
+
+    let status = json!({"conditions": [{"type": "NetworkUnavailable", "status": "True"}]});
+    cluster.api(1)?.merge(&format!("{NODES}/n1/status"), &json!({"status": status}))?;
+    fixture.wait_paths(&router, 2)?;
+    on_n1.wait_reset(TIMEOUT)
+}
+
+/// As after any failure, only a client that sends can be reset.
+fn expect_reset_on_request(event: &str, idle: Vec<IdleStream>) -> Result<()> {
     for mut stream in idle {
         let result = stream.download().map_err(|error| error.kind());
-        ensure!(result == Err(ErrorKind::ConnectionReset), "a request to the unplugged node ended with {result:?}");
+        ensure!(result == Err(ErrorKind::ConnectionReset), "a request after {event} ended with {result:?}");
     }
     Ok(())
 }

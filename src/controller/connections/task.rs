@@ -75,6 +75,16 @@ struct Count {
     connections: Result<BTreeMap<IpAddr, usize>, StepError>,
 }
 
+/// The state of this process's BGP sessions.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Sessions {
+    /// None has been established, as after a restart or without BGP.
+    NoneYet,
+    Established,
+    /// All are down, so the node may not reach its clients.
+    Lost,
+}
+
 struct Task {
     inputs: Inputs,
     moves: Receiver<Moves>,
@@ -83,6 +93,7 @@ struct Task {
     record: Sender<Option<Desired>>,
     ledger: Ledger,
     kernel: Kernel,
+    sessions: Sessions,
     /// The Services as last seen, and those of them that keep connections under ECMP.
     services: Arc<Reconciled>,
     ecmp_services: BTreeSet<ObjectName>,
@@ -124,6 +135,7 @@ pub(super) fn spawn(tasks: &mut Tasks, mut inputs: Inputs, moves: Receiver<Moves
         }
         let task = Task {
             ledger: Ledger::new(inputs.node.as_str().into(), &records::stored(&records.get(), &inputs.lease)),
+            sessions: Sessions::NoneYet,
             kernel: Kernel::new(inputs.config.port),
             inputs,
             moves,
@@ -167,6 +179,10 @@ impl Task {
         let mut tick = None;
         loop {
             let is_active = self.step().await?;
+            // The relay leaves its rules when this task is dropped. A change in progress would prevent that.
+            if self.is_exiting && *self.applied.get() == self.moves.get().serial {
+                return std::future::pending().await;
+            }
             tick = if is_active { tick.or(Some(now() + PROBE_INTERVAL)) } else { None };
             tokio::select! {
                 Ok(()) = self.moves.changed() => {}
@@ -186,6 +202,7 @@ impl Task {
     async fn step(&mut self) -> io::Result<bool> {
         let moves = self.moves.get_and_update();
         self.ledger.follow(wall_now(), &moves.entries);
+        self.read_sessions();
         let kept = self.kept_addresses(&moves);
         self.ledger.update(wall_now(), &kept);
         if moves.is_exiting() && !self.is_exiting {
@@ -258,7 +275,7 @@ impl Task {
         );
         let announcer = self.inputs.announcer.get();
         addresses.retain(|address| !moves.has_fault(&self.inputs.node, *address, &announcer));
-        addresses.into_iter().filter_map(|address| Some((address, self.kept(address, moves.lifecycle)?))).collect()
+        addresses.into_iter().filter_map(|address| Some((address, self.kept(address, moves)?))).collect()
     }
 
     /// Whether a router may send the address's traffic here. A BGPAdvertisement can cover it with a shorter prefix.
@@ -280,7 +297,7 @@ impl Task {
     }
 
     /// Only the TCP ports of Services are kept, so the API server's clients are reset even at a shared address.
-    fn kept(&self, address: IpAddr, lifecycle: Lifecycle) -> Option<Kept> {
+    fn kept(&self, address: IpAddr, moves: &Moves) -> Option<Kept> {
         let mut kept = Kept {
             ports: BTreeSet::new(),
             clients: BTreeMap::new(),
@@ -302,23 +319,28 @@ impl Task {
             kept.limit = kept.limit.max(limit(verdict, self.inputs.config.limit));
             kept.can_carry |= !request.is_local || verdict.has_local_endpoint;
             if verdict.nodes == Nodes::All {
-                let is_advertised_here = lifecycle != Lifecycle::Exiting && self.is_advertised(address);
+                let is_advertised_here = !moves.is_exiting() && self.is_advertised(address);
                 kept.announcement = Announcement::Ecmp { is_advertised_here };
             }
         }
 
         let is_withdrawn = kept.announcement == Announcement::Ecmp { is_advertised_here: false };
-        if is_withdrawn && lifecycle == Lifecycle::Running && self.ledger.is_serving(address) && self.is_disconnected()
-        {
+        let is_withdrawn_by_fault = is_withdrawn && self.ledger.is_serving(address) && moves.is_impaired();
+        if moves.lifecycle == Lifecycle::Running && (is_withdrawn_by_fault || self.sessions == Sessions::Lost) {
             kept.can_carry = false;
         }
         if kept.ports.is_empty() { None } else { Some(kept) }
     }
 
-    /// Whether all BGP sessions are down.
-    fn is_disconnected(&self) -> bool {
+    fn read_sessions(&mut self) {
         let peers = self.inputs.peers.get();
-        !peers.is_empty() && !peers.values().any(PeerStatus::established)
+        self.sessions = if peers.values().any(PeerStatus::established) {
+            Sessions::Established
+        } else if peers.is_empty() || self.sessions == Sessions::NoneYet {
+            Sessions::NoneYet
+        } else {
+            Sessions::Lost
+        };
     }
 
     fn route(&self, kept: &BTreeMap<IpAddr, Kept>) -> Routing {

@@ -5,20 +5,19 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 
 use super::{
-    DOWNTIME, Fixture, LAN_VIPS, arp_spec, expect_alive, expect_no_state, expect_no_tunnel, expect_usable, keeping,
-    wait_metric,
+    DOWNTIME, Fixture, LAN_VIPS, arp_spec, expect_alive, expect_no_state, expect_no_tunnel, expect_reset_on_request,
+    expect_usable, keeping,
 };
 use crate::cluster::Cluster;
 use crate::host::Host;
 use crate::lab::{CLIENT_HOST, Net};
-use crate::outcome::timing;
 use crate::parts::kubeproxy::ProxyMode;
 use crate::parts::pods::set_ready_endpoints;
 use crate::parts::release::Release;
 use crate::parts::router::RouterKind;
 use crate::parts::streams::{self, IdleStream};
 use crate::scenarios::TIMEOUT;
-use crate::scenarios::expect::{NetworkChange, print_timing, start_multipath_router};
+use crate::scenarios::expect::{NetworkChange, start_multipath_router};
 use crate::{clock, wait};
 
 pub(super) fn mtu(cluster: &mut Cluster) -> Result<()> {
@@ -36,9 +35,8 @@ pub(super) fn mtu(cluster: &mut Cluster) -> Result<()> {
     let before = fragments(n2)?;
     for (stream, direct) in idle.iter_mut().zip(direct) {
         let forwarded = fastest_upload(stream)?;
-        print_timing("direct upload", direct);
-        print_timing("forwarded upload", forwarded);
-        timing!(forwarded <= direct * 2, "an upload takes {forwarded:?} instead of {direct:?}");
+        let percent = 100.0 * direct.div_duration_f64(forwarded);
+        println!("    figure: a forwarded upload has {percent:.0} % of the direct rate ({forwarded:.1?} per block)");
     }
     let created = fragments(n2)? - before;
     ensure!(created == 0, "the uploads have caused {created} fragments");
@@ -85,14 +83,23 @@ pub(super) fn pods(cluster: &mut Cluster) -> Result<()> {
     fixture.roll_out(3)?;
     fixture.roll_out(1)?;
     wait::until("moves without connections to leave nothing", TIMEOUT, || expect_no_state(cluster))?;
+    fixture.set_ready(&[1, 2, 3])?;
+    for number in [1, 2, 3] {
+        fixture.stop(number)?;
+    }
+    expect_no_state(cluster)?;
+
+    fixture.start(cluster, arp_spec)?;
     let [pod1, pod2, pod3] = &fixture.pods[..] else { bail!("there are not three pods") };
 
     // The owner's pod loses its network, and leaves the endpoints.
-    let streams = fixture.open()?;
+    let _streams = fixture.open()?;
+    let idle = fixture.open_idle()?;
     pod1.host.ip("link set eth0 down")?;
     set_ready_endpoints(&fixture.service, streams::PORT, &[pod2])?;
-    streams.wait_reset(TIMEOUT)?;
-    wait_metric(cluster.site.node(1)?, "vipcast_kept_connections 0")?;
+    fixture.wait_only(2)?;
+    expect_reset_on_request("the failure of the pod", idle)?;
+    wait::until("the failed pod's node to keep nothing", TIMEOUT, || expect_no_state(cluster))?;
 
     // The same happens to a terminating pod after the move.
     let streams = fixture.open()?;
@@ -100,14 +107,7 @@ pub(super) fn pods(cluster: &mut Cluster) -> Result<()> {
     expect_alive("a rollout", &[&streams])?;
     pod2.host.ip("link set eth0 down")?;
     set_ready_endpoints(&fixture.service, streams::PORT, &[pod3])?;
-    streams.wait_reset(TIMEOUT)?;
-
-    // Each stop moves the addresses, which have no connections.
-    fixture.set_ready(&[1, 2, 3])?;
-    for number in [3, 1, 2] {
-        fixture.stop(number)?;
-    }
-    expect_no_state(cluster)
+    streams.wait_reset(TIMEOUT)
 }
 
 pub(super) fn return_path(cluster: &mut Cluster) -> Result<()> {

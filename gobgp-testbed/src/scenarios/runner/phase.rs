@@ -57,6 +57,7 @@ const EXCLUSIVE: &[&str] = &[
     "72-fast-services",
     // Saturates all CPUs.
     "72-fast-steady",
+    "83-connections-upgrade",
     // Starts kubectl and helm many times while it measures outages.
     "82-metallb-migration",
     // Several kubeadm nodes. `kubeadm join` does not retry every request that times out.

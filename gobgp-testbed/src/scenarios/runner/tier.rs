@@ -86,11 +86,13 @@ const SECOND_TIER: &[&str] = &[
     "83-connections-link",
     "83-connections-metallb",
     "83-connections-metallb-ecmp",
+    "83-connections-ecmp-fault",
     "83-connections-mtu",
     "83-connections-pods",
     "83-connections-racks",
     "83-connections-return-path",
     "83-connections-upgrade",
+    "83-connections-uplink",
     "90-alerts",
     "90-pages",
 ];

@@ -142,7 +142,7 @@ pub(in crate::commands::cli) fn wait_for_connections(
         worst = worst.max(outcome);
     }
     Ok(match worst {
-        Connections::Ended => "no open connections remain\n",
+        Connections::Ended => "no open connections remain; a move resets those that no flag or annotation keeps\n",
         Connections::NotKept => "open connections cannot be kept, because Cilium replaces kube-proxy; they are reset\n",
     })
 }
