@@ -290,7 +290,10 @@ impl Reconciler {
     /// Completes the handover of a VIP that another host has claimed. Outside a handover, the claim is an address
     /// conflict, and the VIP stays.
     fn record_takeover(&mut self, vip: Vip) {
-        if self.state.backend.contested.contains(&vip) && self.desired_now(&vip).is_some_and(yields_to_successor) {
+        // In the initial holdover, a claim that is still reported after the unbind must not end the retries.
+        let has_yielded = self.is_in_initial_holdover(&vip) && !self.state.bound.contains(&vip);
+        let is_contested = self.state.backend.contested.contains(&vip) && !has_yielded;
+        if is_contested && self.desired_now(&vip).is_some_and(yields_to_successor) {
             self.taken_over.insert(vip);
             self.dirty.insert(vip);
         }

@@ -88,7 +88,9 @@ fn wait_status(site: &Site, text: &str) -> Result<String> {
     let control = Control::of(site.node(PREFERRED)?);
     wait::until(&format!("the status to report {text:?}"), TIMEOUT, || {
         let status = control.run(&["status"])?.out;
-        ensure!(status.contains(text), "the status is {status}");
+        // Findings are wrapped.
+        let words = Vec::from_iter(status.split_whitespace());
+        ensure!(words.join(" ").contains(text), "the status is {status}");
         Ok(status)
     })
 }
