@@ -184,7 +184,9 @@ impl PeerHistory {
         // A daemon on this node may have restarted too, and its router may still hold the old session.
         self.is_on_this_host |= is_on_this_host(key, status);
         let delay = if self.is_on_this_host { UNSEEN_SESSION_DELAY } else { Duration::ZERO };
-        self.state = if status.established() {
+        // The loss is reported before the state changes.
+        let has_session = status.established() && status.routes_lost_at <= Some(status.since);
+        self.state = if has_session {
             self.state.with_session(now, status.is_deferring, delay)
         } else {
             self.state.without_session(now)
@@ -275,6 +277,7 @@ mod tests {
             }
             status.is_deferring = matches!(session, Deferring);
             if matches!(session, JustLost) {
+                status.since = at(0);
                 status.routes_lost_at = Some(at(now));
             }
             if matches!(session, Advertising) {

@@ -336,9 +336,11 @@ impl Peer {
     fn forget_link(&mut self, side: Side) {
         let has_routes = self.links[side].adj_out().is_some_and(|adj_out| !adj_out.outstanding().is_empty());
         self.links[side] = Link::None;
+        // A closing connection can outlast the start of the next session, which has replaced its routes.
+        let is_replaced = self.links.iter().any(|link| link.adj_out().is_some());
         self.context.status.update(|status| {
             copy_routes(&self.links, status);
-            if has_routes {
+            if has_routes && !is_replaced {
                 status.routes_lost_at = Some(clock::now());
             }
         });
