@@ -58,6 +58,8 @@ pub(super) fn spawn(
         command.arg("--initial-cluster").arg(initial_cluster);
         // Keep disk latency out of the measurements.
         command.arg("--unsafe-no-fsync");
+        // As kubeadm does. Without it, Kubernetes 1.34 never answers kube-vip's watches while Services are unchanged.
+        command.arg("--experimental-watch-progress-notify-interval=5s");
         if let (Some(pki), Some(key_pair)) = (pki, &key_pair) {
             command.arg("--client-cert-auth").arg("--trusted-ca-file").arg(&pki.ca);
             command.arg("--cert-file").arg(&key_pair.certificate).arg("--key-file").arg(&key_pair.key);

@@ -100,7 +100,7 @@ impl Lifecycle<'_> {
         self.nodes.values().try_for_each(|node| node.process.term())?;
         for (number, node) in &self.nodes {
             node.process.wait_exit(TIMEOUT)?;
-            let state = NodeState::read(cluster.site.node(*number)?, self.virtuals)?;
+            let state = NodeState::read_after_expiry(cluster.site.node(*number)?, self.virtuals)?;
             for mut leftover in state.changes_since(&node.before) {
                 leftover.subject.push_str(" after removal");
                 self.footprint.insert(leftover);

@@ -74,6 +74,7 @@ fn describe_capability(code: u8, value: &[u8]) -> String {
         (64, _) => "graceful restart".to_owned(),
         (65, _) => "four-octet AS".to_owned(),
         (73, _) => "FQDN".to_owned(),
+        (75, _) => "software version".to_owned(),
         _ => format!("capability {code} {value:02x?}"),
     }
 }

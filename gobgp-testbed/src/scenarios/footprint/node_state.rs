@@ -6,13 +6,15 @@ use std::ops::RangeInclusive;
 use std::thread;
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
 use super::{Footprint, Observation, Virtual, name_of};
 use crate::cluster::Cluster;
 use crate::host::Host;
 use crate::json::Lookup as _;
+use crate::scenarios::TIMEOUT;
+use crate::wait;
 
 /// How long a program gets to complete its work after the addresses are announced.
 const SETTLING_TIME: Duration = Duration::from_secs(2);
@@ -23,6 +25,9 @@ const EPHEMERAL_PORTS: RangeInclusive<u16> = 32768..=60999;
 /// Sysctls that report a count instead of a setting.
 const COUNTERS: [&str; 1] = ["net.netfilter.nf_conntrack_count"];
 
+/// The value of an address that has a lifetime.
+const EXPIRES: &str = "expires";
+
 /// The state of a node at one time.
 pub(super) struct NodeState(Footprint);
 
@@ -30,12 +35,14 @@ impl NodeState {
     pub(super) fn read(node: &Host, virtuals: &[Virtual]) -> Result<Self> {
         let mut state = Self(Footprint::new());
         state.add("Listening ports", listening_ports(node)?);
-        state.add("nftables tables", lines(&node.exec("nft", &["list", "tables"])?));
+        state.add("nftables tables", tables(node)?);
         state.add("sysctls", sysctls(node)?);
         for family in ["-4", "-6"] {
             state.add("Rules", lines(&node.ip(&format!("{family} rule"))?));
             let routes = list(node, &format!("{family} route show table all"))?;
-            state.add("Routes", routes.iter().map(|route| describe_route(route, virtuals)));
+            // The route of a link-local address appears by itself, some time after a node has booted.
+            let routes = routes.iter().filter(|route| !route.text_at("/dst").starts_with("fe80::"));
+            state.add("Routes", routes.map(|route| describe_route(route, virtuals)));
         }
 
         for link in list(node, "address show")? {
@@ -58,6 +65,15 @@ impl NodeState {
         thread::sleep(MIN_DURATION);
         let second = read_all()?;
         Ok(first.iter().zip(&second).map(|(first, second)| Self(&first.0 & &second.0)).collect())
+    }
+
+    /// Reads a node once the addresses that have a lifetime have expired.
+    pub(super) fn read_after_expiry(node: &Host, virtuals: &[Virtual]) -> Result<Self> {
+        wait::until("the addresses to expire", TIMEOUT, || {
+            let state = Self::read(node, virtuals)?;
+            ensure!(state.0.iter().all(|observation| observation.value != EXPIRES), "{} has one", node.name());
+            Ok(state)
+        })
     }
 
     /// What has been added or removed. A changed value counts as both.
@@ -103,6 +119,15 @@ fn listening_ports(node: &Host) -> Result<Vec<String>> {
     Ok(ports)
 }
 
+/// The names of vipcast's tables end in a random number.
+fn tables(node: &Host) -> Result<Vec<String>> {
+    let generalize = |table: String| match table.split_once("vipcast-") {
+        Some((family, number)) if u32::from_str_radix(number, 16).is_ok() => format!("{family}vipcast-NUMBER"),
+        Some(_) | None => table,
+    };
+    Ok(lines(&node.exec("nft", &["list", "tables"])?).into_iter().map(generalize).collect())
+}
+
 fn sysctls(node: &Host) -> Result<Vec<String>> {
     let mut settings = lines(&node.exec("sysctl", &["--all", "--ignore", "--pattern", r"^net\."])?);
     settings.retain(|setting| !COUNTERS.iter().any(|counter| setting.starts_with(counter)));
@@ -126,7 +151,9 @@ fn describe_address(link: &Value, entry: &Value) -> Vec<String> {
             // The flags `dynamic` and `deprecated` restate the lifetimes. `tentative` ends by itself.
             ("family" | "local" | "prefixlen" | "preferred_life_time" | "dynamic" | "tentative", _) => {}
             ("valid_life_time", lifetime) if *lifetime == FOREVER => values.push("permanent".to_owned()),
-            ("valid_life_time", _) => values.push("expires".to_owned()),
+            ("valid_life_time", _) => values.push(EXPIRES.to_owned()),
+            // vipcast's is a random number.
+            ("metric", _) => values.push(key.clone()),
             ("label", label) if label == device => {}
             (_, Value::Bool(true)) => values.push(key.clone()),
             (_, Value::String(text)) => values.push(format!("{key} {text}")),
