@@ -17,7 +17,7 @@ use crate::outcome::timing;
 use crate::parts::api::NODES;
 use crate::parts::arp::Observer;
 use crate::parts::egress::{AnnounceMode, EGRESS, EgressFixture, wait_sources};
-use crate::parts::metallb::{Crds, Installation, object};
+use crate::parts::metallb::{Crds, Installation, collection, object};
 use crate::parts::pods::{Pod, set_ready_endpoints};
 use crate::parts::release::Release;
 use crate::parts::responders::{Responders, longest};
@@ -45,6 +45,8 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
     let mut fixture = Fixture::start(cluster, &paths::vipcast()?)?;
     expect_clean_kernels(cluster)?;
     fixture.check_hidden_listeners(cluster)?;
+    fixture.check_macvlan(cluster)?;
+    fixture.check_deleted_pool(cluster)?;
     fixture.check_kill(cluster)?;
     fixture.check_freeze(cluster)?;
     fixture.check_bare_lan(cluster)?;
@@ -103,16 +105,20 @@ fn publish(
     interfaces: &[&str],
     pod: &Pod,
 ) -> Result<Service> {
+    advertise(installation, name, vips, interfaces)?;
+    let ports = json!([{"name": "http", "protocol": "TCP", "port": tcp_traffic::PORT}]);
+    let spec = json!({"ipFamilyPolicy": "RequireDualStack", "ports": ports});
+    let service = Service::create(&installation.api, name, &[("metallb.io/address-pool", name)], &spec)?;
+    set_ready_endpoints(&service, tcp_traffic::PORT, &[pod])?;
+    Ok(service)
+}
+
+/// Creates a pool with these addresses, and its advertisement.
+fn advertise(installation: &Installation, name: &str, vips: (Ipv4Addr, Ipv6Addr), interfaces: &[&str]) -> Result<()> {
     let api = &installation.api;
     let (ipv4, ipv6) = vips;
     api.apply(&object("IPAddressPool", name, json!({"addresses": [format!("{ipv4}/32"), format!("{ipv6}/128")]})))?;
-    api.apply(&object("L2Advertisement", name, json!({"ipAddressPools": [name], "interfaces": interfaces})))?;
-
-    let ports = json!([{"name": "http", "protocol": "TCP", "port": tcp_traffic::PORT}]);
-    let spec = json!({"ipFamilyPolicy": "RequireDualStack", "ports": ports});
-    let service = Service::create(api, name, &[("metallb.io/address-pool", name)], &spec)?;
-    set_ready_endpoints(&service, tcp_traffic::PORT, &[pod])?;
-    Ok(service)
+    api.apply(&object("L2Advertisement", name, json!({"ipAddressPools": [name], "interfaces": interfaces})))
 }
 
 /// Resolves an IPv6 address by a multicast solicitation, and confirms the result by a unicast one.
@@ -224,6 +230,38 @@ impl Fixture {
             ensure!(source_server::source(&self.neighbor, WEB.into()).is_err(), "the node is reachable");
             Ok(())
         })
+    }
+
+    /// A macvlan receives the ARP requests of its parent, but must not answer them.
+    fn check_macvlan(&self, cluster: &Cluster) -> Result<()> {
+        let owner = wait_l2_owner(&self.observer, WEB)?;
+        // To the observer, the macvlan looks like another node.
+        let mac = Net::Client.mac(node_host_number(next_node(owner)));
+        let add = format!("link add shim0 link {} address {mac} up type macvlan mode bridge", Net::Data.device());
+        let _link = NetworkChange::ip(cluster.site.node(owner)?, &add, "link del shim0")?;
+        wait::holds("one answer", Duration::from_secs(2), || self.observer.wait_owner(owner, &[WEB], Duration::ZERO))
+    }
+
+    /// An address stays announced after a restart, although the pool that its advertisement selects by label is gone.
+    fn check_deleted_pool(&mut self, cluster: &mut Cluster) -> Result<()> {
+        let api = self.installation.api.clone();
+        let [pool, advertisement] = ["ipaddresspools", "l2advertisements"].map(|kind| collection(kind) + "/web");
+        api.merge(&pool, &json!({"metadata": {"labels": {"site": "a"}}}))?;
+        let selection = json!({"ipAddressPools": null, "ipAddressPoolSelectors": [{"matchLabels": {"site": "a"}}]});
+        api.merge(&advertisement, &json!({"spec": selection}))?;
+        wait::until("the pool's labels to be recorded", TIMEOUT, || {
+            let service = self.web.object()?;
+            ensure!(service.pointer("/metadata/annotations/vipcast.io~1pool-labels").is_some(), "{service}");
+            Ok(())
+        })?;
+
+        api.delete(&pool)?;
+        self.vipcasts.iter().flatten().try_for_each(|vipcast| vipcast.terminate(TIMEOUT))?;
+        for number in node_numbers() {
+            self.start_vipcast(cluster, number, &paths::vipcast()?)?;
+        }
+        wait_l2_owner(&self.observer, WEB)?;
+        advertise(&self.installation, "web", (WEB, WEB6), &[])
     }
 
     /// kube-proxy serves the clients of a killed owner until the successor announces the address.
