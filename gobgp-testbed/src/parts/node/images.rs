@@ -79,10 +79,11 @@ pub fn run_kube_vip_image(terminal: Terminal, arguments: &str) -> Result<String>
     let run = "ctr -n k8s.io run --rm --net-host --cgroup=";
     Ok(match terminal {
         Terminal::None => format!("{run} {KUBE_VIP_TAG} generator {entrypoint} {arguments}"),
-        // `script` stands in for the operator's terminal.
-        Terminal::Attached => {
-            format!("script -qec '{run} --tty {KUBE_VIP_TAG} generator {entrypoint} {arguments}' /dev/null")
-        }
+        // `script` stands in for the operator's terminal. It would echo the end of its input, so that stays open.
+        Terminal::Attached => format!(
+            "mkfifo /run/keyboard && \
+             script -qec '{run} --tty {KUBE_VIP_TAG} generator {entrypoint} {arguments}' /dev/null 0<>/run/keyboard"
+        ),
     })
 }
 

@@ -22,6 +22,7 @@ use crate::parts::kubevip::{self, variable};
 use crate::parts::router::RouterKind;
 use crate::process::Process;
 use crate::scenarios::TIMEOUT;
+use crate::scenarios::expect::NetworkChange;
 use crate::site::PREFIX;
 use crate::{clock, paths, wait};
 
@@ -105,6 +106,10 @@ fn with_kube_vip(cluster: &mut Cluster, layout: Layout) -> Result<Outages> {
     let fabric = Fabric::start(&mut cluster.site, layout)?;
     let [service, _] = SERVICE_ADDRESSES;
     setups::create_service(cluster, "web", service.into())?;
+    // kube-vip binds no such address. These routes stand in for kube-proxy, which serves it on every node.
+    let route = format!("local {service} dev lo");
+    let serve = |node| NetworkChange::ip(node, &format!("route add {route}"), &format!("route del {route}"));
+    let _routes = cluster.site.lab.nodes.iter().map(serve).collect::<Result<Vec<_>>>()?;
 
     // The other nodes join once the first one has both Leases.
     let mut processes = vec![start_kube_vip(cluster, &fabric, LEADER)?];

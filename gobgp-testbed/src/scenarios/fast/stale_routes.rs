@@ -166,10 +166,10 @@ pub(super) fn ibgp_standbys(cluster: &mut Cluster) -> Result<()> {
 
     let expect_leader_preferred = || {
         let paths = racks.fabric.spine.paths(PREFIX)?;
-        let mut origins: Vec<_> = paths.iter().map(|path| (!path.best, path.origin)).collect();
-        origins.sort_by_key(|(is_backup, _)| *is_backup);
-        let expected = [(false, Origin::Egp), (true, Origin::Incomplete), (true, Origin::Incomplete)];
-        ensure!(origins == expected && racks.fabric.spine_toward()? == leader, "the spine has {paths:?}");
+        // A standby's leaf that has the leader's route prefers it, and withdraws its own.
+        let is_ranked =
+            paths.iter().all(|path| path.origin == if path.best { Origin::Egp } else { Origin::Incomplete });
+        ensure!(is_ranked && racks.fabric.spine_toward()? == leader, "the spine has {paths:?}");
         Ok(())
     };
     wait::until("the leader's route to rest at EGP", TIMEOUT, expect_leader_preferred)?;
