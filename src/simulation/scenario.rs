@@ -208,7 +208,7 @@ impl Scenario {
         };
         let mut scenario = Self { topology, seed, random };
         match seed % 30 {
-            6..12 | 18..22 | 25 | 27 => scenario.vary(Schedule::Storm),
+            6..=11 | 18..22 | 25 | 27 => scenario.vary(Schedule::Storm),
             13 if seed % 60 < 30 => scenario.vary(Schedule::Round),
             14..18 => scenario.vary(Schedule::Round),
             22 | 23 if seed % 120 < 30 => scenario.vary(Schedule::Flapping),

@@ -257,7 +257,9 @@ mod tests {
         let flags =
             [("bgp", "true"), ("controlplane", "true"), ("address", "10.88.0.40"), ("bgppeers", "10.0.0.1:65001")];
         let raw = RawConfig::new(flags.map(|(name, value)| (named(name).unwrap(), value.to_owned())), []);
-        let parsed = settings::check(&raw, Command::Manager, &HostFacts::elsewhere(&raw)).unwrap().config;
+        let mut parsed = settings::check(&raw, Command::Manager, &HostFacts::elsewhere(&raw)).unwrap().config;
+        // A released peer lists the families that it offers.
+        parsed.bgp.peers[0].has_default_families = false;
 
         let converted = Config::from_internal(&parsed).to_internal();
         assert_eq!(format!("{converted:?}"), format!("{parsed:?}"));

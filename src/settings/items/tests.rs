@@ -94,7 +94,7 @@ const INVALID: &[(&str, &str)] = &[
     ("*;comunity=1:1", "\"*\": unknown key \"comunity\"; did you mean community?"),
     (
         "*;BFD",
-        "\"*\": unknown key \"BFD\"; expected one of community, med, local-pref, prepend, ttl-security, \
+        "\"*\": unknown key \"BFD\"; expected one of community, med, local-pref, prepend, multihop, ttl-security, \
           next-hop, families, require-families, extended-next-hop, connect, description, shutdown-text, \
           graceful-shutdown, password-file, bfd, bfd-rx, bfd-tx, bfd-multiplier, bfd-strict",
     ),

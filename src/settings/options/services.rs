@@ -219,7 +219,7 @@ options! { SERVICE_ROWS:
             "with --bgp: also bind Service addresses on the node, instead of relying on kube-proxy alone",
         )
         .kube_vip_since("v1.2.2")
-        .differs("kube-vip until v1.2.1 always did")
+        .differs("kube-vip v1.2.1 lacks the option, and binds none")
         .file_key("services.bindInBGP")
         .kube_vip_keys(&["bgpAttachIPToInterface"])
         .restart_with(reload::SERVICES);

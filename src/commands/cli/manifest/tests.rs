@@ -778,7 +778,7 @@ fn a_password_without_its_peer_gets_no_file() {
     assert_eq!(yaml, printed(&line).yaml);
 
     let yaml = printed(&format!("{line} --bgpPeerOptions *;password-file=/etc/bgp/password")).yaml;
-    assert!(yaml.contains("mountPath: /etc/bgp\n"), "{yaml}");
+    assert!(yaml.contains("mountPath: /etc/bgp/password\n"), "{yaml}");
 
     // Here the file may name the peer.
     let yaml = printed("manifest pod --config-file /etc/vipcast/unknown.yaml --peerPass Sesame").yaml;
