@@ -285,7 +285,8 @@ impl Scenario {
         let mut faults = Vec::new();
         for targets in [owners, &[]].into_iter().take(self.random.random_range(1..=2)) {
             let away = self.fault_duration();
-            let duration = away + self.random_millis(0..16_000);
+            // A router that ends its deferral before the nodes have reconnected drops their routes.
+            let duration = away + self.random_millis(1000..16_000);
             let sends_end_of_rib = self.random.random_bool(0.5);
             let kind = FaultKind::GracefulRestart { node: self.victim(targets), away, sends_end_of_rib };
             faults.push(Fault { kind, start, duration });
