@@ -4,11 +4,12 @@
 mod stalls;
 
 use std::fs::File;
-use std::io::{BufRead, BufReader, Write, stdin};
+use std::io::{BufRead, BufReader, ErrorKind, Write, stdin};
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
+use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use rustix::process::{Signal, set_parent_process_death_signal, setsid};
@@ -23,6 +24,9 @@ use crate::site::Site;
 
 /// Name prefixes of the scenarios that stall the machine themselves, which must not excuse their failures.
 const CAUSES_STALLS: &[&str] = &["60-many", "60-rtnl-held", "72-fast-steady"];
+
+/// A scenario that takes longer hangs. The slowest ones need a few minutes.
+const JOB_LIMIT: Duration = Duration::from_mins(15);
 
 /// The file with a job's output, followed by diagnostics and the error if it failed.
 pub(super) fn log_path(dir: &Path, job: &str) -> PathBuf {
@@ -39,21 +43,34 @@ pub(super) struct Worker {
 impl Worker {
     /// Starts a worker that writes scenario logs to `dir`.
     pub(super) fn start(dir: &Path) -> Result<Self> {
-        let (runner_end, worker_end) = UnixStream::pair()?;
         let mut command = Command::new(paths::current_exe()?);
-        let child = command.arg("work").arg(dir).stdin(OwnedFd::from(worker_end)).spawn();
+        command.arg("work").arg(dir);
+        Self::spawn(command, JOB_LIMIT)
+    }
+
+    fn spawn(mut command: Command, limit: Duration) -> Result<Self> {
+        let (runner_end, worker_end) = UnixStream::pair()?;
+        runner_end.set_read_timeout(Some(limit))?;
+        let child = command.stdin(OwnedFd::from(worker_end)).spawn();
         Ok(Self { child: child.context("failed to start a worker")?, socket: BufReader::new(runner_end) })
     }
 
     /// Runs a job in the worker: `NAME` for a scenario, or `NAME.N` for one of its repetitions.
     ///
     /// # Errors
-    /// If the worker exits, for example after a panic.
+    /// If the worker exits, for example after a panic, or hangs.
     pub(super) fn run(&mut self, job: &str) -> Result<Outcome> {
         writeln!(self.socket.get_mut(), "{job}")?;
 
         let mut reply = String::new();
-        self.socket.read_line(&mut reply)?;
+        match self.socket.read_line(&mut reply) {
+            Err(error) if error.kind() == ErrorKind::WouldBlock => {
+                self.child.kill()?;
+                self.child.wait()?;
+                bail!("the scenario hangs; its worker was killed at the time limit");
+            }
+            result => result?,
+        };
         match Outcome::ALL.into_iter().find(|outcome| outcome.to_string() == reply.trim_end()) {
             Some(outcome) => Ok(outcome),
             None => bail!("the worker exited unexpectedly ({})", self.child.wait()?),
@@ -193,6 +210,16 @@ impl Environment {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_worker_that_hangs_is_killed() {
+        let mut command = Command::new("sleep");
+        command.arg("600");
+        let mut worker = Worker::spawn(command, Duration::from_millis(50)).unwrap();
+        let error = worker.run("01-main-job").unwrap_err();
+        assert!(error.to_string().contains("the scenario hangs"), "{error}");
+        assert!(worker.child.try_wait().unwrap().is_some());
+    }
 
     #[test]
     fn every_prefix_matches_a_scenario() {
