@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 
 use ipnetwork::IpNetwork;
+use tokio::time::sleep;
 
 use super::sync::{Reachability, RouterSync};
-use crate::base::clock::{now, sleep_until};
+use crate::base::clock::now;
 use crate::base::publish::{Receiver, Sender};
 use crate::base::vip::{Condition, Facts, RetentionPolicy};
 use crate::host::net::{Link, Links};
@@ -45,14 +46,15 @@ pub(crate) fn watch(config: &Config, mut inputs: Subscriptions, facts: Sender<Fa
                 facts.update(|facts| facts.retention = policy.clone());
             }
 
-            let wake_at = sync.deadline(now);
+            // This timer needs no descriptor. It stops during a suspend, but the address's lifetime is the limit then.
+            let delay = sync.deadline(now).map(|deadline| deadline.saturating_since(now));
             tokio::select! {
                 Ok(()) = inputs.peers.changed() => {}
                 Ok(()) = inputs.evidence.changed() => {}
                 Ok(()) = inputs.for_control_plane.changed() => {}
                 Ok(()) = inputs.for_services.changed() => {}
                 Ok(()) = inputs.links.changed() => policy.subnets = subnets(&inputs.links.get_and_update()),
-                () = sleep_until(wake_at.unwrap_or(now)), if wake_at.is_some() => {}
+                () = sleep(delay.unwrap_or_default()), if delay.is_some() => {}
                 else => return,
             }
         }
