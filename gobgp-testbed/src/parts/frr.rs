@@ -101,6 +101,13 @@ pub(super) fn set_password(host: &Host, conf: &RouterConfig, neighbor: IpAddr, p
     vty::execute(host, "bgpd", &["configure terminal", &router, &neighbor]).map(drop)
 }
 
+/// Stops offering the Graceful Restart capability to a neighbour.
+pub(crate) fn disable_graceful_restart(host: &Host, asn: u32, neighbor: IpAddr) -> Result<()> {
+    let router = format!("router bgp {asn}");
+    let neighbor = format!("neighbor {neighbor} graceful-restart-disable");
+    vty::execute(host, "bgpd", &["configure terminal", &router, &neighbor]).map(drop)
+}
+
 /// Turns on route flap damping (RFC 2439) for IPv4, with FRR's default parameters.
 pub(crate) fn enable_dampening(host: &Host, asn: u32) -> Result<()> {
     let router = format!("router bgp {asn}");

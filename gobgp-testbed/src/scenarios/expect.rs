@@ -20,7 +20,7 @@ pub(super) use objects::{MAIN_SLICE, dual_stack, policy_local, register_node, wa
 pub(super) use routers::{Peering, start_md5_router, start_multipath_router};
 pub(super) use routes::{
     DEFAULT_LOCAL_PREF, Fence, GRACEFUL_SHUTDOWN, PREFIX6, RESTING_MED, external, fence, host_prefix, wait_equal,
-    wait_only_route, wait_paths,
+    wait_leader_route, wait_only_route, wait_paths,
 };
 pub(super) use undo::NetworkChange;
 pub(super) use volume::MountedFile;

@@ -198,7 +198,9 @@ fn invalid_configuration(cluster: &mut Cluster) -> Result<()> {
 fn expect_remedies(node: &Host, spec: VipcastSpec) -> Result<()> {
     let output = node.command(paths::vipcast()?).args(spec.check().switch("fix-hints").args()).output()?;
     let report = String::from_utf8(output.stdout)?;
-    for fragment in ["\nvipcast manifest rbac | kubectl apply -f -\n", "max outage", "→ set --multihop"] {
+    for fragment in
+        ["\nvipcast manifest rbac | kubectl apply -f -\n", "max outage", "→ set --bgpPeerOptions '*;multihop'"]
+    {
         ensure!(report.contains(fragment), "without {fragment:?}:\n{report}");
     }
 

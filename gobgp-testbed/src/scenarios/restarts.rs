@@ -11,7 +11,7 @@ use anyhow::{Result, ensure};
 pub(super) use error_wait::bird_error_wait;
 
 use super::TIMEOUT;
-use super::expect::{LO, SessionWatch, VIP_ADDRESS, external, fence, print_timing, wait_paths};
+use super::expect::{LO, SessionWatch, VIP_ADDRESS, print_timing, wait_leader_route};
 use crate::cluster::Cluster;
 use crate::lab::{Cut, Net, node_address};
 use crate::outcome::timing;
@@ -69,7 +69,7 @@ fn start_leader(cluster: &mut Cluster, spec: &VipcastSpec) -> Result<Rc<Process>
 
 /// Waits until the router has only n1's route, with a leader's MED.
 fn wait_route_via_n1(cluster: &Cluster, router: &Router) -> Result<()> {
-    wait_paths(router, PREFIX, &[external(node_address(1), Some(fence(cluster)?.med))])
+    wait_leader_route(cluster, router, 1)
 }
 
 /// Restarts each router in turn. Its session and route recover, and the other sessions are unaffected.

@@ -10,7 +10,7 @@ use std::slice;
 use anyhow::{Result, ensure};
 
 use super::TIMEOUT;
-use super::expect::{Fence, LO, NetworkChange, PREFIX6, SessionWatch, external, fence, wait_paths};
+use super::expect::{Fence, LO, NetworkChange, PREFIX6, SessionWatch, external, fence, wait_leader_route, wait_paths};
 use crate::cluster::Cluster;
 use crate::lab::{NODE_AS, Net, VIP, VIP6, node_address, node_address6};
 use crate::parts::router::{BgpPath, Neighbor, Router, RouterConfig, RouterKind};
@@ -160,8 +160,8 @@ pub(super) fn multihop(cluster: &mut Cluster) -> Result<()> {
 
         // The last field of the peer turns multihop on.
         let multihop_spec = cluster.spec(1, &[])?.peer_text(format!("{address}:{}::true", kind.asn()));
-        let (vipcast, fence) = start_leader(cluster, 1, &multihop_spec)?;
-        wait_paths(&router, PREFIX, &[external(node_address(1), Some(fence.med))])?;
+        let (vipcast, _) = start_leader(cluster, 1, &multihop_spec)?;
+        wait_leader_route(cluster, &router, 1)?;
         vipcast.terminate(TIMEOUT)?;
         router.stop()?;
     }

@@ -15,10 +15,10 @@ use crate::events::event;
 use crate::json::Lookup as _;
 use crate::lab::{VIP, node_address};
 use crate::parts::api::NODES;
-use crate::parts::router::{Router, RouterConfig, RouterKind};
+use crate::parts::router::{RouterConfig, RouterKind};
 use crate::parts::vipcast::NO_ELECTION_SWITCH;
 use crate::scenarios::TIMEOUT;
-use crate::scenarios::expect::{external, fence, print_timing, wait_paths};
+use crate::scenarios::expect::{external, print_timing, wait_leader_route, wait_paths};
 use crate::site::PREFIX;
 
 /// The expected `leadership` object in n2's status while n1 leads.
@@ -40,12 +40,6 @@ fn follower_leadership() -> Value {
 fn holder_leadership() -> Value {
     let holder_fields = json!({"role": "holder", "term": MASKED, "seconds_left": MASKED, "fit_others": ["n2"]});
     with(follower_leadership(), holder_fields)
-}
-
-/// Waits until the router has only the route of `leader`, with a leader's MED.
-fn wait_leader_route(cluster: &Cluster, router: &Router, leader: u8) -> Result<()> {
-    let med = fence(cluster)?.med;
-    wait_paths(router, PREFIX, &[external(node_address(leader), Some(med))])
 }
 
 /// The leader is drained, the follower takes over, and the former leader returns as a follower.

@@ -81,6 +81,14 @@ pub(in crate::scenarios) fn wait_paths(router: &Router, prefix: &str, expected: 
     })
 }
 
+/// Waits until an eBGP peer has only the leader's route. Its MED is that in the Lease, which can return to rest meanwhile.
+pub(in crate::scenarios) fn wait_leader_route(cluster: &Cluster, router: &Router, leader: u8) -> Result<()> {
+    wait::until(&format!("{} to have only the route of n{leader}", router.kind()), TIMEOUT, || {
+        let expected = external(node_address(leader), Some(fence(cluster)?.med));
+        expect_same_paths(router.kind(), router.paths(PREFIX)?, &[expected])
+    })
+}
+
 /// Waits until the router has the IPv4 VIP from exactly these nodes with equal attributes, as in anycast mode.
 ///
 /// One of the paths must be the best, but it may be any.

@@ -17,6 +17,7 @@ use crate::lab::{Cut, NODE_AS, Net, VIP, node_address, node_numbers};
 use crate::nodes::Nodes;
 use crate::outcome::timing;
 use crate::parts::api::Lease;
+use crate::parts::frr;
 use crate::parts::probe::Probe;
 use crate::parts::router::{Router, RouterConfig, RouterKind};
 use crate::process::Process;
@@ -54,6 +55,11 @@ pub(super) fn successive_takeovers(cluster: &mut Cluster, kind: RouterKind) -> R
     let fabric = Fabric::build(&mut cluster.site, kind, LONG_HOLD, None)?;
     let mut nodes = Nodes::default();
     for node in node_numbers() {
+        // FRR reports a restart for two minutes after its start. A node that rejoins would wait for its End-of-RIB.
+        if kind == RouterKind::Frr {
+            let leaf = fabric.leaf_of(node);
+            frr::disable_graceful_restart(leaf.host(), leaf.asn(), node_address(node))?;
+        }
         let spec = fabric.peered(cluster.spec(node, &[])?, node).flag("bgpASPathFence", FENCE_STEP);
         nodes.start(&mut cluster.site, node, spec.flag("bgpHoldTimer", LONG_HOLD))?;
         // n1 must lead before it has a rival.

@@ -72,7 +72,7 @@ const EXCLUSIVE: &[&str] = &[
 
 /// Name prefixes of the scenarios that mostly watch, for minutes. They take no CPU's slot, although a list above matches:
 /// in the ordinary phase, only the CPU time that they use delays others.
-const WATCHING: &[&str] = &["75-fabric-restart", "75-fabric-stale"];
+const WATCHING: &[&str] = &["75-fabric-stale"];
 
 /// A group of scenarios that run with the same number of workers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
