@@ -11,18 +11,18 @@ use serde_json::Value;
 pub(super) use markdown::blocks;
 
 use self::markdown::leading_arguments;
-use super::expect::{LO, VIP_ADDRESS};
+use super::expect::{LO, VIP_ADDRESS, wait_leader_route};
 use super::manifests::{collection, documents, kubelet, make_account, run};
 use super::{Run, Scenario, TIMEOUT};
 use crate::cluster::Cluster;
 use crate::host::{Host, capture};
 use crate::http_status::{CONFLICT, CREATED};
-use crate::lab::{node_address, node_numbers};
+use crate::lab::node_numbers;
 use crate::parts::api::Api;
 use crate::parts::readme::repository_file;
 use crate::parts::router::{RouterConfig, RouterKind};
-use crate::paths;
 use crate::site::PREFIX;
+use crate::{paths, wait};
 
 pub(super) const DOCUMENTED: &[Scenario] = &[
     Scenario {
@@ -38,7 +38,7 @@ pub(super) const DOCUMENTED: &[Scenario] = &[
     },
     Scenario {
         name: "14-readme",
-        description: "the API server accepts the README and k3s manifests, and the BGP example works",
+        description: "the API server accepts the README and k3s manifests, and the BGP example works with GoBGP, BIRD and FRR",
         run: Run::Cluster(static_pod),
     },
 ];
@@ -54,12 +54,19 @@ fn static_pod(cluster: &mut Cluster) -> Result<()> {
     dry_run(&api, &k3s_yaml).context("docs/examples/k3s.sh")?;
     let pod = bgp_pods.first().context("README.md has no command that prints a static pod for BGP")?;
 
-    // The README's addresses are those of the lab.
-    let gobgpd = cluster.site.router(RouterKind::Gobgpd, RouterConfig::new(RouterKind::Gobgpd))?;
+    // The README's router has the address and the AS of the lab's GoBGP. Each kind takes that place in turn.
+    let host = cluster.site.router_host(RouterKind::Gobgpd)?;
     let _pods: Vec<_> = node_numbers().map(|number| kubelet(cluster, number)?.start(pod)).collect::<Result<_>>()?;
-    let leader = cluster.wait_leader(TIMEOUT)?;
-    gobgpd.wait_best(PREFIX, node_address(leader), TIMEOUT)?;
-    cluster.site.node(leader)?.expect_bound(LO, VIP_ADDRESS)
+    for kind in [RouterKind::Gobgpd, RouterKind::Bird, RouterKind::Frr] {
+        let conf = RouterConfig { asn: RouterKind::Gobgpd.asn(), ..RouterConfig::new(kind) };
+        let router = cluster.site.router_on(&host, kind, conf)?;
+        wait::until(&format!("a route at {kind}"), TIMEOUT, || router.best(PREFIX)?.context("there is none"))?;
+        let leader = cluster.wait_leader(TIMEOUT)?;
+        wait_leader_route(cluster, &router, leader)?;
+        cluster.site.node(leader)?.expect_bound(LO, VIP_ADDRESS)?;
+        router.stop()?;
+    }
+    Ok(())
 }
 
 /// Runs each `vipcast manifest` command of the README and validates its output. Returns the static pods for BGP.
