@@ -264,6 +264,10 @@ impl Peer {
             // Queue the next batch of UPDATEs only after other events and tasks have run.
             () = tokio::task::yield_now(), if self.has_pending_updates() => return,
         };
+        // A socket that stays readable never makes this task wait, which would starve the other sessions.
+        if matches!(event, Event::Readable) {
+            tokio::task::yield_now().await;
+        }
         self.on_event(side, event);
     }
 

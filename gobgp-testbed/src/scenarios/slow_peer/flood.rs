@@ -190,5 +190,9 @@ fn monitor_other_peer(session: &mut Session, table_sent: &AtomicBool) -> Result<
         }
     }
 
+    // The last gap may still be open.
+    if let Some(last) = gaps.last {
+        gaps.longest = gaps.longest.max(clock::since(last));
+    }
     Ok(gaps)
 }
