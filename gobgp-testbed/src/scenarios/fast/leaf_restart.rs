@@ -26,6 +26,8 @@ use crate::scenarios::expect::NetworkChange;
 use crate::site::PREFIX;
 use crate::{clock, paths, wait};
 
+/// FRR treats a route from the second of its restart differently, so both programs' routes must be older.
+const MIN_ROUTE_AGE: Duration = Duration::from_secs(2);
 /// How long the daemon is away.
 const DOWNTIME: Duration = Duration::from_secs(8);
 /// How long it then defers its route selection.
@@ -82,6 +84,7 @@ impl Clients {
     /// Restarts the leader's leaf. `inspect` runs late in its deferral, when the node has a session again.
     fn measure_restart(&self, label: &str, fabric: &Fabric, inspect: impl FnOnce() -> Result<()>) -> Result<Outages> {
         let leaf = fabric.leaf_of(LEADER);
+        sleep(MIN_ROUTE_AGE);
         let from = clock::now();
         leaf.crash_bgp();
         sleep(DOWNTIME);
