@@ -112,6 +112,9 @@ CARGO
 # As in the CI container, the toolchain is not in the home directory.
 build_stand_in() {
     mkdir -p "$target/home"
+    # The real cargo still reads the version, and rustup would not find it in the stand-in's home.
+    local cargo
+    cargo=$(rustup which cargo 2>/dev/null || type -P cargo)
     HOME=$target/home CARGO_HOME=$target/cargo build_image "$@"
 }
 
