@@ -9,7 +9,7 @@ use kube::client::Body;
 use tokio::sync::Mutex;
 use tower::BoxError;
 
-use super::startup::{self, Phase, READYZ, Rejections};
+use super::startup::{self, Operation, Phase, READYZ, Rejections};
 use super::throttle;
 use crate::base::clock;
 use crate::integrations::http::response::read_text;
@@ -55,8 +55,9 @@ impl ApiTransport {
             }
         };
         let status = response.status();
+        let operation = Operation::of(&request);
         if status.is_success() {
-            self.rejections.lock().await.record_success();
+            self.rejections.lock().await.record_success(&operation);
         }
 
         // A server that is starting rejects valid requests, so `/readyz` decides whether a rejection is real.
@@ -72,7 +73,7 @@ impl ApiTransport {
         // Dropping an unread body would close the connection.
         read_text(response.into_body()).await;
         let phase = probe_startup_phase(prober).await?;
-        let is_trusted = self.rejections.lock().await.record(clock::now(), phase);
+        let is_trusted = self.rejections.lock().await.record(clock::now(), operation, phase);
         if !is_trusted {
             return Err(startup::not_ready(&format!("it returned {status}")).into());
         }

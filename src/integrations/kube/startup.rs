@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use http::StatusCode;
+use http::{Method, Request, StatusCode};
 use kube::core::Status;
 
 use crate::base::time::Instant;
@@ -61,6 +61,22 @@ fn is_startup_check(check: &str) -> bool {
     STARTUP_CHECKS.iter().any(|prefix| check.starts_with(prefix))
 }
 
+/// What RBAC sees of a request.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Operation {
+    method: Method,
+    path: String,
+    is_watch: bool,
+}
+
+impl Operation {
+    pub(super) fn of<B>(request: &Request<B>) -> Self {
+        let uri = request.uri();
+        let is_watch = uri.query().is_some_and(|query| query.contains("watch=true"));
+        Self { method: request.method().clone(), path: uri.path().to_owned(), is_watch }
+    }
+}
+
 /// Decides whether one server's rejections are real. While its phase is [`Phase::Unknown`], they count only once they
 /// have persisted for a grace period.
 #[derive(Debug, Default)]
@@ -71,16 +87,18 @@ pub(super) struct Rejections {
     was_down: bool,
 }
 
-/// The times of the first and the last of consecutive rejections.
-#[derive(Clone, Copy, Debug)]
+/// Consecutive rejections.
+#[derive(Clone, Debug)]
 struct RejectionStreak {
+    /// The request that was rejected first.
+    request: Operation,
     first_at: Instant,
     last_at: Instant,
 }
 
 impl Rejections {
     /// Records a rejection by a server in this phase, and returns whether the server's decisions can be trusted.
-    pub(super) fn record(&mut self, now: Instant, phase: Phase) -> bool {
+    pub(super) fn record(&mut self, now: Instant, request: Operation, phase: Phase) -> bool {
         // A known phase ends the streak. So does a long pause, in which the server may have restarted unnoticed.
         let last_streak = self.streak.take();
         let ongoing_streak = last_streak.filter(|streak| now <= streak.last_at + MAX_PAUSE);
@@ -88,8 +106,9 @@ impl Rejections {
             Phase::Started => true,
             Phase::Starting => false,
             Phase::Unknown => {
-                let first_at = ongoing_streak.map_or(now, |streak| streak.first_at);
-                self.streak = Some(RejectionStreak { first_at, last_at: now });
+                let streak = ongoing_streak.unwrap_or(RejectionStreak { request, first_at: now, last_at: now });
+                let first_at = streak.first_at;
+                self.streak = Some(RejectionStreak { last_at: now, ..streak });
                 let grace = if self.was_down { RESTART_GRACE } else { GRACE };
                 now >= first_at + grace
             }
@@ -97,12 +116,17 @@ impl Rejections {
     }
 
     /// Ends the streak, because the server may be restarting.
-    pub(super) const fn record_connection_failure(&mut self) {
+    pub(super) fn record_connection_failure(&mut self) {
         self.streak = None;
         self.was_down = true;
     }
 
-    pub(super) const fn record_success(&mut self) {
+    /// Ends a streak that a startup has caused, so that it cannot count towards the next one. Any other success ends
+    /// nothing, because the account may lack only some permissions.
+    pub(super) fn record_success(&mut self, request: &Operation) {
+        if self.was_down || self.streak.as_ref().is_some_and(|streak| streak.request == *request) {
+            self.streak = None;
+        }
         self.was_down = false;
     }
 }
@@ -132,9 +156,36 @@ mod tests {
         }
     }
 
+    fn at(seconds: u64) -> Instant {
+        Instant::from_boot(Duration::from_secs(seconds))
+    }
+
+    fn get(uri: &str) -> Operation {
+        Operation::of(&Request::get(uri).body(()).unwrap())
+    }
+
+    #[test]
+    fn a_startup_does_not_count_towards_the_next() {
+        // The cases are whether the first restart was noticed, and what succeeded after it.
+        for (was_down, accepted, is_trusted) in [
+            (true, "/leases", false),
+            (true, "/nodes", false),
+            (false, "/leases?limit=500", false),
+            (false, "/nodes", true),
+            (false, "/leases?watch=true", true),
+        ] {
+            let mut rejections = Rejections::default();
+            if was_down {
+                rejections.record_connection_failure();
+            }
+            assert!(!rejections.record(at(0), get("/leases"), Phase::Unknown));
+            rejections.record_success(&get(accepted));
+            assert_eq!(rejections.record(at(20), get("/leases"), Phase::Unknown), is_trusted, "{was_down} {accepted}");
+        }
+    }
+
     #[test]
     fn without_readyz_only_an_unbroken_run_of_rejections_counts() {
-        let at = |seconds| Instant::from_boot(Duration::from_secs(seconds));
         let mut rejections = Rejections::default();
         for (seconds, phase, expected) in [
             (0, Phase::Unknown, false),
@@ -148,17 +199,21 @@ mod tests {
             (82, Phase::Started, true),
             (100, Phase::Unknown, false),
         ] {
-            assert_eq!(rejections.record(at(seconds), phase), expected, "at {seconds} s");
+            assert_eq!(rejections.record(at(seconds), get("/leases"), phase), expected, "at {seconds} s");
         }
 
         // After an outage, the streak has to last for `RESTART_GRACE`.
         rejections.record_connection_failure();
-        let trusted = [120, 150, 180, 210, 239, 240].map(|seconds| rejections.record(at(seconds), Phase::Unknown));
+        let trusted = [120, 150, 180, 210, 239, 240]
+            .map(|seconds| rejections.record(at(seconds), get("/leases"), Phase::Unknown));
         assert_eq!(trusted, [false, false, false, false, false, true]);
 
         // An accepted request restores the shorter `GRACE`.
         rejections.record_connection_failure();
-        rejections.record_success();
-        assert_eq!([250, 265].map(|seconds| rejections.record(at(seconds), Phase::Unknown)), [false, true]);
+        rejections.record_success(&get("/nodes"));
+        assert_eq!(
+            [250, 265].map(|seconds| rejections.record(at(seconds), get("/leases"), Phase::Unknown)),
+            [false, true]
+        );
     }
 }
