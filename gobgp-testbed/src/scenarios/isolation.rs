@@ -13,6 +13,7 @@ use crate::events::{Pattern, event, field, log_time};
 use crate::lab::{Cut, Net};
 use crate::outcome::timing;
 use crate::parts::router::{DEFAULT_HOLD, RouterKind};
+use crate::parts::vipcast::VipcastSpec;
 use crate::{clock, wait};
 
 /// The first leader of a [`Pair`], which every scenario partitions.
@@ -59,7 +60,9 @@ fn heal_and_expect_follower(cluster: &Cluster, pair: &Pair, takeover: &Takeover)
 /// Partitions the leader from both networks. It cannot withdraw, so the stale route remains until the hold timer
 /// expires.
 pub(super) fn cut_off(cluster: &mut Cluster) -> Result<()> {
-    let pair = Pair::start_without_heartbeats(cluster, &RouterKind::ALL, LONG_HOLD)?;
+    // By default the health check fails at about the grant deadline, and either may come first.
+    let stay_healthy = |spec: VipcastSpec| spec.lease_timer_only().flag("controlPlaneHealthCheckFailureThreshold", 8);
+    let pair = Pair::start_with(cluster, &RouterKind::ALL, LONG_HOLD, stay_healthy)?;
     let node = cluster.site.node(LEADER)?.clone();
 
     let mark = pair.n1.log().mark();

@@ -99,7 +99,8 @@ impl Pair {
         Self::start_with(cluster, kinds, hold_time, VipcastSpec::lease_timer_only)
     }
 
-    fn start_with(
+    /// Like [`Self::start`], with changed flags on both nodes. It does not wait for heartbeats.
+    pub(super) fn start_with(
         cluster: &mut Cluster,
         kinds: &[RouterKind],
         hold_time: u16,
