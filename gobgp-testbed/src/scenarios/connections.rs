@@ -270,9 +270,12 @@ fn ecmp(cluster: &mut Cluster) -> Result<()> {
     expect_alive("a drain", &[&on_n1, &spread])?;
     expect_reset_by_failure(cluster, 1, on_n1)?;
 
+    // A download ends only when the server's next segment is refused.
     drop(spread);
+    let survivors = || cluster.site.lab.nodes.iter().skip(1);
+    wait::until("the connections to be closed", TIMEOUT, || survivors().try_for_each(expect_no_open_connection))?;
     fixture.stop_all()?;
-    cluster.site.lab.nodes.iter().skip(1).try_for_each(expect_no_tunnel)
+    survivors().try_for_each(expect_no_tunnel)
 }
 
 fn metallb(cluster: &mut Cluster) -> Result<()> {
@@ -476,6 +479,16 @@ fn expect_no_tunnel(node: &Host) -> Result<()> {
     let state = state.concat();
     let has_part = state.contains("vipcast-relay") || state.contains("lookup 117999");
     ensure!(!has_part, "{} has a part of the tunnel", node.name());
+    Ok(())
+}
+
+fn expect_no_open_connection(node: &Host) -> Result<()> {
+    const OPEN_STATES: [&str; 4] = ["SYN_RECV", "ESTABLISHED", "FIN_WAIT", "CLOSE_WAIT"];
+    let table = node.exec("cat", &["/proc/thread-self/net/nf_conntrack"])?;
+    let port = format!("port={} ", streams::PORT);
+    let answered = table.lines().filter(|entry| entry.contains(&port) && !entry.contains("[UNREPLIED]"));
+    let open: Vec<_> = answered.filter(|entry| OPEN_STATES.iter().any(|state| entry.contains(state))).collect();
+    ensure!(open.is_empty(), "{} has open connections: {open:?}", node.name());
     Ok(())
 }
 
