@@ -31,8 +31,9 @@ struct Part {
     measure: fn(&mut Cluster, &Options) -> Result<()>,
 }
 
-const PARTS: [Part; 5] = [
+const PARTS: [Part; 6] = [
     Part { name: "local", measure: nodes::measure_local_services },
+    Part { name: "burst", measure: nodes::measure_burst },
     Part { name: "nodes", measure: nodes::measure_elected },
     Part { name: "ecmp", measure: nodes::measure_ecmp },
     Part { name: "arp", measure: arp::measure },

@@ -86,8 +86,13 @@ struct Speaker {
 impl Trial<'_> {
     /// Runs all steps, and returns the line to print.
     fn measure(&self) -> Result<String> {
-        let (mut owner, start_result) = self.measure_start()?;
+        let (mut owner, mut start_result) = self.measure_start()?;
         let idle_result = self.measure_idle(&owner)?;
+        if self.program.is_vipcast() {
+            let restart_result;
+            (owner, restart_result) = self.measure_restart(owner)?;
+            start_result = format!("{start_result}; {restart_result}");
+        }
 
         let mut failovers = Vec::new();
         let failover_count = if self.program.is_vipcast() { FAILOVERS } else { 1 };
@@ -128,6 +133,17 @@ impl Trial<'_> {
             "announced after {announce_seconds:.2} s, {api_idle}, CPU {cpu:.2} s, API servers' CPU {api_cpu:.1} s"
         );
         Ok((owner, text))
+    }
+
+    /// Stops the owner, and starts it again when its addresses are gone. It finds the statuses written, as MetalLB does.
+    fn measure_restart(&self, owner: Speaker) -> Result<(Speaker, String)> {
+        owner.process.term()?;
+        owner.process.wait_exit(TIMEOUT)?;
+        self.wait_unanswered()?;
+        let (owner, start_result) = self.measure_start()?;
+        self.wait_announcements_end()?;
+        let megabytes = resident_megabytes(&owner.process)?;
+        Ok((owner, format!("restart: {start_result}, {megabytes:.1} MB")))
     }
 
     /// Waits until every Service has its address in its status.
@@ -253,8 +269,11 @@ impl Trial<'_> {
             self.remove_addresses(FIRST_OWNER)?;
             self.remove_addresses(SECOND_OWNER)?;
         }
+        self.wait_unanswered()
+    }
 
-        // A killed vipcast's addresses expire in the kernel. One of them stands for all.
+    /// Waits until the addresses of a process that has ended have expired in the kernel. One of them stands for all.
+    fn wait_unanswered(&self) -> Result<()> {
         let first_address = Vec::from_iter(self.addresses.first().copied());
         wait::until("the addresses to expire", TIMEOUT, || {
             let replies = self.observer.sweep(&first_address)?;

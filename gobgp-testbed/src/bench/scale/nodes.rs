@@ -9,15 +9,16 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use serde_json::json;
 
-use super::Options;
-use super::api_load::{ApiLoad, count_connections, measure_idle, open_watches, service_status_writes};
+use super::api_load::{ApiLoad, count_connections, measure_idle, measure_load, open_watches, service_status_writes};
 use super::specs::{services_only, with_arp_election, with_bgp};
+use super::{Options, fleet};
 use crate::bench::{TIMEOUT, service_address};
 use crate::cluster::Cluster;
 use crate::heartbeats::{self, Role};
 use crate::host::Host;
-use crate::lab::{Net, node_numbers};
+use crate::lab::{Net, node_address, node_numbers};
 use crate::parts::api::{Api, NODES};
+use crate::parts::router::{RouterConfig, RouterKind};
 use crate::parts::service::{ADDRESSES, Service, ready_on};
 use crate::parts::vipcast::VipcastSpec;
 use crate::process::Process;
@@ -100,14 +101,36 @@ pub(super) fn measure_local_services(cluster: &mut Cluster, _: &Options) -> Resu
         }
         wait_owners(&services)?;
 
-        let calls = measure_idle(cluster)?.above(baseline).calls;
-        let watches = open_watches(cluster)? - baseline_watches;
+        let calls = measure_idle(cluster)?.above(&baseline).calls;
+        let watches = open_watches(cluster)?.above(&baseline_watches);
         let connections =
             node_numbers().map(|number| count_connections(cluster, number)).collect::<Result<Vec<_>>>()?;
         println!(
-            "{count} Local Services: {calls:.1} API calls/s, {watches} watches, connections per node {connections:?}"
+            "{count} Local Services: API calls/s {calls}, watches {watches}, connections per node {connections:?}"
         );
     }
+    Ok(())
+}
+
+/// Measures the API load of three BGP nodes without an election, soon after many Services were created.
+pub(super) fn measure_burst(cluster: &mut Cluster, _: &Options) -> Result<()> {
+    const SERVICES: u32 = 500;
+    const WINDOW: Duration = Duration::from_secs(20);
+
+    let baseline = measure_idle(cluster)?;
+    let baseline_watches = open_watches(cluster)?;
+    let router = cluster.site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
+    for number in node_numbers() {
+        cluster.site.vipcast(number, &with_bgp(services_only(cluster, number)?))?;
+        router.wait_established(node_address(number), TIMEOUT)?;
+    }
+    fleet::create(cluster, 0..SERVICES)?;
+    sleep(SETTLE_TIME);
+
+    let calls = measure_load(cluster, WINDOW)?.above(&baseline).calls;
+    let watches = open_watches(cluster)?.above(&baseline_watches);
+    let later_calls = measure_idle(cluster)?.above(&baseline).calls;
+    println!("{SERVICES} new Services with ECMP: API calls/s {calls}, then {later_calls}, watches {watches}");
     Ok(())
 }
 
@@ -151,11 +174,11 @@ pub(super) fn measure_elected(cluster: &mut Cluster, _: &Options) -> Result<()> 
     wait_owners(&services)?;
     sleep(SETTLE_TIME);
 
-    let ApiLoad { calls, events } = measure_idle(cluster)?.above(baseline);
+    let ApiLoad { calls, events } = measure_idle(cluster)?.above(&baseline);
     let nodes_with_successor =
         processes.iter().filter(|process| heartbeats::has_successor(process, Role::ServiceOwner)).count();
     println!(
-        "{} nodes that all serve: {calls:.0} API calls/s, {events:.0} watch events/s, \
+        "{} nodes that all serve: API calls/s {calls}, {events:.0} watch events/s, \
          {nodes_with_successor} with a successor",
         hosts.len()
     );
@@ -206,7 +229,7 @@ pub(super) fn measure_ecmp(cluster: &mut Cluster, _: &Options) -> Result<()> {
     let spec = with_bgp(services_only(cluster, API_NODE)?);
     let processes = start_on_all(&hosts, &spec)?;
     sleep(SETTLE_TIME);
-    let ApiLoad { calls, events } = measure_idle(cluster)?.above(baseline);
+    let ApiLoad { calls, events } = measure_idle(cluster)?.above(&baseline);
 
     let writes_before = service_status_writes(cluster)?;
     for number in (FIRST_NEW_SERVICE..).take(usize::from(NEW_SERVICES)) {
@@ -221,7 +244,7 @@ pub(super) fn measure_ecmp(cluster: &mut Cluster, _: &Options) -> Result<()> {
 
     let writes = (service_status_writes(cluster)? - writes_before) / f64::from(NEW_SERVICES);
     println!(
-        "{NODE_COUNT} nodes with ECMP: {calls:.0} API calls/s, {events:.0} watch events/s, \
+        "{NODE_COUNT} nodes with ECMP: API calls/s {calls}, {events:.0} watch events/s, \
          {writes:.2} status writes per new Service"
     );
     Ok(())

@@ -1,5 +1,6 @@
 //! Reads an API server's own Prometheus metrics.
 
+use std::collections::BTreeMap;
 use std::iter::Sum;
 use std::str::FromStr;
 
@@ -33,12 +34,35 @@ impl Api {
         self.sum_series(|line| parts.iter().all(|part| line.contains(part)))
     }
 
+    /// The series of a metric, summed by verb and resource, such as `PUT leases`.
+    pub(crate) fn by_operation(&self, metric: &str) -> Result<BTreeMap<String, f64>> {
+        let mut sums = BTreeMap::new();
+        for line in self.metrics()?.lines().filter(|line| line.starts_with(&format!("{metric}{{"))) {
+            // A request without a resource has its path as the subresource.
+            let names = ["verb", "resource", "subresource"].map(|name| label(line, name));
+            let operation = Vec::from_iter(names.into_iter().filter(|name| !name.is_empty())).join(" ");
+            *sums.entry(operation).or_default() += parse_value::<f64>(line).unwrap_or_default();
+        }
+        Ok(sums)
+    }
+
     fn sum_series<T: FromStr + Sum>(&self, is_selected: impl Fn(&str) -> bool) -> Result<T> {
-        let (code, text) = self.send("GET", "/metrics", None)?;
-        ensure!(code == OK, "GET /metrics: {code}");
+        let text = self.metrics()?;
         let series = text.lines().filter(|line| is_selected(line));
         Ok(series.filter_map(parse_value).sum())
     }
+
+    fn metrics(&self) -> Result<String> {
+        let (code, text) = self.send("GET", "/metrics", None)?;
+        ensure!(code == OK, "GET /metrics: {code}");
+        Ok(text)
+    }
+}
+
+/// The value of a label that is not the first of its series, or the empty string.
+fn label<'a>(line: &'a str, name: &str) -> &'a str {
+    let rest = line.split_once(&format!(",{name}=\"")).map_or("", |(_, rest)| rest);
+    rest.split_once('"').map_or("", |(value, _)| value)
 }
 
 /// The value in a line of the form `name{labels} value`.
