@@ -1,11 +1,9 @@
 //! Runs a command or an HTTP call when this node gains or loses a VIP. See docs/hooks.md.
 //!
 //! `owned` derives the VIPs that this node owns, `schedule` decides which hook is due, and `runner` executes it through
-//! `command` or `request`. No other component waits for a hook, except the last step of a shutdown, so a slow or
+//! [`command`] or `request`. No other component waits for a hook, except the last step of a shutdown, so a slow or
 //! failing one cannot delay a failover.
 
-mod command;
-mod failure;
 mod owned;
 mod request;
 mod runner;
@@ -17,6 +15,7 @@ use crate::base::observed::AnnouncerState;
 use crate::base::publish;
 use crate::base::tasks::Tasks;
 use crate::base::vip::Facts;
+use crate::integrations::command;
 use crate::settings::Config;
 use crate::settings::hooks::{Hook, Hooks};
 use runner::Runner;

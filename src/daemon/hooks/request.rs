@@ -9,9 +9,9 @@ use http::header::{AUTHORIZATION, CONTENT_TYPE, HeaderMap, HeaderName, HeaderVal
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
 
-use super::failure::{Failure, MAX_OUTPUT, secret_parts};
 use super::schedule::Call;
 use crate::base::files;
+use crate::integrations::failure::{Failure, MAX_OUTPUT, secret_parts};
 use crate::integrations::http::{Client, percent_decode};
 use crate::settings::hooks::{Hooks, HttpCall};
 

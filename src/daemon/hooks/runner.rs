@@ -8,15 +8,16 @@ use futures::StreamExt as _;
 use futures::future::{AbortHandle, Aborted, abortable};
 use futures::stream::FuturesUnordered;
 
-use super::failure::Failure;
 use super::owned::OwnedVips;
 use super::schedule::{Action, AttemptResult, Call, Schedule};
-use super::{Event, Progress, command, inspect, request};
+use super::{Event, Progress, inspect, request};
 use crate::base::clock::{Timer, now, timeout_at};
 use crate::base::observed::AnnouncerState;
 use crate::base::publish;
 use crate::base::vip::{Facts, Vip};
-use crate::settings::hooks::{Hook, Hooks};
+use crate::integrations::command;
+use crate::integrations::failure::Failure;
+use crate::settings::hooks::{Hook, Hooks, Placeholder};
 
 /// Executes the attempts that the [`Schedule`] starts.
 pub(super) struct Runner {
@@ -108,7 +109,11 @@ impl Runner {
         let started = now();
         let run = async {
             match call.event.hook(&self.hooks) {
-                Some(Hook::Command(program)) => command::run(program, &call, &self.node).await,
+                Some(Hook::Command(program)) => {
+                    let values = Placeholder::ALL.map(|placeholder| (placeholder, call.value(placeholder, &self.node)));
+                    let permit = None;
+                    command::run(program, &values, permit).await
+                }
                 Some(Hook::Http(http)) => request::send(&self.hooks, http, &call, &self.node).await,
                 None => Ok(()),
             }

@@ -1,4 +1,4 @@
-//! Runs a hook's command in its own process group, without a shell.
+//! Runs the command of a hook or a health check in its own process group, without a shell.
 
 use std::io::{self, ErrorKind, PipeReader, Read as _};
 use std::os::unix::fs::PermissionsExt as _;
@@ -8,9 +8,9 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal, WaitOptions, kill_process_group, waitpgid};
+use tokio::sync::OwnedSemaphorePermit;
 
 use super::failure::{Failure, MAX_OUTPUT, secret_parts};
-use super::schedule::Call;
 use crate::settings::hooks::{Placeholder, Program};
 use crate::settings::options::OPTIONS;
 
@@ -39,7 +39,7 @@ pub(crate) enum ProgramError {
 }
 
 /// Checks that the program exists and is executable. Blocks.
-pub(super) fn inspect(Program { path, .. }: &Program) -> Result<(), ProgramError> {
+pub(crate) fn inspect(Program { path, .. }: &Program) -> Result<(), ProgramError> {
     match std::fs::metadata(path) {
         Ok(file) if file.is_file() && file.permissions().mode() & EXECUTE_BITS != 0 => Ok(()),
         Ok(_) => Err(ProgramError::NotExecutable(path.clone())),
@@ -48,11 +48,18 @@ pub(super) fn inspect(Program { path, .. }: &Program) -> Result<(), ProgramError
 }
 
 /// Runs the command to its end. When the future completes or is dropped, its whole process group is killed.
-pub(super) async fn run(program: &Program, call: &Call, node: &str) -> Result<(), Failure> {
-    let command = build_command(program, call, node);
+///
+/// `values` replace the placeholders, and are also passed as `VIPCAST_*` variables. The `permit` is released once all
+/// processes of the group are gone, which takes indefinitely if one is in uninterruptible sleep.
+pub(crate) async fn run(
+    program: &Program,
+    values: &[(Placeholder, String)],
+    permit: Option<OwnedSemaphorePermit>,
+) -> Result<(), Failure> {
+    let command = build_command(program, values);
     let task = tokio::task::spawn_blocking({
         let program = program.clone();
-        move || ProcessGroup::spawn(command).map_err(|error| spawn_error(&program, error))
+        move || ProcessGroup::spawn(command, permit).map_err(|error| spawn_error(&program, error))
     });
     let spawn_result = task.await.map_err(Failure::new)?;
     let (mut group, pipe) = spawn_result.map_err(Failure::new)?;
@@ -77,11 +84,12 @@ pub(super) async fn run(program: &Program, call: &Call, node: &str) -> Result<()
     }
 }
 
-/// Passes the call's values as arguments and as `VIPCAST_*` variables.
-fn build_command(program: &Program, call: &Call, node: &str) -> Command {
+fn build_command(program: &Program, values: &[(Placeholder, String)]) -> Command {
+    let value_of =
+        |wanted| values.iter().find(|(placeholder, _)| *placeholder == wanted).map(|(_, value)| value.clone());
     let mut command = Command::new(&program.path);
     for argument in &program.arguments {
-        command.arg(argument.expand(|placeholder| call.value(placeholder, node)));
+        command.arg(argument.expand(|placeholder| value_of(placeholder).unwrap_or_default()));
     }
 
     // Only vipcast's own secrets are removed. The rest is inherited, because provider tools read their tokens from it.
@@ -89,9 +97,9 @@ fn build_command(program: &Program, call: &Call, node: &str) -> Command {
     for name in secret_options.flat_map(|spec| spec.variables) {
         command.env_remove(name);
     }
-    for placeholder in Placeholder::ALL {
+    for (placeholder, value) in values {
         let name = format!("VIPCAST_{}", placeholder.name().to_uppercase());
-        command.env(name, call.value(placeholder, node));
+        command.env(name, value);
     }
     command
 }
@@ -107,33 +115,40 @@ fn spawn_error(program: &Program, source: io::Error) -> ProgramError {
 }
 
 /// A running command, which leads a process group of its own. Dropping it kills the whole group.
-struct ProcessGroup(Child);
+struct ProcessGroup {
+    leader: Child,
+    permit: Option<OwnedSemaphorePermit>,
+}
 
 impl ProcessGroup {
     /// Also returns the combined standard output and error.
-    fn spawn(mut command: Command) -> io::Result<(Self, PipeReader)> {
+    fn spawn(mut command: Command, permit: Option<OwnedSemaphorePermit>) -> io::Result<(Self, PipeReader)> {
         let (reader, writer) = io::pipe()?;
         // Non-blocking, because the runtime polls the pipe.
         rustix::io::ioctl_fionbio(&reader, true)?;
         command.stdin(Stdio::null()).stdout(writer.try_clone()?).stderr(writer);
         // Group 0 starts a new group, whose ID is the PID of the command.
         command.process_group(0);
-        Ok((Self(command.spawn()?), reader))
+        Ok((Self { leader: command.spawn()?, permit }, reader))
     }
 
     /// The exit status of the leader, or `None` while it runs.
     fn exit_status(&mut self) -> Result<Option<ExitStatus>, Failure> {
-        self.0.try_wait().map_err(|error| Failure::new(format!("failed to wait for the command: {error}")))
+        self.leader.try_wait().map_err(|error| Failure::new(format!("failed to wait for the command: {error}")))
     }
 }
 
 impl Drop for ProcessGroup {
     fn drop(&mut self) {
-        let group = Pid::from_child(&self.0);
+        let group = Pid::from_child(&self.leader);
         if kill_process_group(group, Signal::KILL).is_ok() {
             // In a container vipcast is PID 1, so it also inherits and has to reap the command's children.
-            let reap = move || while waitpgid(group, WaitOptions::empty()).is_ok() {};
-            let _ = std::thread::Builder::new().name("hook reaper".to_owned()).spawn(reap);
+            let permit = self.permit.take();
+            let reap = move || {
+                while waitpgid(group, WaitOptions::empty()).is_ok() {}
+                drop(permit);
+            };
+            let _ = std::thread::Builder::new().name("command reaper".to_owned()).spawn(reap);
         }
     }
 }
@@ -143,24 +158,17 @@ mod tests {
     use std::path::Path;
 
     use super::*;
-    use crate::daemon::hooks::Event;
-    use crate::daemon::hooks::schedule::tests::call;
 
-    /// The last byte of the VIP, 192.0.2.1.
-    const VIP: u8 = 1;
-    const TERM: u64 = 7;
-
-    /// Runs `script` as a gain hook, with `argument` as `$1`. A shell would expand the node's name.
+    /// Runs `script` with `argument` as `$1`. A shell would expand the node's name.
     async fn shell(script: &str, argument: &str) -> Result<(), Failure> {
         let args = serde_json::json!(["/bin/sh", "-c", script, "hook", argument]).to_string();
-        run(&Program::parse(&args).unwrap(), &call(Event::Gain, VIP, TERM), "n $1").await
+        run(&Program::parse(&args).unwrap(), &[(Placeholder::Node, "n $1".to_owned())], None).await
     }
 
     #[tokio::test]
-    async fn the_command_gets_literal_arguments_and_the_event() {
-        let failure =
-            shell("printenv VIPCAST_\"VIP\" VIPCAST_\"TERM\"; echo \"$1\" >&2; exit 3", "{{node}}; {{event}}");
-        let expected = Failure { reason: "exit status: 3".to_owned(), output: "192.0.2.1\n7\nn $1; gain".to_owned() };
+    async fn the_command_gets_literal_arguments_and_variables() {
+        let failure = shell("printenv VIPCAST_\"NODE\"; echo \"$1\" >&2; exit 3", "{{node}}; x");
+        let expected = Failure { reason: "exit status: 3".to_owned(), output: "n $1\nn $1; x".to_owned() };
         assert_eq!(failure.await, Err(expected));
         // More output than a pipe holds must not block the command.
         assert_eq!(shell("head -c 300000 /dev/zero", "").await, Ok(()));
@@ -215,7 +223,7 @@ mod tests {
             (script.to_str().unwrap(), "so use a static binary or your own image"),
         ];
         for (path, remedy) in cases {
-            let failure = run(&Program::parse(path).unwrap(), &call(Event::Gain, VIP, TERM), "n1").await.unwrap_err();
+            let failure = run(&Program::parse(path).unwrap(), &[], None).await.unwrap_err();
             assert!(failure.reason.contains(path) && failure.reason.ends_with(remedy), "{failure:?}");
         }
         std::fs::remove_file(&script).unwrap();

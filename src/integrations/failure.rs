@@ -1,9 +1,9 @@
-//! The failure of a hook, and the redaction of secrets from its output.
+//! The failure of a hook or a health check command, and the redaction of secrets from its output.
 
 use std::cmp::Reverse;
 
 /// The number of bytes of a command's output or of a response that are captured.
-pub(super) const MAX_OUTPUT: usize = 2048;
+pub(crate) const MAX_OUTPUT: usize = 2048;
 /// The number of characters of that output that are logged, after secrets have been redacted.
 const MAX_LOGGED_CHARS: usize = MAX_OUTPUT / 2;
 /// Shorter strings, such as `Bearer` or `assign`, are not treated as secrets.
@@ -11,20 +11,20 @@ const MIN_SECRET_LENGTH: usize = 8;
 
 /// Why an attempt failed.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Failure {
-    /// Contains no secret and no output of the hook, because it appears in the unauthenticated status.
-    pub(super) reason: String,
+pub(crate) struct Failure {
+    /// Contains no secret and no output, because it appears in the unauthenticated status.
+    pub(crate) reason: String,
     /// What the command or the server wrote, without the secrets that vipcast passed to it.
-    pub(super) output: String,
+    pub(crate) output: String,
 }
 
 impl Failure {
-    pub(super) fn new(reason: impl ToString) -> Self {
+    pub(crate) fn new(reason: impl ToString) -> Self {
         Self { reason: reason.to_string(), output: String::new() }
     }
 
     /// Keeps the start of `output`, with each of the `secrets` replaced by `***`.
-    pub(super) fn with_output(reason: String, output: &[u8], secrets: &[String]) -> Self {
+    pub(crate) fn with_output(reason: String, output: &[u8], secrets: &[String]) -> Self {
         let mut secrets: Vec<&String> = secrets.iter().filter(|secret| !secret.is_empty()).collect();
         // One secret may contain another, so the longest are replaced first.
         secrets.sort_by_key(|secret| Reverse(secret.len()));
@@ -37,6 +37,6 @@ impl Failure {
 }
 
 /// The parts of an argument, URL or header value that are long enough to be credentials.
-pub(super) fn secret_parts(text: &str) -> impl Iterator<Item = String> {
+pub(crate) fn secret_parts(text: &str) -> impl Iterator<Item = String> {
     text.split([' ', '/', '?', '&', '=', ':', '"']).filter(|part| part.len() >= MIN_SECRET_LENGTH).map(str::to_owned)
 }
