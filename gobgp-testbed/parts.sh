@@ -31,6 +31,7 @@ ipset           ipset
 frr             /usr/lib/frr/bgpd
 openbgpd        /usr/sbin/bgpd
 exabgp          /usr/sbin/exabgp
+haproxy         /usr/sbin/haproxy
 iputils-ping    ping
 iputils-arping  arping
 tcpdump         tcpdump
@@ -51,7 +52,6 @@ readonly SERVICES="docker-registry:docker-registry bird2:bird frr:frr openbgpd:o
 # Needed only for benchmark comparisons.
 readonly RIVALS="
 keepalived      /usr/sbin/keepalived
-haproxy         /usr/sbin/haproxy
 "
 
 # ---- prerequisites -------------------------------------------------------------------------------------------------

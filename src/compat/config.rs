@@ -4,11 +4,13 @@
 //! [`Config`], [`Facts`] and errors that were released as text.
 
 mod facts;
+mod health;
 mod validated;
 
 use std::collections::BTreeMap;
 
 pub use facts::HostFacts as Facts;
+pub use health::{HealthConfig, HealthTarget};
 pub use validated::{ArpConfig, Checked, Config, ServicesConfig};
 
 pub use super::bgp::settings::{BgpConfig, PeerSettings};
@@ -16,13 +18,13 @@ use super::convert::Released as _;
 use crate::settings;
 pub use crate::settings::{
     Attributes, BalancerConfig, BfdSettings, Capability, Class, Command, ConfigErrors as Mistakes, Connect, DnsMode,
-    Election, EtcdConfig, Failure, File, FileOptions as FileWords, FilePassword, Finding, GRACE_PERIOD, HealthConfig,
-    HealthTarget, Hops, LeaseConfig, LeaseStoreKind as Register, LocalEnd, LogConfig, LogFormat, LogLevel,
-    MemberConfig, MembersConfig, MetalConfig, MetalDevice, MetalProject, NamesConfig, OptionValue as Given, Origin,
-    Outage, OutageEstimate, PeerHost, Place, PoolName, PrefixLengths, Provided, ProvidedPeer, ProviderConfig,
-    ROUTER_SLACK, RawConfig, Redacted, RouteKind, RuntimeInputs as Learned, SHUTDOWN_ALLOWANCE as LEAVING, TableConfig,
-    asn, attributes, compatibility, intended_variable as meant_by, outage_table, password_files, reference, schema,
-    with_password_file, without_passwords,
+    Election, EtcdConfig, Failure, File, FileOptions as FileWords, FilePassword, Finding, GRACE_PERIOD, Hops,
+    LeaseConfig, LeaseStoreKind as Register, LocalEnd, LogConfig, LogFormat, LogLevel, MemberConfig, MembersConfig,
+    MetalConfig, MetalDevice, MetalProject, NamesConfig, OptionValue as Given, Origin, Outage, OutageEstimate,
+    PeerHost, Place, PoolName, PrefixLengths, Provided, ProvidedPeer, ProviderConfig, ROUTER_SLACK, RawConfig,
+    Redacted, RouteKind, RuntimeInputs as Learned, SHUTDOWN_ALLOWANCE as LEAVING, TableConfig, asn, attributes,
+    compatibility, intended_variable as meant_by, outage_table, password_files, reference, schema, with_password_file,
+    without_passwords,
 };
 
 /// Validates raw options and builds the configuration.

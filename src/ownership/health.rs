@@ -9,6 +9,8 @@
 //!
 //! `Gate`, the trackers and [`condition`] perform no I/O; [`probe`] runs the checks.
 
+#[cfg(feature = "daemon")]
+pub(crate) mod checker;
 mod connectivity;
 #[cfg(feature = "daemon")]
 mod coverage;

@@ -1,33 +1,38 @@
 //! Health check settings.
 
+use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// The health check of the API server behind the VIPs. Invariants: `timeout` ≤ `period`, and the thresholds are
+use super::hooks::Program;
+
+pub(super) const TCP_SCHEME: &str = "tcp://";
+
+/// The health check of the server behind the VIPs. Invariants: `timeout` ≤ `period`, and the thresholds are
 /// nonzero.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct HealthConfig {
-    /// The endpoint to probe.
-    pub target: HealthTarget,
+pub(crate) struct HealthConfig {
+    /// What is checked.
+    pub(crate) target: HealthTarget,
     /// The name for SNI and certificate verification. Defaults to the URL's host.
-    pub server_name: Option<String>,
+    pub(crate) server_name: Option<String>,
     /// The CA certificate file. See [`HealthTarget`] for the default.
-    pub ca: Option<PathBuf>,
+    pub(crate) ca: Option<PathBuf>,
     /// The time from the start of one check to that of the next.
-    pub period: Duration,
+    pub(crate) period: Duration,
     /// The longest one check may take.
-    pub timeout: Duration,
+    pub(crate) timeout: Duration,
     /// The number of consecutive failures that make the node unhealthy.
-    pub fall: u32,
+    pub(crate) fall: u32,
     /// The number of consecutive successes that restore health.
-    pub rise: u32,
+    pub(crate) rise: u32,
     /// Without an election: whether an unhealthy node advertises last-resort routes.
-    pub fail_open: bool,
+    pub(crate) fail_open: bool,
 }
 
-/// The endpoint to probe.
+/// What is checked.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum HealthTarget {
+pub(crate) enum HealthTarget {
     /// `/readyz` of the local API server, verified with the CA of the kubeconfig or else the service account.
     Own {
         /// Its port on 127.0.0.1.
@@ -35,15 +40,36 @@ pub enum HealthTarget {
     },
     /// A URL that is probed anonymously and verified with the system CAs.
     Url(String),
+    /// A `HOST:PORT` that must accept a TCP connection.
+    Tcp(String),
+    /// A command that must exit with status 0.
+    Command(Program),
 }
 
 impl HealthTarget {
-    /// The URL to probe.
-    #[must_use]
-    pub fn url(&self) -> String {
+    /// The URL of a check that has one. See the `Display` implementation.
+    #[cfg(feature = "daemon")]
+    pub(crate) fn url(&self) -> String {
+        self.to_string()
+    }
+
+    /// The target of a valid health check address.
+    pub(crate) fn from_url(url: &str) -> Self {
+        match url.strip_prefix(TCP_SCHEME) {
+            Some(address) => Self::Tcp(address.trim_end_matches('/').to_owned()),
+            None => Self::Url(url.to_owned()),
+        }
+    }
+}
+
+/// The URL, or the program without its arguments, which may be secret.
+impl fmt::Display for HealthTarget {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Own { port } => format!("https://127.0.0.1:{port}/readyz"),
-            Self::Url(url) => url.clone(),
+            Self::Own { port } => write!(f, "https://127.0.0.1:{port}/readyz"),
+            Self::Url(url) => f.write_str(url),
+            Self::Tcp(address) => write!(f, "{TCP_SCHEME}{address}"),
+            Self::Command(program) => write!(f, "{}", program.path.display()),
         }
     }
 }

@@ -278,6 +278,12 @@ impl Template {
         self.0.contains("{{vip}}")
     }
 
+    /// Whether it contains no other placeholder than this one.
+    pub(crate) fn has_only(&self, allowed: Placeholder) -> bool {
+        let mut placeholders = self.0.split("{{").skip(1).filter_map(Placeholder::strip_leading);
+        placeholders.all(|(placeholder, _)| placeholder == allowed)
+    }
+
     /// The text as configured.
     pub(crate) fn expose(&self) -> &str {
         &self.0

@@ -43,7 +43,7 @@ pub(crate) use egress::{EgressConfig, KeepConnectionsConfig};
 pub(crate) use fence::{FenceMode, OriginFence, OriginSetting};
 pub use file::{File, FileOptions, Place, schema};
 pub use finding::{ConfigErrors, Finding};
-pub use health::{HealthConfig, HealthTarget};
+pub(crate) use health::{HealthConfig, HealthTarget};
 pub use metal::{MetalConfig, MetalDevice, MetalProject};
 pub(crate) use outages::outages;
 pub use outages::{Failure, Outage, OutageEstimate, ROUTER_SLACK, outage_table};

@@ -4,6 +4,7 @@
 mod custom_paths;
 mod egress;
 mod guides;
+mod haproxy;
 mod machines;
 mod members;
 mod ordinary;
@@ -67,7 +68,8 @@ pub(super) const BOOTSTRAP: &[Scenario] = &[
     },
     Scenario {
         name: "56-kubeadm",
-        description: "docs/getting-started.md on three kubeadm nodes, followed by power loss on the leader",
+        description: "docs/getting-started.md on three kubeadm nodes, two of which join with the static pod of \
+             the Cluster API example, followed by power loss on the leader",
         run: Run::Site(machines::as_documented),
     },
     Scenario {
@@ -75,6 +77,12 @@ pub(super) const BOOTSTRAP: &[Scenario] = &[
         description: "docs/without-kubernetes.md on three nodes: member election, then kubeadm init and join through \
              the load balancer on port 8443",
         run: Run::Site(members::as_documented),
+    },
+    Scenario {
+        name: "56-haproxy",
+        description: "docs/without-kubernetes.md on three HAProxy hosts: the VIP leaves a host whose HAProxy dies, and \
+             does not return with it",
+        run: Run::Site(haproxy::as_documented),
     },
     Scenario {
         name: "56-kubeadm-static-members",

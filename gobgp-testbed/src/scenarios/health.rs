@@ -4,6 +4,7 @@ mod anycast;
 pub(super) mod candidate_lease;
 mod certificate;
 mod claim;
+mod command;
 mod credentials;
 mod hardened;
 mod local_api;
@@ -25,6 +26,16 @@ pub(super) const HEALTH: &[Scenario] = &[
         name: "40-responses",
         description: "no election: a 500, a redirect or a timeout removes route and address; a 200 restores them",
         run: Run::Site(anycast::responses),
+    },
+    Scenario {
+        name: "40-command",
+        description: "a health check command that fails or hangs moves the route: anycast, etcd and member election",
+        run: Run::Site(command::without_kubernetes),
+    },
+    Scenario {
+        name: "40-command-lease",
+        description: "a health check command that fails or hangs moves the route, with a Kubernetes Lease",
+        run: Run::Cluster(command::with_lease),
     },
     Scenario {
         name: "40-uplink-recreated",

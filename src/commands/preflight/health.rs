@@ -4,39 +4,59 @@ use super::api::vips;
 use super::host::is_root;
 use super::{Check, Verdict};
 use crate::daemon::checks::host::api_port_closed;
-use crate::integrations::kube::{HttpProber, ProbeError, validity};
-use crate::ownership::health::monitor;
+use crate::integrations::command;
+use crate::integrations::kube::validity;
+use crate::ownership::health::checker::Checker;
 use crate::ownership::health::vip_port::{Reachability, VipPort, loopback_only};
-use crate::settings::Config;
+use crate::ownership::health::{CheckResult, HealthCheck as _};
+use crate::settings::{Config, HealthTarget};
 
 const NAME: &str = "health check";
-const UNHEALTHY_UNTIL_OK: &str = "this node is unhealthy until the URL returns 200";
 
-/// Probes the server once. `None` if the health check is off.
+/// Runs the check once. `None` if it is off.
 pub(super) async fn run_check(config: &Config) -> Option<Check> {
     let health = config.health.as_ref()?;
-    let mut prober = HttpProber::new(monitor::probe_target(health, config, vips(config)));
-    let url = health.target.url();
-    let result = tokio::time::timeout(health.timeout, prober.check()).await;
+    let target = &health.target;
+    if let HealthTarget::Command(program) = target
+        && let Err(error) = command::inspect(program)
+    {
+        return Some(Check::fail(NAME, error.to_string()));
+    }
+
+    let mut checker = Checker::new(health, config, vips(config));
+    let result = tokio::time::timeout(health.timeout, checker.run()).await;
+    let result = result.unwrap_or_else(|_| CheckResult::Failed(format!("timed out after {:?}", health.timeout)));
     let check = match result {
-        Ok(Ok(())) => check_vip_port(config, &url).await,
+        CheckResult::Good => check_vip_port(config, target).await,
         // The probe itself is misconfigured, which no change in the server can fix.
-        Ok(Err(ProbeError::Fault(reason))) => {
-            Check::new(NAME, misconfiguration_verdict(config), format!("{url}: {reason}"))
+        CheckResult::Fault(reason) => {
+            Check::new(NAME, misconfiguration_verdict(config, target), format!("{target}: {reason}"))
         }
         // A failure is only a warning, because the daemon keeps probing and the server may not have started yet.
-        Ok(Err(ProbeError::Failed(reason) | ProbeError::Refused(reason))) => {
-            Check::warning(NAME, format!("{url}: {reason}")).remedy(UNHEALTHY_UNTIL_OK)
-        }
-        Err(_) => {
-            Check::warning(NAME, format!("{url}: timed out after {:?}", health.timeout)).remedy(UNHEALTHY_UNTIL_OK)
+        CheckResult::Failed(reason) | CheckResult::Refused(reason) => {
+            let (subject, success) = passing_result(target);
+            Check::warning(NAME, format!("{target}: {reason}"))
+                .remedy(format!("this node is unhealthy until {subject} {success}"))
         }
     };
     Some(check)
 }
 
+/// What the target is called, and what it does when the check passes.
+const fn passing_result(target: &HealthTarget) -> (&'static str, &'static str) {
+    match target {
+        HealthTarget::Own { .. } | HealthTarget::Url(_) => ("the URL", "returns 200"),
+        HealthTarget::Tcp(_) => ("the port", "accepts connections"),
+        HealthTarget::Command(_) => ("the command", "exits with status 0"),
+    }
+}
+
 /// How severe it is that the health check cannot be set up.
-fn misconfiguration_verdict(config: &Config) -> Verdict {
+fn misconfiguration_verdict(config: &Config, target: &HealthTarget) -> Verdict {
+    // A TCP check needs no credentials.
+    if matches!(target, HealthTarget::Tcp(_)) {
+        return Verdict::Wrong;
+    }
     // Missing credentials may still appear, but invalid ones must be fixed.
     let awaits_credentials = config.election.is_some() && validity(&config.kubeconfig).is_err();
     if !is_root() {
@@ -50,15 +70,16 @@ fn misconfiguration_verdict(config: &Config) -> Verdict {
 }
 
 /// The result of a health check that has passed, which also depends on whether clients could connect to the VIPs.
-async fn check_vip_port(config: &Config, url: &str) -> Check {
+async fn check_vip_port(config: &Config, target: &HealthTarget) -> Check {
     let reachability = match VipPort::new(config, vips(config)) {
         Some(vip_port) => vip_port.reachability().await,
         // The configuration has no port to test.
         None => Reachability::Reachable,
     };
+    let (_, success) = passing_result(target);
     match reachability {
-        Reachability::Reachable => Check::pass(NAME, format!("{url} returns 200")),
-        Reachability::NeedsForwarding(vip) => Check::from_finding(api_port_closed(url, vip)),
+        Reachability::Reachable => Check::pass(NAME, format!("{target} {success}")),
+        Reachability::NeedsForwarding(vip) => Check::from_finding(api_port_closed(&target.to_string(), vip)),
         Reachability::LoopbackOnly(vip) => Check::warning(NAME, loopback_only(vip))
             .remedy("this node is unhealthy for the control-plane VIP, as a worker should be"),
     }

@@ -7,13 +7,13 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use super::BgpConfig;
+use super::{BgpConfig, HealthConfig};
 use crate::base::vip::{Attributes, Interface, Vip};
 use crate::compat::convert::{Released, convert_fields};
 use crate::settings::{
-    self, BalancerConfig, Capability, Class, EgressConfig, Election, Finding, HealthConfig, KeepConnectionsConfig,
-    LeaseConfig, LeaseStoreKind, LogConfig, MetalConfig, NamesConfig, PoolName, PrefixLengths, Priority,
-    ProviderConfig, RuntimeInputs, TableConfig,
+    self, BalancerConfig, Capability, Class, EgressConfig, Election, Finding, KeepConnectionsConfig, LeaseConfig,
+    LeaseStoreKind, LogConfig, MetalConfig, NamesConfig, PoolName, PrefixLengths, Priority, ProviderConfig,
+    RuntimeInputs, TableConfig,
 };
 
 // Defaults of the options that the released type lacks. A test compares them with the option table.
@@ -138,11 +138,11 @@ convert_fields! {
     Config => settings::Config,
     cloned: [
         node_name, vips, names, vip_attributes, vip_leases, prefix_lengths, interface, api_port, table, provider,
-        eip, depends_on_labels, election, balancers, health, kubeconfig, control_socket, health_port, http,
+        eip, depends_on_labels, election, balancers, kubeconfig, control_socket, health_port, http,
         labels_node, drain_on_cordon, log
     ],
     renamed: [register = lease_store],
-    converted: [arp = arp, bgp = bgp, services = services],
+    converted: [arp = arp, bgp = bgp, services = services, health = health],
     newer: |_| {
         kubernetes_addr: String::new(),
         arp_burst_rate: ARP_BURST_RATE,

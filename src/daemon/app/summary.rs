@@ -23,7 +23,7 @@ pub(super) fn log_start(config: &Config, interface: &str, router_id: Ipv4Addr) {
         peers = bgp.map(|bgp| comma_separated(bgp.peers.iter().map(PeerSettings::name))),
         election,
         services,
-        health_check = config.health.as_ref().map_or_else(|| "off".to_owned(), |check| check.target.url()),
+        health_check = config.health.as_ref().map_or_else(|| "off".to_owned(), |check| check.target.to_string()),
         event = "starting",
         "starting"
     );

@@ -5,10 +5,11 @@
 
 use std::collections::BTreeMap;
 
+use super::checker::Checker;
 pub(crate) use super::coverage::CoverageTracker;
 use super::path::PathTracker;
 use super::vip_port::{VipCheck, VipPort};
-use super::{CheckPolicy, CheckResult, ConditionTracker, Coverage, Failure, Health, HealthCheck, Observation, probe};
+use super::{CheckPolicy, ConditionTracker, Coverage, Failure, Health, Observation, probe};
 use crate::base::clock::{Timer, now};
 use crate::base::observed::AnnouncerState;
 use crate::base::provider::{ProviderStatus, ProviderStatuses};
@@ -17,11 +18,10 @@ use crate::base::tasks::Tasks;
 use crate::base::time::Instant;
 use crate::base::vip::{Condition, Facts, Interface, NodeHealth, Owner};
 use crate::host::net::Links;
-use crate::integrations::kube::local::{self, is_loopback_api};
-use crate::integrations::kube::{HttpProber, ProbeError, ProbeTarget, Vips};
+use crate::integrations::kube::Vips;
 use crate::ownership::liveness::{Evidence, Liveness};
 use crate::protocols::bgp::{PeerKey, PeerStatus};
-use crate::settings::{Config, HealthConfig, HealthTarget, ServicesConfig};
+use crate::settings::{Config, ServicesConfig};
 
 type PeerStatuses = BTreeMap<PeerKey, PeerStatus>;
 
@@ -172,42 +172,13 @@ fn spawn_health_check(tasks: &mut Tasks, config: &Config, vips: Vips) -> publish
 
     tx.send(Health::UNKNOWN);
     let vip_port = VipPort::new(config, vips.clone());
-    let target = probe_target(&check, config, vips);
-    let check_with_vips = VipCheck { check: HttpProber::new(target), vip_port };
+    let check_with_vips = VipCheck { check: Checker::new(&check, config, vips), vip_port };
 
     let policy = CheckPolicy { period: check.period, fall: check.fall, rise: check.rise };
     // The log names a subject only for the backends of a load balancer.
     let subject = None;
     tasks.spawn("health check", probe(policy, check.timeout, check_with_vips, tx, subject));
     health
-}
-
-/// What the health check requests. Only an API server gets the kubeconfig's credentials.
-pub(crate) fn probe_target(check: &HealthConfig, config: &Config, vips: Vips) -> ProbeTarget {
-    let is_api_server = match &check.target {
-        HealthTarget::Own { .. } => true,
-        HealthTarget::Url(url) => is_loopback_api(url, config.api_port),
-    };
-    let kubeconfig = if is_api_server { Some(config.kubeconfig.clone()) } else { None };
-    ProbeTarget {
-        url: check.target.url(),
-        server_name: check.server_name.clone(),
-        ca: check.ca.clone(),
-        kubeconfig,
-        kubernetes_addr: local::kubernetes_addr(config),
-        vips,
-    }
-}
-
-impl HealthCheck for HttpProber {
-    async fn run(&mut self) -> CheckResult {
-        match self.check().await {
-            Ok(()) => CheckResult::Good,
-            Err(ProbeError::Failed(text)) => CheckResult::Failed(text),
-            Err(ProbeError::Refused(text)) => CheckResult::Refused(text),
-            Err(ProbeError::Fault(text)) => CheckResult::Fault(text),
-        }
-    }
 }
 
 /// Waits for changes of its inputs, and publishes the condition that follows from them.

@@ -33,7 +33,7 @@ pub(crate) async fn probe(
     let mut gate = Gate::new(policy, now());
     // One timer serves both waits, so that the timeout of a finished check cannot cause a wakeup.
     let mut timer = Timer::new()?;
-    let target = subject.clone().unwrap_or_else(|| "this node's API server".to_owned());
+    let target = subject.clone().unwrap_or_else(|| "this node".to_owned());
     let mut state_log = StateLog::new(subject);
     loop {
         timer.until(Some(gate.next_check())).await;

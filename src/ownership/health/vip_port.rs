@@ -9,10 +9,11 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use socket2::{Domain, Socket, Type};
 
+use super::checker::is_local_api;
 use super::{CheckResult, HealthCheck};
 use crate::integrations::http::BaseUrl;
 use crate::integrations::kube::Vips;
-use crate::integrations::kube::local::{self, is_loopback_api};
+use crate::integrations::kube::local;
 use crate::settings::{BalancerConfig, Config, split_host_port};
 
 /// Limits the cost of a check on a node with thousands of VIPs.
@@ -43,7 +44,7 @@ impl VipPort {
     /// serves the clients.
     pub(crate) fn new(config: &Config, vips: Vips) -> Option<Self> {
         let port = config.api_port;
-        let checks_local_api = is_loopback_api(&config.health.as_ref()?.target.url(), port);
+        let checks_local_api = is_local_api(&config.health.as_ref()?.target, port);
         let has_balancer = config.balancers.iter().any(|balancer| serves_api(balancer, port));
         if !checks_local_api || has_balancer {
             return None;

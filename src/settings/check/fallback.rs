@@ -4,7 +4,8 @@
 //! a safe substitute.
 
 use super::reader::Reader;
-use super::{balancers, enabled, metal, provided, vips};
+use super::{balancers, enabled, health, metal, provided, vips};
+use crate::settings::health::TCP_SCHEME;
 use crate::settings::options::{self, Group, Mode, OPTIONS, Spec, support};
 use crate::settings::scalar::split_host_port;
 use crate::settings::{ConfigErrors, Finding, RawConfig};
@@ -117,6 +118,10 @@ fn has_safe_default(reader: &Reader<'_>, spec: &'static Spec) -> bool {
 /// Whether the default health check can replace an invalid URL. The option table cannot declare this, because it
 /// depends on the mode and the VIPs.
 fn can_default_health_url(reader: &Reader<'_>, url: &str) -> bool {
+    // kube-vip has no TCP check, so the operator relies on ours, and running without any check is no substitute.
+    if url.starts_with(TCP_SCHEME) && !health::has_default_check(reader) {
+        return false;
+    }
     // kube-vip sends no probes in ARP mode.
     if !enabled::has_bgp(reader) && !enabled::has_table(reader) {
         return true;

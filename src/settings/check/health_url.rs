@@ -3,10 +3,11 @@
 use std::net::IpAddr;
 
 use crate::base::vip::Vip;
+use crate::settings::health::TCP_SCHEME;
 use crate::settings::scalar::{has_only_url_characters, is_host_name, is_port};
 
-const EXPECTED_URL: &str =
-    "expected a URL like https://10.0.0.1:6443/readyz, off, or nothing for /readyz of this node's own API server";
+const EXPECTED_URL: &str = "expected a URL like https://10.0.0.1:6443/readyz or tcp://127.0.0.1:80, off, or nothing for /readyz of this \
+     node's own API server";
 
 /// Why a health check URL is invalid.
 #[derive(Debug, thiserror::Error)]
@@ -22,17 +23,22 @@ pub(super) enum UrlError<'a> {
     Host(&'a str),
     #[error("{0:?} has an invalid port; {EXPECTED_URL}")]
     Port(&'a str),
+    #[error("{0:?} has no port; expected tcp://HOST:PORT")]
+    TcpPort(&'a str),
+    #[error("{0:?} has a path, but a TCP check sends no request; expected tcp://HOST:PORT, or use http://")]
+    TcpPath(&'a str),
     #[error("{0:?} points to the VIP, so the leader would answer for every node; use this node's own server")]
     Vip(&'a str),
 }
 
-/// Checks that `text` is an HTTP or HTTPS URL whose host is none of the `vips`.
+/// Checks that `text` is an HTTP, HTTPS or TCP URL whose host is none of the `vips`.
 pub(super) fn check_url<'a>(text: &'a str, vips: &[Vip]) -> Result<(), UrlError<'a>> {
     if text.contains('@') {
         return Err(UrlError::Credentials);
     }
 
-    let rest = text.strip_prefix("https://").or_else(|| text.strip_prefix("http://")).ok_or(UrlError::Scheme(text))?;
+    let mut schemes = ["https://", "http://", TCP_SCHEME].into_iter();
+    let rest = schemes.find_map(|scheme| text.strip_prefix(scheme)).ok_or(UrlError::Scheme(text))?;
     if !has_only_url_characters(text) {
         return Err(UrlError::Character(text));
     }
@@ -41,6 +47,15 @@ pub(super) fn check_url<'a>(text: &'a str, vips: &[Vip]) -> Result<(), UrlError<
     let (host, port) = split_authority(authority).ok_or(UrlError::Host(text))?;
     if port.is_some_and(|port| !is_port(port)) {
         return Err(UrlError::Port(text));
+    }
+
+    if text.starts_with(TCP_SCHEME) {
+        if port.is_none() {
+            return Err(UrlError::TcpPort(text));
+        }
+        if rest.trim_end_matches('/') != authority {
+            return Err(UrlError::TcpPath(text));
+        }
     }
 
     match host.parse::<IpAddr>() {

@@ -160,7 +160,7 @@ options! { ELECTION_ROWS:
             &[],
             "NAME",
             "lease store: kubernetes, etcd, or members (the nodes in --localPeer and --remotePeers); with etcd or \
-             members, the health check is off unless its address is set",
+             members, the health check is off unless its address or command is set",
         )
         .default("kubernetes")
         .kube_vip_since("v0.6.4")

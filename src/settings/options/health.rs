@@ -1,6 +1,7 @@
-//! Options for the health check of the API server.
+//! Options for the health check of the server behind the VIPs.
 
 use super::{Tolerated, options, reload};
+use crate::settings::file::ValueType;
 
 options! { HEALTH_ROWS:
     Health {
@@ -8,7 +9,7 @@ options! { HEALTH_ROWS:
             "controlPlaneHealthCheckAddress",
             &["control_plane_health_check_address"],
             "URL",
-            "health check URL, or off; defaults to /readyz on the local API server",
+            "health check URL (https://, http:// or tcp://HOST:PORT), or off; defaults to /readyz on the local API server",
         )
         .kube_vip_since("v1.2.0")
         .differs("on by default, also with leader election: an unhealthy leader hands over")
@@ -16,11 +17,23 @@ options! { HEALTH_ROWS:
         .kube_vip_keys(&["healthCheck.address"])
         .restart_with(reload::HEALTH);
 
+        HEALTH_COMMAND = secret(
+            "controlPlaneHealthCheckCommand",
+            &["control_plane_health_check_command"],
+            "COMMAND",
+            "command to run instead of probing a URL; exit status 0 is healthy. An absolute path and arguments, \
+             separated by spaces or as a JSON array; there is no shell",
+        )
+        .extension()
+        .file_key("health.command")
+        .file_type(ValueType::COMMAND)
+        .restart_with(reload::HEALTH);
+
         HEALTH_PERIOD = value(
             "controlPlaneHealthCheckPeriodSeconds",
             &["control_plane_health_check_period_seconds"],
             "SECONDS",
-            "interval between health checks; defaults to 1, or to 5 with a custom URL",
+            "interval between health checks; defaults to 1, or to 5 with a custom URL or a command",
         )
         .kube_vip_since("v1.2.0")
         .number(1..=3600, "a number of seconds")
@@ -33,7 +46,7 @@ options! { HEALTH_ROWS:
             "controlPlaneHealthCheckTimeoutSeconds",
             &["control_plane_health_check_timeout_seconds"],
             "SECONDS",
-            "health check timeout, at most the period; defaults to 1, or to 3 with a custom URL",
+            "health check timeout, at most the period; defaults to 1, or to 3 with a custom URL or a command",
         )
         .kube_vip_since("v1.2.0")
         .differs("at most the period")

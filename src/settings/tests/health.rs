@@ -1,6 +1,7 @@
 //! The health check's target, timing and validation.
 
 use super::*;
+use crate::settings::hooks::Program;
 
 /// The period and timeout in seconds, and the failure threshold.
 pub(super) fn every(period: u64, timeout: u64, fall: u32, target: HealthTarget) -> HealthConfig {
@@ -22,6 +23,7 @@ pub(super) fn own() -> HealthConfig {
 }
 
 const ADDRESS: &str = "controlPlaneHealthCheckAddress";
+const COMMAND: &str = "controlPlaneHealthCheckCommand";
 const PERIOD: &str = "controlPlaneHealthCheckPeriodSeconds";
 const TIMEOUT: &str = "controlPlaneHealthCheckTimeoutSeconds";
 const FAILURES: &str = "controlPlaneHealthCheckFailureThreshold";
@@ -46,7 +48,7 @@ fn the_default_target_is_the_local_api_server() {
         ..every(2, 2, 1, HealthTarget::Own { port: 6443 })
     };
     assert_eq!(health(&set), Some(expected));
-    assert_eq!(HealthTarget::Own { port: 6443 }.url(), "https://127.0.0.1:6443/readyz");
+    assert_eq!(HealthTarget::Own { port: 6443 }.to_string(), "https://127.0.0.1:6443/readyz");
 }
 
 #[test]
@@ -105,8 +107,8 @@ fn invalid_urls_are_rejected() {
         let name = "--controlPlaneHealthCheckAddress (control_plane_health_check_address): ";
         lines[0].strip_prefix(name).map(str::to_owned).unwrap()
     };
-    let else_ = "; expected a URL like https://10.0.0.1:6443/readyz, off, or nothing for /readyz of this node's own API \
-                 server";
+    let else_ = "; expected a URL like https://10.0.0.1:6443/readyz or tcp://127.0.0.1:80, off, or nothing for /readyz of \
+                 this node's own API server";
     let cases = [
         ("localhost:6443", "is not a URL"),
         ("ftp://localhost/", "is not a URL"),
@@ -120,12 +122,20 @@ fn invalid_urls_are_rejected() {
         ("https://[localhost]/", "has no host"),
         ("https://localhost:0/", "has an invalid port"),
         ("https://localhost:65536/", "has an invalid port"),
+        ("tcp://localhost:http", "has an invalid port"),
+        ("tcp://:80", "has no host"),
+        ("udp://localhost:53", "is not a URL"),
         ("https://localhost:/", "has an invalid port"),
         ("https://localhost/#x", "contains an invalid character"),
         ("https://localhost/ü", "contains an invalid character"),
     ];
     for (url, error) in cases {
         assert_eq!(output(url), format!("{url:?} {error}{else_}"));
+    }
+    assert_eq!(output("tcp://localhost"), "\"tcp://localhost\" has no port; expected tcp://HOST:PORT");
+    for url in ["tcp://localhost:80/health", "tcp://localhost:80?x"] {
+        let error = "has a path, but a TCP check sends no request; expected tcp://HOST:PORT, or use http://";
+        assert_eq!(output(url), format!("{url:?} {error}"));
     }
     let secret = output("https://user:hunter2@localhost/");
     assert_eq!(secret, "the URL contains \"@\"; remove the user name and password");
@@ -155,4 +165,72 @@ fn invalid_numbers_and_names_are_rejected() {
              than the 1 s of --controlPlaneHealthCheckPeriodSeconds (control_plane_health_check_period_seconds), so \
              checks would overlap; expected 1 to 1 (using the default instead)"]
     );
+}
+
+#[test]
+fn a_tcp_address_needs_no_path_and_no_tls() {
+    for (url, address) in
+        [("tcp://127.0.0.1:80", "127.0.0.1:80"), ("tcp://[::1]:53", "[::1]:53"), ("tcp://db:5432/", "db:5432")]
+    {
+        assert_eq!(health(&[(ADDRESS, url)]), Some(every(5, 3, 3, HealthTarget::Tcp(address.to_owned()))));
+    }
+    assert_eq!(
+        warnings(&[(ADDRESS, "tcp://localhost:443"), (CA, "/ca")], &[]),
+        ["--controlPlaneHealthCheckCAPath (control_plane_health_check_ca_path): has no effect: the health check only \
+          opens a TCP connection"]
+    );
+}
+
+#[test]
+fn an_invalid_tcp_address_does_not_leave_the_vip_unchecked() {
+    let etcd = [("leaderElection", "true"), ("leaderElectionType", "etcd"), ("etcdEndpoints", "http://10.0.0.1:2379")];
+    let lines = errors(&[&etcd[..], &[(ADDRESS, "tcp://10.88.0.40:80")]].concat(), &[]);
+    assert!(matches!(&lines[..], [line] if line.contains("points to the VIP")), "{lines:?}");
+
+    for flag in [(ADDRESS, "tcp://127.0.0.1:80"), (COMMAND, "/opt/check")] {
+        assert!(health(&[&etcd[..], &[flag]].concat()).is_some(), "{flag:?}");
+    }
+}
+
+#[test]
+fn a_command_comes_from_a_flag_a_variable_or_the_file() {
+    let text = "/opt/check --token=hunter2 {{node}}";
+    let expected = every(5, 3, 3, HealthTarget::Command(Program::parse(text).unwrap()));
+    assert_eq!(expected.target.to_string(), "/opt/check");
+    assert!(!format!("{expected:?}").contains("hunter2"));
+
+    let expected = Some(expected);
+    assert_eq!(health(&[(COMMAND, text)]), expected);
+    assert_eq!(config(&[], &[("control_plane_health_check_command", text)]).health, expected);
+    assert_eq!(config_of_file("health: {command: [/opt/check, --token=hunter2, '{{node}}']}").health, expected);
+    assert_eq!(config_of_file("health: {command: /opt/check, enabled: false}").health, None);
+}
+
+#[test]
+fn an_invalid_command_is_rejected_without_being_quoted() {
+    let name = "--controlPlaneHealthCheckCommand (control_plane_health_check_command): ";
+    for (command, expected) in [
+        ("killall -0 hunter2", "does not start with the absolute path"),
+        ("/bin/ps | grep hunter2", "contains '|', but no shell interprets the command"),
+        ("/opt/check hunter2 {{vip}}", "contains a placeholder other than {{node}}"),
+        ("/usr/bin/docker inspect -f {{.State.Running}} hunter2", "contains a placeholder other than {{node}}"),
+    ] {
+        let lines = errors(&[(COMMAND, command)], &[]);
+        let [line] = &lines[..] else { panic!("{lines:?}") };
+        assert!(line.starts_with(&format!("{name}{expected}")) && !line.contains("hunter2"), "{line}");
+    }
+
+    let conflict =
+        "conflicts with --controlPlaneHealthCheckAddress (control_plane_health_check_address); set only one of them";
+    assert_eq!(errors(&[(COMMAND, "/opt/check"), (ADDRESS, "tcp://localhost:80")], &[]), [format!("{name}{conflict}")]);
+    let unused = format!("{name}has no effect: the check is off");
+    assert_eq!(warnings(&[(COMMAND, "/opt/check"), (ADDRESS, "off")], &[]), [unused]);
+}
+
+#[test]
+fn a_changed_command_needs_a_restart() {
+    let old = config(&[(COMMAND, "/opt/check a")], &[]);
+    let (reloaded, pending) = old.apply_reload(config(&[(COMMAND, "/opt/check b")], &[]));
+    assert_eq!(reloaded.health, old.health);
+    assert!(matches!(&pending[..], [name] if name.ends_with("the other health check settings")), "{pending:?}");
 }

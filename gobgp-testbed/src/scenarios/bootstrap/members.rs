@@ -73,7 +73,7 @@ fn local_peer(number: u8) -> String {
 
 /// Runs the first section. The members start in reverse order, so that the node which later runs `kubeadm init` is not
 /// the leader.
-fn start_members(site: &Site, machines: &[Node], probe: &Probe) -> Result<()> {
+pub(super) fn start_members(site: &Site, machines: &[Node], probe: &Probe) -> Result<()> {
     const SECTION: &str = "Member election";
     let configs = blocks(PAGE, SECTION, "yaml")?;
     let commands = blocks(PAGE, SECTION, "sh")?;

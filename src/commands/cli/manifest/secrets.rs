@@ -12,9 +12,9 @@ use super::options::Options;
 use super::{ManifestKind, option_error};
 use crate::settings::hooks::Url;
 use crate::settings::options::{
-    BGP_PEER_OPTIONS, BGP_PEERS, GAIN_BODY, GAIN_COMMAND, GAIN_URL, Kind, LOSS_BODY, LOSS_COMMAND, LOSS_URL, METAL,
-    METAL_AUTH_TOKEN, METAL_KEY, METAL_KEY_FILE, METAL_PROJECT_ID, OPTIONS, PEER_ADDRESS, PEER_PASS, PEER_PASS_FILE,
-    PROVIDER_CONFIG, Spec,
+    BGP_PEER_OPTIONS, BGP_PEERS, GAIN_BODY, GAIN_COMMAND, GAIN_URL, HEALTH_COMMAND, Kind, LOSS_BODY, LOSS_COMMAND,
+    LOSS_URL, METAL, METAL_AUTH_TOKEN, METAL_KEY, METAL_KEY_FILE, METAL_PROJECT_ID, OPTIONS, PEER_ADDRESS, PEER_PASS,
+    PEER_PASS_FILE, PROVIDER_CONFIG, Spec,
 };
 use crate::settings::{ConfigErrors, with_password_file, without_passwords};
 
@@ -258,9 +258,9 @@ impl Secrets {
     }
 }
 
-/// Whether the whole value of an option is secret. The pod needs its hooks, which only may hold credentials.
+/// Whether the whole value of an option is secret. The pod needs its hooks and commands, which only may hold credentials.
 fn is_secret(spec: &Spec) -> bool {
-    let hooks = [&GAIN_COMMAND, &GAIN_URL, &GAIN_BODY, &LOSS_COMMAND, &LOSS_URL, &LOSS_BODY];
+    let hooks = [&GAIN_COMMAND, &GAIN_URL, &GAIN_BODY, &LOSS_COMMAND, &LOSS_URL, &LOSS_BODY, &HEALTH_COMMAND];
     spec.kind == Kind::Secret && !spec.is_one_of(&hooks)
 }
 

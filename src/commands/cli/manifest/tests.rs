@@ -631,6 +631,18 @@ fn arp_on_loopback_prints_a_manifest_with_a_warning() {
 }
 
 #[test]
+fn a_health_check_command_is_passed_on_with_its_program() {
+    let line = format!("manifest pod {CONTROL_PLANE_FLAGS} --bgppeers 10.77.0.1:65001");
+    let manifest = printed(&format!("{line} --controlPlaneHealthCheckCommand /opt/check"));
+    let pod: Value = serde_saphyr::from_str(&manifest.yaml).unwrap();
+    let container = &pod["spec"]["containers"][0];
+    let variable = json!({"name": "control_plane_health_check_command", "value": "/opt/check"});
+    assert!(container["env"].as_array().unwrap().contains(&variable), "{container}");
+    let mounts = json!(["/etc/kubernetes/admin.conf", "/run/vipcast", "/opt/check"]);
+    assert_eq!(column(&container["volumeMounts"], "mountPath"), mounts);
+}
+
+#[test]
 fn hooks_are_passed_on_with_their_files_but_without_credentials() {
     let line = |url: &str| {
         format!(

@@ -16,13 +16,15 @@ use super::{ManifestKind, option_error};
 use crate::commands::cli::processes::SOCKET_OFF;
 use crate::settings::ConfigErrors;
 use crate::settings::hooks::Program;
-use crate::settings::options::{CONFIG_FILE, CONTROL_SOCKET, GAIN_COMMAND, KUBECONFIG, LOSS_COMMAND, PROVIDER_CONFIG};
+use crate::settings::options::{
+    CONFIG_FILE, CONTROL_SOCKET, GAIN_COMMAND, HEALTH_COMMAND, KUBECONFIG, LOSS_COMMAND, PROVIDER_CONFIG,
+};
 
 /// Where kube-vip and vipcast look for a kubeconfig.
 pub(super) const ADMIN_CONF: &str = "/etc/kubernetes/admin.conf";
 /// The Secret of the vendor's cloud controller manager.
 const CLOUD_SECRET: &str = "metal-cloud-config";
-/// Hook programs in this directory come from the image. Others are mounted from the node.
+/// Programs in this directory come from the image. Others are mounted from the node.
 const IMAGE_HOOKS: &str = "/hooks";
 /// Where the kubelet itself mounts the service account's files.
 const KUBELET_SECRETS: &str = "/var/run/secrets/";
@@ -47,7 +49,7 @@ pub(super) fn build(
     mount_provider_config(options, &mut mounts, notes);
     mount_config_file(options, &mut mounts, notes);
     // This comes last, because it checks whether one of the other volumes covers a program.
-    mount_hook_programs(options, &mut mounts, notes)?;
+    mount_programs(options, &mut mounts, notes)?;
     Ok(mounts)
 }
 
@@ -103,13 +105,9 @@ fn mount_control_socket(options: &Options<'_>, mounts: &mut Mounts) -> Result<()
     Ok(())
 }
 
-/// Mounts the programs of the hooks from the node.
-fn mount_hook_programs(
-    options: &Options<'_>,
-    mounts: &mut Mounts,
-    notes: &mut Vec<String>,
-) -> Result<(), ConfigErrors> {
-    for spec in [&GAIN_COMMAND, &LOSS_COMMAND] {
+/// Mounts the programs of the hooks and the health check from the node.
+fn mount_programs(options: &Options<'_>, mounts: &mut Mounts, notes: &mut Vec<String>) -> Result<(), ConfigErrors> {
+    for spec in [&GAIN_COMMAND, &LOSS_COMMAND, &HEALTH_COMMAND] {
         let programs = options.values(spec).into_iter().filter_map(|text| Program::parse(text).ok());
         for Program { path, .. } in programs.filter(|program| !program.path.starts_with(IMAGE_HOOKS)) {
             if let Some(enclosing) = mounts.enclosing(&path) {

@@ -1,0 +1,248 @@
+//! The three kinds of health check: an HTTP request, a TCP connection and a command.
+
+use std::io::{self, ErrorKind};
+use std::sync::Arc;
+
+use tokio::net::TcpStream;
+use tokio::sync::Semaphore;
+
+use super::{CheckResult, HealthCheck};
+use crate::integrations::command;
+use crate::integrations::failure::Failure;
+use crate::integrations::kube::local::{self, is_loopback_api};
+use crate::integrations::kube::{HttpProber, ProbeError, ProbeTarget, Vips};
+use crate::protocols::dns;
+use crate::settings::hooks::{Placeholder, Program};
+use crate::settings::{Config, HealthConfig, HealthTarget, split_host_port};
+
+/// The configured health check. The caller applies the timeout by dropping the future of [`HealthCheck::run`].
+pub(crate) enum Checker {
+    Http(Box<HttpProber>),
+    Tcp(TcpCheck),
+    Command(CommandCheck),
+}
+
+impl Checker {
+    pub(crate) fn new(check: &HealthConfig, config: &Config, vips: Vips) -> Self {
+        match &check.target {
+            HealthTarget::Own { .. } | HealthTarget::Url(_) => {
+                Self::Http(Box::new(HttpProber::new(probe_target(check, config, vips))))
+            }
+            HealthTarget::Tcp(address) => Self::Tcp(TcpCheck { address: address.clone(), vips }),
+            HealthTarget::Command(program) => Self::Command(CommandCheck::new(program, &config.node_name)),
+        }
+    }
+}
+
+impl HealthCheck for Checker {
+    async fn run(&mut self) -> CheckResult {
+        match self {
+            Self::Http(prober) => prober.run().await,
+            Self::Tcp(check) => check.run().await,
+            Self::Command(check) => check.run().await,
+        }
+    }
+}
+
+/// Whether the target is this node's API server, which listens on `api_port`.
+pub(super) fn is_local_api(target: &HealthTarget, api_port: u16) -> bool {
+    match target {
+        HealthTarget::Own { .. } => true,
+        HealthTarget::Url(url) => is_loopback_api(url, api_port),
+        HealthTarget::Tcp(_) | HealthTarget::Command(_) => false,
+    }
+}
+
+/// What an HTTP check requests. Only an API server gets the kubeconfig's credentials.
+fn probe_target(check: &HealthConfig, config: &Config, vips: Vips) -> ProbeTarget {
+    let is_api_server = is_local_api(&check.target, config.api_port);
+    let kubeconfig = if is_api_server { Some(config.kubeconfig.clone()) } else { None };
+    ProbeTarget {
+        url: check.target.to_string(),
+        server_name: check.server_name.clone(),
+        ca: check.ca.clone(),
+        kubeconfig,
+        kubernetes_addr: local::kubernetes_addr(config),
+        vips,
+    }
+}
+
+impl HealthCheck for HttpProber {
+    async fn run(&mut self) -> CheckResult {
+        match self.check().await {
+            Ok(()) => CheckResult::Good,
+            Err(ProbeError::Failed(text)) => CheckResult::Failed(text),
+            Err(ProbeError::Refused(text)) => CheckResult::Refused(text),
+            Err(ProbeError::Fault(text)) => CheckResult::Fault(text),
+        }
+    }
+}
+
+/// Opens a connection, and closes it without sending anything.
+pub(crate) struct TcpCheck {
+    /// `HOST:PORT`.
+    address: String,
+    vips: Vips,
+}
+
+impl HealthCheck for TcpCheck {
+    async fn run(&mut self) -> CheckResult {
+        let address = &self.address;
+        let Some((host, port)) = split_host_port(address) else {
+            return CheckResult::Fault(format!("{address:?} is not HOST:PORT"));
+        };
+        let mut targets = match dns::socket_addrs(host, port).await {
+            Ok(targets) => targets,
+            Err(error) => return CheckResult::Failed(error.to_string()),
+        };
+
+        let vips = self.vips.get();
+        targets.retain(|target| !vips.contains(&target.ip()));
+        if targets.is_empty() {
+            return CheckResult::Fault(format!(
+                "{host} is the VIP, so the leader would answer for every node; set --controlPlaneHealthCheckAddress \
+                 to this node's own server"
+            ));
+        }
+
+        match TcpStream::connect(targets.as_slice()).await.and_then(|stream| reject_self_connection(&stream)) {
+            Ok(()) => CheckResult::Good,
+            Err(error) if error.kind() == ErrorKind::ConnectionRefused => {
+                CheckResult::Refused(format!("connection to {address} refused"))
+            }
+            Err(error) => CheckResult::Failed(format!("failed to connect to {address}: {error}")),
+        }
+    }
+}
+
+/// If nothing listens on a local port in the ephemeral range, the kernel may choose it as the source port. The socket
+/// then connects to itself.
+fn reject_self_connection(stream: &TcpStream) -> io::Result<()> {
+    // A server may already have reset the connection, which leaves it without a peer address.
+    if stream.peer_addr().ok() == Some(stream.local_addr()?) {
+        return Err(ErrorKind::ConnectionRefused.into());
+    }
+    Ok(())
+}
+
+/// Runs a command, which passes with exit status 0.
+pub(crate) struct CommandCheck {
+    program: Program,
+    node: String,
+    /// Has one permit. A command that blocks on a dead disk survives SIGKILL, and its copies must not pile up.
+    turn: Arc<Semaphore>,
+}
+
+impl CommandCheck {
+    fn new(program: &Program, node: &str) -> Self {
+        Self { program: program.clone(), node: node.to_owned(), turn: Arc::new(Semaphore::new(1)) }
+    }
+}
+
+impl HealthCheck for CommandCheck {
+    async fn run(&mut self) -> CheckResult {
+        // The semaphore is never closed.
+        let permit = self.turn.clone().acquire_owned().await.ok();
+        let values = [(Placeholder::Node, self.node.clone())];
+        let Err(Failure { reason, output }) = command::run(&self.program, &values, permit).await else {
+            return CheckResult::Good;
+        };
+        tracing::debug!(output, event = "health_command_output", "output of the failed health check command");
+        CheckResult::Failed(format!("command failed: {reason}"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+    use std::time::Duration;
+
+    use futures::FutureExt as _;
+    use tokio::io::AsyncReadExt as _;
+    use tokio::net::{TcpListener, TcpSocket};
+
+    use super::*;
+    use crate::base::publish;
+
+    const LOOPBACK: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
+
+    async fn connect(address: String, vips: &[IpAddr]) -> CheckResult {
+        TcpCheck { address, vips: publish::constant(vips.to_vec()) }.run().await
+    }
+
+    /// A socket that holds a port without listening on it.
+    fn bound_socket() -> (TcpSocket, SocketAddr) {
+        let socket = TcpSocket::new_v4().unwrap();
+        socket.bind(SocketAddr::new(LOOPBACK, 0)).unwrap();
+        let address = socket.local_addr().unwrap();
+        (socket, address)
+    }
+
+    #[tokio::test]
+    async fn a_tcp_check_sends_nothing_and_closes_without_a_reset() {
+        let listener = TcpListener::bind((LOOPBACK, 0)).await.unwrap();
+        let port = listener.local_addr().unwrap().port();
+        for host in ["127.0.0.1", "localhost"] {
+            assert_eq!(connect(format!("{host}:{port}"), &[]).await, CheckResult::Good, "{host}");
+            let (mut connection, _) = listener.accept().await.unwrap();
+            assert_eq!(connection.read(&mut [0]).await.unwrap(), 0);
+        }
+    }
+
+    #[tokio::test]
+    async fn a_closed_port_counts_as_refused() {
+        let (_socket, address) = bound_socket();
+        let expected = CheckResult::Refused(format!("connection to {address} refused"));
+        assert_eq!(connect(address.to_string(), &[]).await, expected);
+    }
+
+    #[tokio::test]
+    async fn a_socket_that_connects_to_itself_is_no_server() {
+        let (socket, address) = bound_socket();
+        let stream = socket.connect(address).await.unwrap();
+        assert_eq!(reject_self_connection(&stream).unwrap_err().kind(), ErrorKind::ConnectionRefused);
+    }
+
+    #[tokio::test]
+    async fn a_name_for_the_vip_is_a_configuration_error() {
+        let (_socket, address) = bound_socket();
+        let result = connect(format!("localhost:{}", address.port()), &[LOOPBACK, Ipv6Addr::LOCALHOST.into()]).await;
+        assert!(matches!(&result, CheckResult::Fault(text) if text.starts_with("localhost is the VIP")), "{result:?}");
+    }
+
+    fn shell(script: &str) -> CommandCheck {
+        let argv = serde_json::json!(["/bin/sh", "-c", script, "check", "{{node}}"]).to_string();
+        CommandCheck::new(&Program::parse(&argv).unwrap(), "n1")
+    }
+
+    #[tokio::test]
+    async fn only_exit_status_zero_passes_and_the_reason_has_no_output() {
+        for (script, expected) in [
+            ("test $1 = n1 && test $VIPCAST_NODE = n1", CheckResult::Good),
+            // A child that keeps the output open does not delay the result.
+            ("sleep 600 &", CheckResult::Good),
+            ("echo hunter2; exit 2", CheckResult::Failed("command failed: exit status: 2".to_owned())),
+            ("kill -9 $$", CheckResult::Failed("command failed: signal: 9 (SIGKILL)".to_owned())),
+        ] {
+            assert_eq!(shell(script).run().await, expected, "{script}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_command_starts_only_when_the_last_one_is_gone() {
+        let mut check = shell("trap '' TERM; sleep 600");
+        let turn = check.turn.clone();
+        let mut hanging_run = Box::pin(check.run());
+        assert_eq!(hanging_run.as_mut().now_or_never(), None);
+        assert_eq!(turn.available_permits(), 0);
+
+        // A timeout drops the future.
+        drop(hanging_run);
+        let permit = tokio::time::timeout(Duration::from_secs(30), turn.acquire()).await.unwrap().unwrap();
+
+        check.program = shell("true").program;
+        assert!(tokio::time::timeout(Duration::from_millis(100), check.run()).await.is_err());
+        drop(permit);
+        assert_eq!(check.run().await, CheckResult::Good);
+    }
+}
