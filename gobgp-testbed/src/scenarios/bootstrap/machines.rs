@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
+use serde_json::Value;
 
 use super::{FIRST_NODE, SECOND_NODE, THIRD_NODE};
 use crate::lab::{Net, node_ipv4, node_numbers};
@@ -10,9 +11,10 @@ use crate::outcome::{SetupFailed, timing};
 use crate::parts::apiserver;
 use crate::parts::node::{self, Node, PREFLIGHT};
 use crate::parts::probe::Probe;
-use crate::parts::readme::adapt_range;
+use crate::parts::readme::{adapt_range, repository_file};
 use crate::parts::router::RouterKind;
 use crate::scenarios::expect::print_timing;
+use crate::scenarios::manifests::first_document;
 use crate::scenarios::{TIMEOUT, readme};
 use crate::site::Site;
 use crate::{clock, lan, wait};
@@ -37,15 +39,16 @@ pub(super) fn as_documented(site: &mut Site) -> Result<()> {
     let [init, create_account, status_command] = &blocks(PAGE, "kubeadm", "sh")?[..] else {
         bail!("unexpected code blocks in {PAGE}")
     };
-    // The first block writes the manifest and then runs `kubeadm init`. The other nodes need only the manifest.
+    // The first block writes the manifest and then runs `kubeadm init`.
     let (manifest, init_args) = init.split_once("sudo kubeadm init").context("the page has no kubeadm init")?;
 
-    // Each node gets the static pod before `kubeadm init` or `kubeadm join`.
+    // Each node gets the static pod before `kubeadm init` or `kubeadm join`. A unit test shows that the Cluster API
+    // example has the same pod as the guide, apart from the interface, which is left to vipcast here.
     first.run(manifest)?;
     let join = init_with(first, init_args)?;
     first.run(create_account)?;
     for machine in others {
-        machine.run(manifest)?;
+        install_cluster_api_files(machine)?;
         machine.run(&format!("{join} {PREFLIGHT}"))?;
     }
     wait::until("the other nodes to be healthy", TIMEOUT, || {
@@ -58,6 +61,23 @@ pub(super) fn as_documented(site: &mut Site) -> Result<()> {
     })?;
 
     expect_failover(site, first)
+}
+
+/// Writes the files of the Cluster API example, as clusterctl and cloud-init would.
+fn install_cluster_api_files(machine: &Node) -> Result<()> {
+    let template = repository_file("docs/examples/cluster-api.yaml")?
+        .replace("${CONTROL_PLANE_ENDPOINT_IP}", &lan::vip().to_string())
+        .replace("${VIP_NETWORK_INTERFACE:=\"\"}", "\"\"")
+        .replace("${VIPCAST_IMAGE}", concat!("vipcast:", env!("CARGO_PKG_VERSION")));
+    let control_plane = first_document(&template)?;
+    let files = control_plane.pointer("/spec/kubeadmConfigSpec/files").and_then(Value::as_array);
+    for file in files.context("the example has no files")? {
+        let field = |name: &str| file.get(name).and_then(Value::as_str).with_context(|| format!("no {name} in {file}"));
+        let path = field("path")?;
+        machine.run(&format!("install -D -m {} /dev/null {path}", field("permissions")?))?;
+        machine.write(path, field("content")?)?;
+    }
+    Ok(())
 }
 
 /// Powers off the first node, which leads. Another node must serve the API at the VIP.

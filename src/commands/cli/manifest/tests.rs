@@ -643,6 +643,19 @@ fn a_health_check_command_is_passed_on_with_its_program() {
 }
 
 #[test]
+fn the_cluster_api_example_has_the_generated_static_pod() {
+    let example: Value = serde_saphyr::from_str(include_str!("../../../../docs/examples/cluster-api.yaml")).unwrap();
+    let content = example["spec"]["kubeadmConfigSpec"]["files"][0]["content"].as_str().unwrap();
+    let content = content
+        .replace("${CONTROL_PLANE_ENDPOINT_IP}", "192.168.0.75")
+        .replace("${VIP_NETWORK_INTERFACE:=\"\"}", "ens192")
+        .replace("${VIPCAST_IMAGE}", concat!("vipcast:", env!("CARGO_PKG_VERSION")));
+    let generated = printed("manifest pod --interface ens192 --vip 192.168.0.75 --arp --leaderElection").yaml;
+    let [example, generated] = [content, generated].map(|yaml| serde_saphyr::from_str::<Value>(&yaml).unwrap());
+    assert_eq!(example, generated);
+}
+
+#[test]
 fn hooks_are_passed_on_with_their_files_but_without_credentials() {
     let line = |url: &str| {
         format!(
