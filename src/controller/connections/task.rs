@@ -18,6 +18,7 @@ use super::records::{self, Desired, Record, Records};
 use super::{Lifecycle, Moves};
 use crate::base::clock::{Timer, now, wall};
 use crate::base::findings::{Code, Finding, Findings, Kind, Publisher};
+use crate::base::keyed::Map;
 use crate::base::observed::AnnouncerState;
 use crate::base::publish::{self, Receiver, Sender};
 use crate::base::tasks::Tasks;
@@ -109,13 +110,21 @@ pub(super) fn spawn(tasks: &mut Tasks, mut inputs: Inputs, moves: Receiver<Moves
     let (records_tx, mut records) = publish::channel(None);
     let (record, record_rx) = publish::channel(None);
     let (namespace, _) = inputs.lease.parts();
-    tasks.spawn("watch of open connections", records::watch(inputs.api.clone(), namespace.to_owned(), records_tx));
+    let has_tunnel = inputs.links.get().values().any(|link| link.is_named(relay::NAME));
+    let is_in_use = has_tunnel || !inputs.config.limit.is_zero();
+    let reconciled = inputs.reconciled.clone();
+    let watch = records::watch(inputs.api.clone(), namespace.to_owned(), records_tx.clone());
+    tasks.spawn("watch of open connections", async move {
+        if !is_in_use {
+            wait_for_annotation(reconciled, &records_tx).await;
+        }
+        watch.await;
+    });
     let store = inputs.store.session("open connections");
     tasks
         .spawn("record of open connections", records::publish(store, inputs.lease.clone(), record_rx, records.clone()));
 
     // `drain --wait` must not overlook the connections of the previous process.
-    let has_tunnel = inputs.links.get().values().any(|link| link.is_named(relay::NAME));
     inputs.effects.update(|effects| effects.connections.is_carrier = has_tunnel);
 
     tasks.spawn("open connections", async move {
@@ -152,6 +161,26 @@ pub(super) fn spawn(tasks: &mut Tasks, mut inputs: Inputs, moves: Receiver<Moves
         };
         task.run().await
     });
+}
+
+/// Completes once a Service asks for its connections to be kept. Until then the `records` count as empty.
+async fn wait_for_annotation(mut reconciled: Receiver<Reconciled>, records: &Sender<Records>) {
+    let mut earlier = Map::new();
+    loop {
+        let services = reconciled.get_and_update();
+        let verdicts = &services.desired.verdicts;
+        let asks = |verdict: &Arc<ServiceVerdict>| !limit(verdict, Duration::ZERO).is_zero();
+        if verdicts.changes_since(&earlier).filter_map(|change| change.new).any(asks) {
+            return;
+        }
+        if !services.desired.is_incomplete {
+            records.set(Some(BTreeMap::new()));
+        }
+        earlier = verdicts.clone();
+        if reconciled.changed().await.is_err() {
+            return std::future::pending().await;
+        }
+    }
 }
 
 /// Whether a Service without an owner asks for its connections to be kept.
