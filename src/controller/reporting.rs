@@ -13,6 +13,16 @@ use crate::ownership::placement::Placements;
 /// This many nodes at the start of the write order record Events even if they have never written a status.
 const EVENT_RECORDERS: usize = 8;
 
+/// Which Events of the Services that all nodes announce this node records.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum SharedEvents {
+    All,
+    /// All but a backlog of announcements, because an earlier node probably records the same.
+    AsBackup,
+    #[default]
+    None,
+}
+
 /// This node's position in the write order, shared by the tasks that write statuses and Events.
 #[derive(Clone, Debug)]
 pub(crate) struct Reporting {
@@ -36,9 +46,14 @@ impl Reporting {
         self.has_written.store(true, Ordering::Relaxed);
     }
 
-    /// Whether this node records the Events of Services that all nodes announce.
-    pub(super) fn records_shared_events(&self) -> bool {
-        let is_early = self.placements.get().write_position.is_none_or(|position| position < EVENT_RECORDERS);
-        is_early || self.has_written.load(Ordering::Relaxed)
+    pub(super) fn records_shared_events(&self) -> SharedEvents {
+        if self.has_written.load(Ordering::Relaxed) {
+            return SharedEvents::All;
+        }
+        match self.placements.get().write_position {
+            None | Some(0) => SharedEvents::All,
+            Some(1..EVENT_RECORDERS) => SharedEvents::AsBackup,
+            Some(_) => SharedEvents::None,
+        }
     }
 }

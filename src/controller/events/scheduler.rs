@@ -14,6 +14,7 @@ use super::{SERVED, ServiceNotice, notices_of};
 use crate::base::time::Instant;
 use crate::base::vip::{Nodes, ObjectName};
 use crate::controller::diagnosis::Diagnosis;
+use crate::controller::reporting::SharedEvents;
 use crate::controller::schedule::Schedule;
 use crate::controller::writer::view::View;
 use crate::integrations::kube::events::Notice;
@@ -21,6 +22,8 @@ use crate::ownership::placement::demand::Age;
 
 /// Minimum interval between Events that all nodes record, which bounds the load with thousands of Services.
 const MIN_INTERVAL: Duration = Duration::from_secs(1);
+/// A backup leaves an announcement to the other nodes if this many Services are waiting.
+const MAX_BACKUP_BACKLOG: usize = 4;
 /// Events expire after 61 minutes, so a warning that still applies is recorded again.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(3700);
 /// The occasion of a notice without a term, and of an Event that is not kept apart from earlier ones.
@@ -40,7 +43,7 @@ pub(super) struct EventScheduler {
     /// Whether this node announced Services at the last update. Only then has it observed a change itself.
     was_announcing: bool,
     /// [`Round::records_shared`] at the last update. A change affects every Service.
-    recorded_shared: bool,
+    recorded_shared: SharedEvents,
 }
 
 impl EventScheduler {
@@ -88,7 +91,7 @@ impl EventScheduler {
         let previous_states = self.entries.remove(service).unwrap_or_default();
         self.due.remove(service);
         let Some(verdict) = view.desired.verdicts.get(service) else { return };
-        if !records_shared && verdict.nodes == Nodes::All {
+        if records_shared == SharedEvents::None && verdict.nodes == Nodes::All {
             return;
         }
 
@@ -115,6 +118,11 @@ impl EventScheduler {
 
             // A notice with a term has a single author.
             if notice.occasion == NO_OCCASION && !is_urgent {
+                let is_backlogged = permit == PacingPermit::Denied && self.paced_queue.len() >= MAX_BACKUP_BACKLOG;
+                if is_backlogged && notice.reason == SERVED && records_shared == SharedEvents::AsBackup {
+                    entries.push(NoticeState { id, due: None });
+                    continue;
+                }
                 // A permit covers one notice. Any other waits in the queue.
                 if permit == PacingPermit::Denied {
                     self.paced_queue.insert(verdict.age());
@@ -150,8 +158,7 @@ pub(super) struct Round<'a> {
     pub(super) minute: u64,
     pub(super) view: &'a View,
     pub(super) diagnosis: &'a Diagnosis,
-    /// Whether this node records the Events of Services that all nodes announce.
-    pub(super) records_shared: bool,
+    pub(super) records_shared: SharedEvents,
 }
 
 /// When a notice is to be recorded.
@@ -215,13 +222,34 @@ mod tests {
     }
 
     #[test]
+    fn a_backup_records_only_the_first_announcements_of_a_burst() {
+        let count = |records_shared| {
+            let mut view = View::new("n1".to_owned());
+            let mut scheduler = EventScheduler::default();
+            let mut desired = DesiredServices::default();
+            let mut count = 0;
+            for second in 0..20 {
+                let changed = view.update(&desired, &Placements::default(), &[(Nodes::All, None)].into());
+                let now = Instant::from_boot(Duration::from_secs(second));
+                let round = Round { now, minute: 1, view: &view, diagnosis: &Diagnosis::default(), records_shared };
+                count += scheduler.update(&round, changed).len();
+                desired = numbered_services(12).desired;
+            }
+            count
+        };
+        let counts = [SharedEvents::All, SharedEvents::AsBackup, SharedEvents::None].map(count);
+        assert_eq!(counts, [12, MAX_BACKUP_BACKLOG, 0]);
+    }
+
+    #[test]
     fn events_that_all_nodes_record_are_paced_and_start_with_the_oldest_service() {
         let mut view = View::new("n1".to_owned());
         let mut scheduler = EventScheduler::default();
         let mut record = |millis, desired: &DesiredServices| {
             let changed = view.update(desired, &Placements::default(), &[(Nodes::All, None)].into());
             let now = Instant::from_boot(Duration::from_millis(millis));
-            let round = Round { now, minute: 1, view: &view, diagnosis: &Diagnosis::default(), records_shared: true };
+            let records_shared = SharedEvents::All;
+            let round = Round { now, minute: 1, view: &view, diagnosis: &Diagnosis::default(), records_shared };
             let notices = scheduler.update(&round, changed);
             let texts: Vec<String> = notices.iter().map(ToString::to_string).collect();
             (texts.concat(), scheduler.next().map(|at| at.since_boot().as_millis()))

@@ -87,6 +87,8 @@ pub(super) struct WriteQueue {
     repeat_at: Schedule<ObjectName>,
     /// No write starts before this time. It is set when no API server has answered.
     not_before: Option<Instant>,
+    /// When another node last made a write that this one was waiting to make.
+    preempted_at: Option<Instant>,
 }
 
 impl WriteQueue {
@@ -95,10 +97,14 @@ impl WriteQueue {
         while let Some(expired) = self.repeat_at.pop_due(now) {
             self.last_writes.remove(&expired);
         }
-        match self.due_at(now, view, service) {
-            Some(at) => self.pending.insert(service.clone(), at),
-            None => self.pending.remove(service),
+        if let Some(at) = self.due_at(now, view, service) {
+            self.pending.insert(service.clone(), at);
+            return;
         }
+        if self.pending.get(service).is_some() && !self.last_writes.contains_key(service) {
+            self.preempted_at = Some(now);
+        }
+        self.pending.remove(service);
     }
 
     /// When the write to a Service is due. `None` if it needs none, has one in flight, or is not this node's to write.
@@ -126,12 +132,26 @@ impl WriteQueue {
         if now < self.next()? {
             return None;
         }
-        let service = self.pending.pop_due(now)?;
-        let write = ServiceUpdate::of(view, &service)?;
+        let write = self.pop_due(now, view)?;
+        let service = write.verdict.name.clone();
         self.in_flight.insert(service.clone());
         self.last_writes.insert(service.clone(), write.clone());
         self.repeat_at.insert(service, now + RETRY_INTERVAL);
         Some(write)
+    }
+
+    /// An earlier node that works through a backlog is not helped, because the writes would only conflict. The delay of
+    /// this node therefore also counts from that node's last write.
+    fn pop_due(&mut self, now: Instant, view: &View) -> Option<ServiceUpdate> {
+        loop {
+            let service = self.pending.pop_due(now)?;
+            let write = ServiceUpdate::of(view, &service)?;
+            let delay = view.delay(&write.verdict).unwrap_or_default();
+            match self.preempted_at {
+                Some(at) if now < at + delay => self.pending.insert(service, at + delay),
+                Some(_) | None => return Some(write),
+            }
+        }
     }
 
     /// Schedules the write again. If it took effect, the watch cancels that.
@@ -194,6 +214,26 @@ mod tests {
         assert_eq!(queue.next(), None);
         queue.finish(START, &view, &name("web-0"), Outcome::Answered);
         assert_eq!(queue.start(START, &view).unwrap().host.as_deref(), Some("n2"));
+    }
+
+    #[test]
+    fn a_later_node_writes_only_once_the_first_has_stopped() {
+        let mut view = View::new("n2".to_owned());
+        let placements = Placements { write_position: Some(1), ..Placements::default() };
+        let mut queue = WriteQueue::default();
+        for service in view.update(&numbered_services(20).desired, &placements, &[(Nodes::All, None)].into()) {
+            queue.update(START, &view, &service);
+        }
+        let mut now = START;
+        for number in 0..10 {
+            now = now + Duration::from_millis(250);
+            assert!(queue.start(now, &view).is_none(), "before write {number}");
+            let written = name(&format!("web-{number}"));
+            Arc::make_mut(view.desired.verdicts.get_mut(&written).unwrap()).is_status_wrong = false;
+            queue.update(now, &view, &written);
+        }
+        let later = now + Duration::from_millis(600);
+        assert_eq!(std::iter::from_fn(|| queue.start(later, &view)).count(), 10);
     }
 
     #[test]
