@@ -28,9 +28,9 @@ pub(super) struct StatusReconciler {
     /// This node's name.
     node: String,
     /// The status of each object that should exist.
-    desired: BTreeMap<StatusKey, Value>,
+    desired: BTreeMap<StatusKey, PackedStatus>,
     /// The objects as last listed or written.
-    observed: BTreeMap<StatusKey, ObservedStatus>,
+    observed: BTreeMap<StatusKey, StoredObject>,
     /// The objects for which `desired` and `observed` have to be compared again.
     dirty: BTreeSet<StatusKey>,
     /// The claims as last set, which the next ones are compared with.
@@ -49,6 +49,36 @@ pub(super) struct ObservedStatus {
     /// Tells the object from a later one of the same name.
     pub(super) uid: Option<String>,
     pub(super) status: Value,
+}
+
+/// A status as JSON text, which takes a tenth of the memory of a [`Value`].
+#[derive(PartialEq, Eq)]
+struct PackedStatus(Box<str>);
+
+impl PackedStatus {
+    fn new(status: &Value) -> Self {
+        Self(status.to_string().into())
+    }
+
+    fn unpack(&self) -> Value {
+        serde_json::from_str(&self.0).unwrap_or_default()
+    }
+}
+
+/// An [`ObservedStatus`] as it is kept between updates.
+struct StoredObject {
+    uid: Option<String>,
+    status: PackedStatus,
+}
+
+impl StoredObject {
+    fn new(ObservedStatus { uid, status }: ObservedStatus) -> Self {
+        Self { uid, status: PackedStatus::new(&status) }
+    }
+
+    fn unpack(&self) -> ObservedStatus {
+        ObservedStatus { uid: self.uid.clone(), status: self.status.unpack() }
+    }
 }
 
 /// One object to bring up to date.
@@ -176,6 +206,7 @@ impl StatusReconciler {
 
     /// Sets the desired status of an object. `None` means that the object should not exist.
     fn set_desired(&mut self, key: StatusKey, status: Option<Value>) {
+        let status = status.as_ref().map(PackedStatus::new);
         if self.desired.get(&key) == status.as_ref() {
             return;
         }
@@ -201,7 +232,7 @@ impl StatusReconciler {
     /// Replaces the observed objects of one kind with the result of a list, and compares all of that kind again.
     pub(super) fn replace_observed(&mut self, kind: Kind, objects: impl Iterator<Item = (String, ObservedStatus)>) {
         self.observed.retain(|key, _| key.kind != kind);
-        self.observed.extend(objects.map(|(name, observed)| (StatusKey { kind, name }, observed)));
+        self.observed.extend(objects.map(|(name, observed)| (StatusKey { kind, name }, StoredObject::new(observed))));
         let keys = self.desired.keys().chain(self.observed.keys());
         self.dirty.extend(keys.filter(|key| key.kind == kind).cloned());
     }
@@ -218,7 +249,9 @@ impl StatusReconciler {
             let is_foreign = key.kind == Kind::Pool && desired.is_none();
             let is_current = observed.map(|object| &object.status) == desired;
             if !is_foreign && !is_current {
-                return Some(StatusUpdate { observed: observed.cloned(), desired: desired.cloned(), key });
+                let observed = observed.map(StoredObject::unpack);
+                let desired = desired.map(PackedStatus::unpack);
+                return Some(StatusUpdate { key, observed, desired });
             }
         }
         None
@@ -227,7 +260,7 @@ impl StatusReconciler {
     /// Records the result of a write. `None` means that the object was deleted.
     pub(super) fn record_observed(&mut self, key: StatusKey, observed: Option<ObservedStatus>) {
         match observed {
-            Some(observed) => self.observed.insert(key, observed),
+            Some(observed) => self.observed.insert(key, StoredObject::new(observed)),
             None => self.observed.remove(&key),
         };
     }

@@ -113,7 +113,7 @@ impl Results {
 
     /// Stores the result for one Service, and adds its old and its new lease to `changed_leases`.
     fn put_service(&mut self, evaluation: Evaluation, changed_leases: &mut BTreeSet<ObjectName>) {
-        let Evaluation { verdict, is_outdated, eligible, needs, remarks, .. } = evaluation;
+        let Evaluation { verdict, is_outdated, eligible, needs, mut remarks, .. } = evaluation;
         let name = verdict.name.clone();
         if let Some(previous) = self.reconciled.desired.verdicts.get(&name).cloned() {
             self.leave_lease(&previous, changed_leases);
@@ -129,6 +129,7 @@ impl Results {
         }
         self.needs.put(&verdict.age(), needs);
         self.reconciled.outdated.put(name.clone(), is_outdated);
+        remarks.findings.shrink_to_fit();
         let remarks = if remarks == Remarks::default() { None } else { Some(Arc::new(remarks)) };
         self.reconciled.remarks.put(name.clone(), remarks);
         self.reconciled.desired.verdicts.put(name, Some(Arc::new(verdict)));
