@@ -51,6 +51,12 @@ pub(super) fn measure(cluster: &mut Cluster, options: &Options) -> Result<()> {
     let host = cluster.site.host("neighbour", OBSERVER_HOST)?;
     let observer = Observer::start(&host, OBSERVER_HOST)?;
     fleet::prepare_metallb(cluster)?;
+    // Each Service outside the nodes' subnets would have a finding and a Warning Event.
+    for number in [FIRST_OWNER, SECOND_OWNER] {
+        let [first, second, ..] = Net::Data.v4(0).octets();
+        let address = Ipv4Addr::new(first, second, u8::MAX, number);
+        cluster.site.node(number)?.ip(&format!("address add {address}/16 dev {}", Net::Data.device()))?;
+    }
 
     let mut created_count = 0;
     for size in options.sizes_or(&SIZES) {

@@ -121,7 +121,10 @@ pub(super) fn measure_burst(cluster: &mut Cluster, _: &Options) -> Result<()> {
     let baseline_watches = open_watches(cluster)?;
     let router = cluster.site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
     for number in node_numbers() {
-        cluster.site.vipcast(number, &with_bgp(services_only(cluster, number)?))?;
+        // kube-vip's ClusterRole allows no Events.
+        let kubeconfig = cluster.admin_kubeconfig(number)?;
+        let spec = with_bgp(services_only(cluster, number)?).flag("k8sConfigPath", kubeconfig.display());
+        cluster.site.vipcast(number, &spec)?;
         router.wait_established(node_address(number), TIMEOUT)?;
     }
     fleet::create(cluster, 0..SERVICES)?;
