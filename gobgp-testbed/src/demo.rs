@@ -2,7 +2,9 @@
 
 mod timeline;
 
+use std::io::{BufRead, BufReader, Write};
 use std::net::IpAddr;
+use std::os::unix::net::UnixStream;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -27,6 +29,8 @@ const OBSERVATION: Duration = Duration::from_secs(3);
 const PING_INTERVAL: Duration = Duration::from_millis(2);
 /// Timeout for the VIP to come up or move.
 const TIMEOUT: Duration = Duration::from_secs(30);
+/// Requests the status document from a control socket.
+const STATUS_REQUEST: &[u8] = b"{\"version\":1,\"command\":\"status\"}\n";
 
 /// The arguments of `testbed demo`.
 #[derive(Debug, Default)]
@@ -130,7 +134,11 @@ impl Election {
     /// The lease holder. `None` if the lease is free or no node reports a holder.
     fn holder(&self) -> Result<Option<String>> {
         let holder = match self {
-            Self::Members(site) => site.lab.nodes.iter().find_map(query_holder),
+            Self::Members(site) => {
+                // A follower learns of a new leader late, so the leader's own report takes precedence.
+                let reports = site.lab.nodes.iter().filter_map(query_lease);
+                reports.max_by_key(|report| report.own_term).map(|report| report.holder)
+            }
             Self::Kubernetes(cluster) => cluster.lease()?.map(|lease| lease.holder().to_owned()),
         };
         // A released lease has an empty holder.
@@ -138,12 +146,27 @@ impl Election {
     }
 }
 
-/// The lease holder according to `vipcast status` on this node, if that responds.
-fn query_holder(node: &Host) -> Option<String> {
-    let socket = socket("vipcast", node).display().to_string();
-    let output = node.exec(paths::vipcast().ok()?, &["status", "--json", "--controlSocket", &socket]).ok()?;
-    let status: Value = serde_json::from_str(&output).ok()?;
-    Some(status.pointer("/leadership/holder")?.as_str()?.to_owned())
+/// One node's view of the lease.
+struct LeaseReport {
+    holder: String,
+    /// The term, if the node is the leader.
+    own_term: Option<u64>,
+}
+
+/// The lease according to this node's status, if the node responds and knows a holder.
+///
+/// This uses the control socket directly. Starting `vipcast status` for each node would delay the timeline.
+fn query_lease(node: &Host) -> Option<LeaseReport> {
+    let mut stream = UnixStream::connect(socket("vipcast", node)).ok()?;
+    stream.set_read_timeout(Some(TIMEOUT)).ok()?;
+    stream.write_all(STATUS_REQUEST).ok()?;
+    let mut line = String::new();
+    BufReader::new(stream).read_line(&mut line).ok()?;
+
+    let response: Value = serde_json::from_str(&line).ok()?;
+    let holder = response.pointer("/status/leadership/holder")?.as_str()?.to_owned();
+    let own_term = response.pointer("/status/leadership/term").and_then(Value::as_u64);
+    Some(LeaseReport { holder, own_term })
 }
 
 /// Runs `demo [--kubernetes] [--fabric] [--keep]`.

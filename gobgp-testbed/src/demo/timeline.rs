@@ -17,111 +17,93 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The shortest gap in the client's ping that is reported as an outage.
 const MIN_OUTAGE: Duration = Duration::from_millis(100);
 
-/// Prints state changes as they occur.
+/// The lease, the client's router and the client's ping at one poll.
+#[derive(Debug, Default)]
+struct Observation {
+    /// The lease holder. `None` if there is none.
+    holder: Option<String>,
+    /// The description of the best path. `None` if there is none.
+    route: Option<String>,
+    /// The next hop of that path.
+    next_hop: Option<IpAddr>,
+    /// All replies so far.
+    replies: Vec<Reply>,
+}
+
+impl Observation {
+    /// The node that last answered the client.
+    fn responder(&self) -> Option<u8> {
+        self.replies.iter().rev().find_map(|reply| reply.node)
+    }
+
+    /// The actor and the message of each change since `previous`, with causes before their effects.
+    fn changes<'a>(&self, previous: &Self, router: &'a str) -> Vec<(&'a str, String)> {
+        let mut changes = Vec::new();
+        if self.holder != previous.holder {
+            let state = self.holder.as_ref().map_or("no holder".to_owned(), |node| format!("held by {node}"));
+            changes.push(("lease", state));
+        }
+        if self.route != previous.route {
+            let state = self.route.as_deref().unwrap_or("withdrawn");
+            changes.push((router, format!("{PREFIX} {state}")));
+        }
+        if let Some(node) = self.responder()
+            && Some(node) != previous.responder()
+        {
+            changes.push(("client", format!("ping {VIP}: reply from n{node}")));
+        }
+
+        // Start with the pair that ends at the first new reply.
+        for pair in self.replies.windows(2).skip(previous.replies.len().saturating_sub(1)) {
+            let [earlier, later] = pair else { continue };
+            let gap = later.received.saturating_sub(earlier.received);
+            if gap >= MIN_OUTAGE {
+                changes.push(("client", format!("outage of {:.2} s ended", gap.as_secs_f64())));
+            }
+        }
+        changes
+    }
+}
+
+/// Prints state changes as it observes them.
+///
+/// Every line has the time at which it is printed. Only the ping knows the exact time of its events, and with that time
+/// they would precede their causes.
 pub(super) struct Timeline {
     /// The time from which the printed timestamps count.
     start: Duration,
     pub network: Network,
     /// The client's ping.
     pub probe: Probe,
-    /// The lease holder that was printed last. `None` if there is none.
-    holder: Option<String>,
-    /// The description of the best path that was printed last. `None` if there is none.
-    route: Option<String>,
-    /// The next hop of that path.
-    next_hop: Option<IpAddr>,
-    /// The node that last answered the client.
-    responder: Option<u8>,
-    /// The number of replies processed so far.
-    replies_seen: usize,
+    /// The state that has been printed.
+    observed: Observation,
 }
 
 impl Timeline {
     pub(super) fn new(network: Network, probe: Probe) -> Self {
-        Self {
-            start: clock::now(),
-            network,
-            probe,
-            holder: None,
-            route: None,
-            next_hop: None,
-            responder: None,
-            replies_seen: 0,
-        }
+        Self { start: clock::now(), network, probe, observed: Observation::default() }
     }
 
     pub(super) fn print(&self, actor: &str, message: &str) {
-        self.print_at(clock::now(), actor, message);
+        println!("{:8.2}  {actor:8} {message}", clock::since(self.start).as_secs_f64());
     }
 
-    fn print_at(&self, when: Duration, actor: &str, message: &str) {
-        println!("{:8.2}  {actor:8} {message}", when.saturating_sub(self.start).as_secs_f64());
-    }
-
-    /// Polls the lease, the router's table and the client's ping once.
+    /// Polls the client's ping, the router's table and the lease once, and prints their changes.
     fn poll(&mut self, election: &Election) -> Result<()> {
-        self.poll_lease(election)?;
-        self.poll_route()?;
-        self.poll_ping()
-    }
-
-    fn poll_lease(&mut self, election: &Election) -> Result<()> {
-        let holder = election.holder()?;
-        if holder != self.holder {
-            match &holder {
-                Some(node) => self.print("lease", &format!("held by {node}")),
-                None => self.print("lease", "no holder"),
-            }
-            self.holder = holder;
-        }
-        Ok(())
-    }
-
-    fn poll_route(&mut self) -> Result<()> {
+        // The lease causes the route, and the route causes the replies. In the reverse order, a poll that sees an
+        // effect also sees its cause.
+        let replies = self.probe.replies()?;
         let best = self.network.router().best(PREFIX)?;
-        self.next_hop = best.as_ref().map(|path| path.next_hop);
+        let holder = election.holder()?;
 
         let route = best.as_ref().map(describe_path);
-        if route != self.route {
-            let change = route.as_deref().unwrap_or("withdrawn");
-            self.print(self.network.router().host().name(), &format!("{PREFIX} {change}"));
-            self.route = route;
+        let next_hop = best.map(|path| path.next_hop);
+        let observation = Observation { holder, route, next_hop, replies };
+        for (actor, message) in observation.changes(&self.observed, self.network.router().host().name()) {
+            self.print(actor, &message);
         }
+        self.observed = observation;
         Ok(())
-    }
-
-    fn poll_ping(&mut self) -> Result<()> {
-        let replies = self.probe.replies()?;
-        self.print_outages(&replies);
-        self.print_new_responder(&replies);
-        Ok(())
-    }
-
-    /// Prints each long gap that ends at a reply which has not been seen yet.
-    fn print_outages(&mut self, replies: &[Reply]) {
-        // Start with the pair that ends at the first new reply.
-        for pair in replies.windows(2).skip(self.replies_seen.saturating_sub(1)) {
-            let [earlier, later] = pair else { continue };
-            let gap = later.received.saturating_sub(earlier.received);
-            if gap >= MIN_OUTAGE {
-                self.print_at(later.received, "client", &format!("outage of {:.2} s ended", gap.as_secs_f64()));
-            }
-        }
-        self.replies_seen = replies.len();
-    }
-
-    /// Prints a line if the latest reply came from another node than before.
-    fn print_new_responder(&mut self, replies: &[Reply]) {
-        let Some(last) = replies.last() else { return };
-        if let Some(node) = last.node
-            && last.node != self.responder
-        {
-            // Report the time of the new node's first reply, not the time of this poll.
-            let replies_of_node = replies.iter().rev().take_while(|reply| reply.node == last.node);
-            let first = replies_of_node.last().unwrap_or(last);
-            self.print_at(first.received, "client", &format!("ping {VIP}: reply from n{node}"));
-            self.responder = last.node;
-        }
     }
 
     /// Polls for this long.
@@ -139,11 +121,11 @@ impl Timeline {
         let start = clock::now();
         loop {
             self.poll(election)?;
-            if let Some(node) = self.responder
+            if let Some(node) = self.observed.responder()
                 && Some(node) != previous_owner
             {
-                let is_routed = self.next_hop == Some(self.network.next_hop(node));
-                if is_routed && self.holder == Some(format!("n{node}")) {
+                let is_routed = self.observed.next_hop == Some(self.network.next_hop(node));
+                if is_routed && self.observed.holder == Some(format!("n{node}")) {
                     return Ok(node);
                 }
             }
@@ -151,9 +133,9 @@ impl Timeline {
             ensure!(
                 clock::since(start) < TIMEOUT,
                 "the VIP is not served after {TIMEOUT:?}; lease {:?}, route {:?}, ping {:?}",
-                self.holder,
-                self.route,
-                self.responder
+                self.observed.holder,
+                self.observed.route,
+                self.observed.responder()
             );
             sleep(POLL_INTERVAL);
         }
@@ -162,4 +144,39 @@ impl Timeline {
 
 fn describe_path(path: &BgpPath) -> String {
     format!("via {} AS path {:?} MED {:?}", path.next_hop, path.as_path, path.med.unwrap_or(0))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The state while `leader` has the lease and the route. Each reply is a time in milliseconds and a node.
+    fn observation(leader: u8, replies: &[(u64, u8)]) -> Observation {
+        let reply = |&(millis, node): &(u64, u8)| {
+            let time = Duration::from_millis(millis);
+            Reply { sent: time, received: time, node: Some(node) }
+        };
+        Observation {
+            holder: Some(format!("n{leader}")),
+            route: Some(format!("via n{leader}")),
+            next_hop: None,
+            replies: replies.iter().map(reply).collect(),
+        }
+    }
+
+    #[test]
+    fn a_failover_is_printed_once_from_cause_to_effect() {
+        let before = observation(1, &[(0, 1), (2, 1)]);
+        let after = observation(2, &[(0, 1), (2, 1), (452, 2)]);
+        let expected = [
+            ("lease", "held by n2".to_owned()),
+            ("bird", "10.88.0.40/32 via n2".to_owned()),
+            ("client", "ping 10.88.0.40: reply from n2".to_owned()),
+            ("client", "outage of 0.45 s ended".to_owned()),
+        ];
+        assert_eq!(after.changes(&before, "bird"), expected);
+
+        let later = observation(2, &[(0, 1), (2, 1), (452, 2), (454, 2)]);
+        assert_eq!(later.changes(&after, "bird"), []);
+    }
 }
