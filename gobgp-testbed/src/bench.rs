@@ -6,6 +6,7 @@
 pub mod balancer;
 mod baseline;
 pub mod bfd;
+pub mod chart;
 mod collector;
 pub mod connections;
 mod egress;

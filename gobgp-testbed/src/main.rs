@@ -39,6 +39,7 @@ Benchmarks (reports go to target/bench/; published results are in docs/benchmark
                                 Compare ARP failover with keepalived, kube-vip and MetalLB (70 minutes)
   bench connections             Count the connections that survive planned moves, beside MetalLB and kube-vip (3 minutes)
   bench balancer                Compare the load balancer with HAProxy (4 minutes)
+  bench chart                   Draw docs/failover.svg from the tables in docs/benchmarks.md
   bench bfd                     Measure BFD detection time and overhead (2 minutes)
   bench bfd-soak                Run BFD under CPU load, with and without real-time scheduling (10 minutes)
   handover [COUNT]              Measure COUNT handovers (default 20) per cause (SIGTERM, drain, unhealthy leader)
@@ -94,6 +95,7 @@ fn run_suite_command(args: &[&str]) -> Result<ExitCode> {
         ["bench", "failover", options @ ..] => bench::failover::run(options)?,
         ["bench", "lan", options @ ..] => bench::lan::run(options)?,
         ["bench", "connections"] => bench::connections::run()?,
+        ["bench", "chart"] => bench::chart::run()?,
         ["bench", "balancer"] => bench::balancer::run()?,
         ["bench", "scale", parts @ ..] => bench::scale::run(parts)?,
         ["bench", "bfd"] => bench::bfd::detection()?,
