@@ -23,7 +23,7 @@ use crate::process::Process;
 use crate::site::check_tools;
 use crate::{clock, wait};
 use cell::{Cell, cells};
-use document::CellResult;
+use document::{CellResult, Report};
 
 /// The routers in the matrix.
 const KINDS: [RouterKind; 5] = RouterKind::WITH_EXABGP;
@@ -64,7 +64,7 @@ pub fn run(names: &[&str]) -> Result<()> {
     );
 
     let mut lab = Lab::build()?;
-    let mut tables = Vec::new();
+    let mut reports = Vec::new();
     let mut failure_count = 0;
     for kind in selected_kinds {
         println!("{kind}: {} sessions", cells().len());
@@ -75,9 +75,9 @@ pub fn run(names: &[&str]) -> Result<()> {
                 return Err(error);
             }
         };
-        let table = document::table(kind, &document::version(kind)?, &results);
-        println!("{table}");
-        tables.push(table);
+        let report = Report { kind, version: document::version(kind)?, table: document::table(&results) };
+        println!("{}\n\n{}", report.version, report.table);
+        reports.push(report);
 
         failure_count += results.iter().filter(|(_, result)| result.is_failure()).count();
         if failure_count > 0 {
@@ -86,7 +86,7 @@ pub fn run(names: &[&str]) -> Result<()> {
     }
 
     if names.is_empty() {
-        document::write(tables.iter().map(String::as_str))?;
+        document::write(&reports)?;
     }
     ensure!(failure_count == 0, "{failure_count} cells had an unexpected result; logs in {}", lab.run.dir().display());
     Ok(())

@@ -42,9 +42,16 @@ impl CellResult {
     }
 }
 
+/// The results of one router.
+pub(super) struct Report {
+    pub kind: RouterKind,
+    pub version: String,
+    pub table: String,
+}
+
 /// Renders the table of one router, followed by the reasons for any failures.
-pub(super) fn table(kind: RouterKind, version: &str, results: &[(Cell, CellResult)]) -> String {
-    let mut text = format!("## {kind}\n\n{version}\n\n| session |");
+pub(super) fn table(results: &[(Cell, CellResult)]) -> String {
+    let mut text = "| session |".to_owned();
     let _ = writeln!(
         text,
         "{}{}{}",
@@ -124,11 +131,39 @@ sessions to a router run concurrently. Columns give the hold time that vipcast o
   connection attempts time out. The hold time is 9 s.
 ";
 
+/// Renders the page. Consecutive routers with equal results share one table.
+fn page(reports: &[Report]) -> String {
+    let mut text = INTRODUCTION.to_owned();
+    for group in reports.chunk_by(|a, b| a.table == b.table) {
+        let Some(first) = group.first() else { continue };
+        let names: Vec<String> = group.iter().map(|report| report.kind.to_string()).collect();
+        let versions: String = group.iter().map(|report| format!("- {}\n", report.version)).collect();
+        let _ = write!(text, "\n## {}\n\n{versions}\n{}", names.join(", "), first.table);
+    }
+    text
+}
+
 /// Writes `docs/interop.md`.
-pub(super) fn write<'a>(tables: impl Iterator<Item = &'a str>) -> Result<()> {
+pub(super) fn write(reports: &[Report]) -> Result<()> {
     let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/interop.md");
-    let text = std::iter::once(INTRODUCTION).chain(tables).collect::<Vec<_>>().join("\n");
-    std::fs::write(&file, text).with_context(|| format!("failed to write {}", file.display()))?;
+    std::fs::write(&file, page(reports)).with_context(|| format!("failed to write {}", file.display()))?;
     println!("wrote docs/interop.md");
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_routers_with_equal_results_share_a_table() {
+        let report = |kind, version: &str, table: &str| Report { kind, version: version.into(), table: table.into() };
+        let reports = [
+            report(RouterKind::Gobgpd, "1", "| yes |\n"),
+            report(RouterKind::Bird, "2", "| yes |\n"),
+            report(RouterKind::Frr, "3", "| **FAILED** |\n"),
+        ];
+        let sections = "\n## gobgpd, bird\n\n- 1\n- 2\n\n| yes |\n\n## frr\n\n- 3\n\n| **FAILED** |\n";
+        assert_eq!(page(&reports), format!("{INTRODUCTION}{sections}"));
+    }
 }
