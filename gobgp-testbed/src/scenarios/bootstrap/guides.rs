@@ -12,6 +12,10 @@ use crate::wait;
 pub(super) const HELM: &str = "docs/helm.md";
 pub(super) const UPGRADE: &str = "docs/upgrading.md";
 pub(super) const UNINSTALL: &str = "docs/uninstalling.md";
+/// How the names of the control plane's pods start. The manifests keep kube-vip's names.
+pub(super) const CONTROL_PLANE_PODS: &str = "kube-vip";
+/// How the names of the pods start that serve only Services.
+pub(super) const SERVICES_PODS: &str = "vipcast-services";
 /// The image that the nodes start with.
 const CURRENT_IMAGE: &str = "docker.io/library/vipcast:0.1.0";
 /// The image to upgrade to. The guides write `NEW` for the next version, which happens to be a valid tag.
@@ -33,8 +37,8 @@ pub(super) fn follow(node: &Node, page: &str, section: &str) -> Result<String> {
     node.run(&script).with_context(|| format!("{section:?} of {page}"))
 }
 
-/// Follows a section of the upgrade guide, and waits until the only vipcast pod is ready with the new image.
-pub(super) fn upgrade(node: &Node, section: &str) -> Result<()> {
+/// Follows a section of the upgrade guide, and waits until the only pod of `workload` is ready with the new image.
+pub(super) fn upgrade(node: &Node, section: &str, workload: &str) -> Result<()> {
     follow(node, UPGRADE, section)?;
     // One line for each pod, with its name, image and readiness.
     let format = concat!(
@@ -44,8 +48,7 @@ pub(super) fn upgrade(node: &Node, section: &str) -> Result<()> {
     );
     wait::until("the pod to be ready with the new image", POD_TIMEOUT, || {
         let pods = node.run(&format!("kubectl -n kube-system get pods --request-timeout 5s -o jsonpath='{format}'"))?;
-        // The manifests keep kube-vip's names.
-        let vipcast_pods: Vec<&str> = pods.lines().filter(|line| line.starts_with("kube-vip")).collect();
+        let vipcast_pods: Vec<&str> = pods.lines().filter(|line| line.starts_with(workload)).collect();
         let is_upgraded = matches!(vipcast_pods[..], [pod] if pod.ends_with(&format!(" {NEW_IMAGE} true")));
         ensure!(is_upgraded, "the pods are {vipcast_pods:?}");
         Ok(())

@@ -86,7 +86,7 @@ fn upgrade_and_uninstall(site: &Site, cluster: &Kubeadm, router: &Router) -> Res
     let vip = lan::vip();
     let prefix = format!("{vip}/32");
     guides::follow(&cluster.control_plane, UNINSTALL, "Generated Services")?;
-    guides::upgrade(&cluster.control_plane, "Static pods")?;
+    guides::upgrade(&cluster.control_plane, "Static pods", guides::CONTROL_PLANE_PODS)?;
     router.wait_best(&prefix, node_address(CONTROL_PLANE), TIMEOUT)?;
 
     guides::follow(&cluster.control_plane, UNINSTALL, "Static pods")?;

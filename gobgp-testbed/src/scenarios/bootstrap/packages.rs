@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 
 use super::FIRST_NODE;
-use super::guides::{self, HELM, UNINSTALL};
+use super::guides::{self, CONTROL_PLANE_PODS, HELM, SERVICES_PODS, UNINSTALL};
 use super::machines::{PING_INTERVAL, blocks, probe_vip, start_machines};
 use crate::lab::Net;
 use crate::parts::apiserver;
@@ -60,7 +60,7 @@ pub(super) fn run(site: &mut Site) -> Result<()> {
     }
 
     add_services_beside_k3s_daemon_set(site, machine, &probe)?;
-    guides::upgrade(machine, "Generated DaemonSet")?;
+    guides::upgrade(machine, "Generated DaemonSet", CONTROL_PLANE_PODS)?;
     expect_crash_reason(machine)?;
     guides::follow(machine, UNINSTALL, "Generated DaemonSet")?;
     guides::remove_leases(machine)
@@ -99,7 +99,7 @@ fn install_upgrade_and_uninstall(site: &Site, machine: &Node, probe: &Probe, pac
     let first_reply = probe.wait_reply(FIRST_NODE, started, TIMEOUT)?;
     print_timing(&format!("installation with {tool}"), first_reply.saturating_sub(started));
 
-    guides::upgrade(machine, tool)?;
+    guides::upgrade(machine, tool, CONTROL_PLANE_PODS)?;
     let url = format!("https://{}:{}/readyz", lan::vip(), apiserver::PORT);
     let readyz = format!("curl -fsS --cacert /etc/kubernetes/pki/ca.crt {url}");
     wait::until("the API server to have a certificate for the address", CERTIFICATE_RELOAD, || machine.run(&readyz))?;
@@ -115,7 +115,8 @@ fn wait_for_kubernetes(machine: &Node, arguments: &str) -> Result<()> {
     machine.run(&format!("kubectl {arguments} --timeout={}s", POD_TIMEOUT.as_secs())).map(drop)
 }
 
-/// Follows the k3s guide, and then each guide for Services. None may touch the objects of the control-plane VIP.
+/// Follows the k3s guide, and then each guide for Services with its upgrade. None may touch the objects of the
+/// control-plane VIP.
 fn add_services_beside_k3s_daemon_set(site: &Site, machine: &Node, probe: &Probe) -> Result<()> {
     let variables = format!("vipAddress={} vipInterface={}", lan::vip(), Net::Data.device());
     machine.run(&format!("{variables} sh docs/examples/k3s.sh >vip.yaml; kubectl apply -f vip.yaml"))?;
@@ -131,11 +132,12 @@ fn add_services_beside_k3s_daemon_set(site: &Site, machine: &Node, probe: &Probe
     let error = takeover.err().context("the chart replaced the DaemonSet of the control-plane VIP")?;
     ensure!(error.to_string().contains("set servicesOnly=true"), "unexpected error: {error}");
 
-    for (page, uninstall_section) in [("docs/getting-started.md", "Generated Services"), (HELM, "Helm")] {
+    for (page, section) in [("docs/getting-started.md", "Generated Services"), (HELM, "Helm")] {
         guides::follow(machine, page, "Services")?;
         wait_for_kubernetes(machine, "-n kube-system rollout status daemonset vipcast-services")?;
         expose_documented_service(site, machine)?;
-        guides::follow(machine, UNINSTALL, uninstall_section)?;
+        guides::upgrade(machine, section, SERVICES_PODS)?;
+        guides::follow(machine, UNINSTALL, section)?;
 
         machine.run("kubectl diff -f vip.yaml")?;
         probe.wait_reply(FIRST_NODE, clock::now(), TIMEOUT)?;
