@@ -1,4 +1,4 @@
-//! The install commands of README.md, selected by their flags and adapted to the testbed's network.
+//! The install commands of README.md and docs/bgp.md, selected by their flags and adapted to the testbed's network.
 
 use std::fs;
 use std::net::IpAddr;
@@ -31,13 +31,21 @@ pub fn repository_file(name: &str) -> Result<String> {
     fs::read_to_string(&path).with_context(|| format!("failed to read {}", path.display()))
 }
 
+/// The text of the pages with the shortest installations.
+///
+/// # Errors
+/// If a page cannot be read.
+pub fn install_pages() -> Result<String> {
+    Ok(repository_file("README.md")? + &repository_file("docs/bgp.md")?)
+}
+
 /// The first `vipcast manifest` command that has all these arguments, with `vip` as the control-plane VIP.
 ///
 /// # Errors
-/// If the README has no such command.
+/// If the pages have no such command.
 pub fn manifest_command(arguments: &[&str], vip: IpAddr) -> Result<String> {
-    find_and_adapt_command(&repository_file("README.md")?, arguments, vip)
-        .with_context(|| format!("README.md has no `vipcast manifest` command with {arguments:?}"))
+    find_and_adapt_command(&install_pages()?, arguments, vip)
+        .with_context(|| format!("the install pages have no `vipcast manifest` command with {arguments:?}"))
 }
 
 /// Finds the first `vipcast manifest` command in `text` that has all `arguments`, and adapts the values of its flags.

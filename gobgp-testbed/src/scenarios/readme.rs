@@ -19,7 +19,7 @@ use crate::host::{Host, capture};
 use crate::http_status::{CONFLICT, CREATED};
 use crate::lab::node_numbers;
 use crate::parts::api::Api;
-use crate::parts::readme::repository_file;
+use crate::parts::readme::install_pages;
 use crate::parts::router::{RouterConfig, RouterKind};
 use crate::site::PREFIX;
 use crate::{paths, wait};
@@ -43,7 +43,7 @@ pub(super) const DOCUMENTED: &[Scenario] = &[
     },
 ];
 
-/// Validates every `vipcast manifest` command of the README, and runs its static pod for BGP on three nodes.
+/// Validates every `vipcast manifest` command of the install pages, and runs the README's static pod for BGP on three nodes.
 fn static_pod(cluster: &mut Cluster) -> Result<()> {
     let api = cluster.api(1)?;
 
@@ -69,7 +69,7 @@ fn static_pod(cluster: &mut Cluster) -> Result<()> {
     Ok(())
 }
 
-/// Runs each `vipcast manifest` command of the README and validates its output. Returns the static pods for BGP.
+/// Runs each `vipcast manifest` command of the install pages and validates its output. Returns the static pods for BGP.
 fn validate_readme_manifests(api: &Api, host: &Host) -> Result<Vec<Value>> {
     let mut bgp_pods = Vec::new();
     for args in readme_manifest_commands()? {
@@ -79,7 +79,7 @@ fn validate_readme_manifests(api: &Api, host: &Host) -> Result<Vec<Value>> {
         // The only expected message is the note about where the pods run.
         let is_expected = stderr.lines().all(|line| line.starts_with("# vipcast: note: with BGP these pods run only"));
         ensure!(is_expected, "got {stderr}");
-        let objects = dry_run(api, &yaml).with_context(|| format!("README's {args:?}"))?;
+        let objects = dry_run(api, &yaml).with_context(|| format!("the documented {args:?}"))?;
         if args.contains(&"pod") && args.contains(&"--bgp") {
             bgp_pods.extend(objects);
         }
@@ -110,9 +110,9 @@ fn k3s_manifest(host: &Host) -> Result<String> {
     capture(command.env("vipAddress", "192.168.0.75").env("vipInterface", "ens192"))
 }
 
-/// Returns the arguments of each `vipcast manifest` command in the README.
+/// Returns the arguments of each `vipcast manifest` command in the README and the BGP guide.
 fn readme_manifest_commands() -> Result<Vec<Vec<String>>> {
-    let text = repository_file("README.md")?;
+    let text = install_pages()?;
     let invocations = text.split("\nvipcast ").skip(1);
     Ok(invocations.filter(|rest| rest.starts_with("manifest ")).map(leading_arguments).collect())
 }
