@@ -37,20 +37,22 @@ impl NodeState {
         state.add("Listening ports", listening_ports(node)?);
         state.add("nftables tables", tables(node)?);
         state.add("sysctls", sysctls(node)?);
-        for family in ["-4", "-6"] {
-            state.add("Rules", lines(&node.ip(&format!("{family} rule"))?));
-            let routes = list(node, &format!("{family} route show table all"))?;
-            // The route of a link-local address appears by itself, some time after a node has booted.
-            let routes = routes.iter().filter(|route| !route.text_at("/dst").starts_with("fe80::"));
-            state.add("Routes", routes.map(|route| describe_route(route, virtuals)));
-        }
 
+        // Addresses come before routes. Otherwise one that expires in between would seem to leave its local route.
         for link in list(node, "address show")? {
             state.add("Links", [describe_link(&link)]);
             for entry in link.items_at("/addr_info") {
                 let name = name_of(entry.text_at("/local").parse()?, virtuals);
                 state.add(&format!("Bound {name}"), describe_address(&link, entry));
             }
+        }
+
+        for family in ["-4", "-6"] {
+            state.add("Rules", lines(&node.ip(&format!("{family} rule"))?));
+            let routes = list(node, &format!("{family} route show table all"))?;
+            // The route of a link-local address appears by itself, some time after a node has booted.
+            let routes = routes.iter().filter(|route| !route.text_at("/dst").starts_with("fe80::"));
+            state.add("Routes", routes.map(|route| describe_route(route, virtuals)));
         }
         Ok(state)
     }
