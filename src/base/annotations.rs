@@ -14,6 +14,8 @@ pub(crate) enum Kind {
     MetalLb,
     /// Reported with this explanation, unless it is `false`.
     Unsupported(&'static str),
+    /// The same, but only as advice while the Service works. The explanation ends in a remedy.
+    Ignored(&'static str),
 }
 
 /// Declares a constant for each key, and [`TABLE`].
@@ -45,6 +47,13 @@ annotations! {
     REQUESTED_IP = "kube-vip.io/requestedIP", Parsed;
     DHCP_HOSTNAME = "kube-vip.io/loadbalancerHostname", Parsed;
     MAC_ADDRESS = "kube-vip.io/hwaddr", Parsed;
+    MACVLAN_NAME = "kube-vip.io/macvlanName", Ignored(
+        "vipcast creates no macvlan; remove it, or name an existing interface in kube-vip.io/serviceInterface"
+    );
+    DDNS = "kube-vip.io/ddns", Ignored(
+        "DHCP is requested by an address; replace it with 0.0.0.0 in kube-vip.io/loadbalancerIPs and the name in \
+         kube-vip.io/loadbalancerHostname"
+    );
 
     // Whether a Service is announced, and by which nodes.
     /// Excludes the Service from vipcast.

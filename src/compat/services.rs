@@ -190,7 +190,8 @@ convert_fields! {
     ],
     converted: [by_dhcp = dhcp_requests, origin = address_source],
     newer: |_| {
-        marks: BTreeSet::new(), keep_connections: Default::default(), has_class: false, source_ranges: Vec::new()
+        marks: BTreeSet::new(), keep_connections: Default::default(), has_class: false, source_ranges: Vec::new(),
+        is_ipv6_allocated: false
     }
 }
 
@@ -383,6 +384,7 @@ impl Released for Asked {
             verdicts: verdicts.collect(),
             reserved: self.reserved.clone().into_iter().collect(),
             is_incomplete: self.is_incomplete,
+            ..DesiredServices::default()
         }
     }
 }

@@ -37,6 +37,8 @@ pub(crate) struct ClusterReserved {
     pub(super) subnets: Set<IpNetwork>,
     /// The names and host names of the Nodes. Empty if the account cannot list them.
     pub(super) node_names: Set<String>,
+    /// Whether any node implements Services with IPVS.
+    pub(super) has_ipvs: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

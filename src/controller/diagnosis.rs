@@ -16,8 +16,8 @@ use crate::base::findings::{Finding, Findings, Severity};
 use crate::base::time::Instant;
 use crate::base::vip::{Interface, Nodes, ObjectName};
 use crate::controller::findings::{
-    INVALID_REQUEST, NO_ADDRESS, NO_BGP_SESSION, NO_ELIGIBLE_NODE, NO_USABLE_POOL, OUTSIDE_POOL, POOL_FULL,
-    service_error, service_warning, similar,
+    INVALID_REQUEST, NO_ADDRESS, NO_BGP_SESSION, NO_ELIGIBLE_NODE, NO_USABLE_POOL, NODE_ADDRESS_DOWN, OUTSIDE_POOL,
+    POOL_FULL, service_error, service_warning, similar,
 };
 use crate::controller::ipam::ledger::PoolErrors;
 use crate::controller::ipam::pool::PoolError;
@@ -30,6 +30,7 @@ use crate::controller::schedule::Schedule;
 use crate::controller::writer::view::View;
 use crate::controller::{AddressSource, ServiceVerdict};
 use crate::integrations::kube::inventory::Inventory;
+use crate::integrations::kube::nodes::NodeAddresses;
 use crate::ownership::placement::demand::Demand;
 use crate::ownership::placement::eligibility::{Candidate, announcement_problem, explain};
 use crate::ownership::placement::report::{Impairment, MemberState, Report};
@@ -234,6 +235,7 @@ impl Checker<'_> {
             }
         }
         findings.extend(self.pool_finding());
+        findings.extend(self.verdict.evidence.on_nodes.iter().filter_map(|address| self.check_node(*address)));
 
         if findings.iter().all(|finding| finding.severity != Severity::Error) {
             findings.extend(self.placement_reason().map(|reason| service_error(NO_ELIGIBLE_NODE, name, &reason)));
@@ -264,10 +266,51 @@ impl Checker<'_> {
             _ => None,
         };
         let message = detailed.unwrap_or_else(|| error.to_string());
-        let is_full = matches!(error, PoolError::NoFreeAddress { .. } | PoolError::Exhausted { .. });
-        let code = if is_full { POOL_FULL } else { NO_USABLE_POOL };
+        let code = match error {
+            PoolError::NoFreeAddress { .. }
+            | PoolError::Exhausted { .. }
+            | PoolError::OnlyOnNodes { .. }
+            | PoolError::OnlyReserved { .. } => POOL_FULL,
+            PoolError::NotRenumbered { .. } => OUTSIDE_POOL,
+            _ => NO_USABLE_POOL,
+        };
         let finding = if addresses.is_empty() { service_error } else { service_warning };
         Some(finding(code, name, &message))
+    }
+
+    /// Why the Service is unreachable at a node's own address, which cannot move.
+    fn check_node(&self, address: IpAddr) -> Option<Finding> {
+        let name = &self.verdict.name;
+        let Context { inventory, nodes, .. } = &self.observed.context;
+        let remarks = self.observed.reconciled.remarks.get(name);
+        let mut local_endpoints = remarks.into_iter().flat_map(|remarks| &remarks.local_endpoints);
+        let endpoints = local_endpoints.find(|(own, _)| *own == address).map(|(_, nodes)| nodes);
+
+        // The list is empty if the account cannot read it.
+        let nodes = Option::as_ref(nodes).filter(|nodes| !nodes.is_empty())?;
+        let owner = nodes.iter().find(|(_, addresses)| addresses.contains(&address)).map(|(node, _)| node);
+        let message = match (owner, endpoints) {
+            (None, _) => format!(
+                "no Node has {address} any more, and a node's address does not fail over; restore the node, or give \
+                 the Service another address"
+            ),
+            (Some(node), _) if inventory.get(node).is_some_and(|node| !node.is_ready) => format!(
+                "{address} belongs to node {node}, which is not ready, and does not fail over; repair the node, or \
+                 give the Service another address"
+            ),
+            (Some(node), Some(endpoints)) if !endpoints.contains(node) => format!(
+                "{address} belongs to node {node}, but {}; run a pod on {node}, or use policy Cluster",
+                local_policy_reason(endpoints)
+            ),
+            (Some(_), _) => return None,
+        };
+        Some(service_error(NODE_ADDRESS_DOWN, name, &message))
+    }
+
+    /// The addresses that some node has to announce.
+    fn announced_addresses(&self) -> impl Iterator<Item = IpAddr> {
+        let ServiceVerdict { addresses, evidence, .. } = self.verdict;
+        addresses.iter().copied().filter(|address| !evidence.on_nodes.contains(address))
     }
 
     /// Why the Service is not served, if placement or the election on this node knows that.
@@ -306,7 +349,7 @@ impl Checker<'_> {
         if let Some(owner) = view.placements.services.get(&verdict.name) {
             return !verdict.served.is_empty() && (owner.is_none() || observed.context.is_disconnected);
         }
-        if verdict.nodes != Nodes::All || verdict.addresses.is_empty() {
+        if verdict.nodes != Nodes::All || self.announced_addresses().next().is_none() {
             return false;
         }
         let relies_on_others = verdict.unserved_reason.is_some();
@@ -317,7 +360,7 @@ impl Checker<'_> {
     /// Why no member announces the Service, if that is so.
     pub(super) fn explain_outage(&self) -> Option<Finding> {
         let Self { view, verdict, .. } = self;
-        if let Some(finding) = verdict.addresses.iter().find_map(|address| self.explain_address(*address)) {
+        if let Some(finding) = self.announced_addresses().find_map(|address| self.explain_address(address)) {
             return Some(finding);
         }
 
@@ -426,6 +469,7 @@ pub(super) struct Context {
     pub(super) pools: Option<Pools>,
     pub(super) pool_name: Option<PoolName>,
     pub(super) inventory: Arc<Inventory>,
+    pub(super) nodes: Arc<NodeAddresses>,
     pub(super) sessions: Sessions,
     /// Whether this node has no BGP session or carrier, and needs one for elected addresses.
     pub(super) is_disconnected: bool,

@@ -42,6 +42,8 @@ pub(super) const NO_ADDRESS: &str = "NoAddress";
 const NOT_SERVED: &str = "NotServed";
 /// The reason of an Event about a setting that applies, but probably not as intended.
 const MISCONFIGURED: &str = "Misconfigured";
+/// The reason of an Event about input that has no effect on a working Service.
+const IGNORED: &str = "Ignored";
 /// The reason of an Event about an invalid setting or a rejected address.
 pub(super) const REFUSED: &str = "Refused";
 
@@ -124,6 +126,7 @@ impl DiagnosisInputs {
             pool_name: self.pool_name.clone(),
             inventory: Option::clone(&self.inventory.get_and_update()).unwrap_or_default(),
             sessions: sessions(&self.peers.get_and_update(), &self.nodes.get_and_update(), &view.node),
+            nodes: self.nodes.get(),
             is_disconnected: view.placements.is_disconnected,
         };
         let reconciled = Reconciled::clone(&self.reconciled.get_and_update());
@@ -183,7 +186,9 @@ pub(super) fn notices_of(verdict: &ServiceVerdict, view: &View, diagnosis: &Diag
     let mut notices = Vec::new();
     for finding in diagnosis.findings_of(&verdict.name) {
         if term.is_some() || (may_lack_leader && finding.severity == Severity::Error) {
-            let notice = Notice::warning(verdict.subject(), reason_of(finding, verdict), finding.message());
+            // Alerts commonly select Warning Events.
+            let notice = if finding.is_advice() { Notice::normal } else { Notice::warning };
+            let notice = notice(verdict.subject(), reason_of(finding, verdict), finding.message());
             notices.push(ServiceNotice { notice, is_urgent: is_certain(finding) });
         }
     }
@@ -204,7 +209,8 @@ fn reason_of(finding: &Finding, verdict: &ServiceVerdict) -> &'static str {
         _ if [POOL_FULL, NO_USABLE_POOL].contains(&finding.code) => NO_ADDRESS,
         Severity::Error if verdict.addresses.is_empty() => NO_ADDRESS,
         Severity::Error => NOT_SERVED,
-        Severity::Warning | Severity::Advice => MISCONFIGURED,
+        Severity::Warning => MISCONFIGURED,
+        Severity::Advice => IGNORED,
     }
 }
 

@@ -10,8 +10,9 @@ use super::ServiceObject;
 
 const UNANNOUNCED: &str = "unannounced.vipcast.io";
 const JOINED: &str = "joined.vipcast.io";
+const ON_NODE: &str = "node.vipcast.io";
 
-/// A status condition about one address. Both kinds withhold a privilege, so a status without any, as earlier releases
+/// A status condition about one address. Each kind withholds a privilege, so a status without any, as earlier releases
 /// wrote it, keeps its meaning.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Mark {
@@ -19,6 +20,8 @@ pub(crate) enum Mark {
     Unannounced(IpAddr),
     /// Another Service had the address first.
     Joined(IpAddr),
+    /// The address is a node's own, so no node may announce it.
+    OnNode(IpAddr),
 }
 
 impl Mark {
@@ -32,13 +35,14 @@ impl Mark {
         match prefix {
             UNANNOUNCED => Some(Self::Unannounced(address)),
             JOINED => Some(Self::Joined(address)),
+            ON_NODE => Some(Self::OnNode(address)),
             _ => None,
         }
     }
 
     #[cfg(feature = "daemon")]
     pub(super) const fn address(self) -> IpAddr {
-        let (Self::Unannounced(address) | Self::Joined(address)) = self;
+        let (Self::Unannounced(address) | Self::Joined(address) | Self::OnNode(address)) = self;
         address
     }
 
@@ -52,6 +56,7 @@ impl Mark {
         match self {
             Self::Unannounced(_) => format!("{UNANNOUNCED}/{name}"),
             Self::Joined(_) => format!("{JOINED}/{name}"),
+            Self::OnNode(_) => format!("{ON_NODE}/{name}"),
         }
     }
 }
@@ -63,6 +68,8 @@ pub(crate) struct Evidence {
     pub(crate) unannounced: Vec<Unannounced>,
     /// The addresses that another Service had first.
     pub(crate) joined: Vec<IpAddr>,
+    /// The addresses that are those of nodes.
+    pub(crate) on_nodes: Box<[IpAddr]>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -99,6 +106,7 @@ impl super::ServiceVerdict {
     /// The marks of a status that has these addresses.
     pub(super) fn marks(&self, ingress: &[IpAddr]) -> BTreeSet<Mark> {
         let mut marks: BTreeSet<Mark> = self.evidence.joined.iter().copied().map(Mark::Joined).collect();
+        marks.extend(self.evidence.on_nodes.iter().copied().map(Mark::OnNode));
         for unannounced in &self.evidence.unannounced {
             let mark = Mark::Unannounced(unannounced.address);
             if unannounced.is_idle || self.request.marks.contains(&mark) {
@@ -120,6 +128,7 @@ mod tests {
     fn a_mark_is_a_valid_condition_type() {
         let cases = [
             (Mark::Joined([10, 0, 0, 1].into()), "joined.vipcast.io/10.0.0.1"),
+            (Mark::OnNode([10, 0, 0, 1].into()), "node.vipcast.io/10.0.0.1"),
             (Mark::Unannounced("fd00:a::".parse().unwrap()), "unannounced.vipcast.io/fd00-a-0-0-0-0-0-0"),
         ];
         for (mark, text) in cases {

@@ -19,6 +19,10 @@ pub(super) const OUTSIDE_POOL: Code = Code::new("outside_pool");
 pub(super) const OUTSIDE_SUBNET: Code = Code::new("service_outside_subnet");
 pub(super) const WRONG_INTERFACE: Code = Code::new("service_wrong_interface");
 pub(super) const UNKNOWN_NODE: Code = Code::new("unknown_preferred_node");
+/// The Service has a node's address, and that node is down or lacks its pod.
+pub(super) const NODE_ADDRESS_DOWN: Code = Code::new("node_address_down");
+/// The Service has an annotation or a field that other programs act on, and vipcast does not.
+pub(super) const IGNORED_INPUT: Code = Code::new("ignored_service_input");
 /// Egress, a conntrack flush or a VLAN fails on this node.
 pub(super) const FEATURE_FAILED: Code = Code::new("service_feature_failed");
 pub(super) const POOL_MISSING: Code = Code::new("pool_missing");

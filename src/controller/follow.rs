@@ -159,12 +159,11 @@ fn apply_update(services: &mut ServiceCache, update: Update) {
     match update {
         Update::Services(update) => match *update {
             WatchUpdate::All { items, .. } => {
-                services.replace_labelled(
-                    items.into_iter().map(|service| (service.object, service.labels, service.source_ranges)),
-                );
+                services
+                    .replace_labelled(items.into_iter().map(|service| (service.object, service.labels, service.extra)));
             }
             WatchUpdate::New(item) | WatchUpdate::Changed(item) => {
-                services.apply_labelled(&item.object, item.labels, item.source_ranges)
+                services.apply_labelled(&item.object, item.labels, item.extra)
             }
             WatchUpdate::Gone(item) => services.remove(&item.object.full_name()),
         },

@@ -110,6 +110,7 @@ impl HostWatch {
         // The interface of IPVS has the address of every Service, and none that floats.
         state.floating = links.values().filter(|link| !link.is_for_ipvs()).flat_map(Link::floating).collect();
         state.interfaces = links.values().flat_map(Link::names).cloned().collect();
+        self.read_ipvs(state);
     }
 
     fn read_nodes(&mut self, state: &mut HostState) {
@@ -118,6 +119,13 @@ impl HostWatch {
         let Some(cluster) = Option::clone(&self.cluster.get_and_update()) else { return };
         state.cluster = cluster;
         state.nodes = Option::as_ref(&nodes).map(|nodes| nodes.values().flatten().copied().collect());
+        self.read_ipvs(state);
+    }
+
+    /// This node counts even if it cannot publish its record.
+    fn read_ipvs(&self, state: &mut HostState) {
+        let is_published = Option::as_ref(&self.cluster.get()).is_some_and(|cluster| cluster.has_ipvs);
+        state.cluster.has_ipvs = is_published || self.links.get().values().any(Link::is_for_ipvs);
     }
 
     /// The addresses of the API servers, the routers and the control plane. Of several reasons, the last applies.

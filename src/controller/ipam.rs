@@ -8,11 +8,13 @@ pub(super) mod choice;
 mod dhcp;
 #[cfg(feature = "daemon")]
 pub(super) mod ledger;
+pub(crate) mod node_addresses;
 pub(crate) mod pool;
 pub(crate) mod pools;
 pub(super) mod record;
 #[cfg(feature = "daemon")]
 mod recording;
+pub(super) mod renumbering;
 #[cfg(feature = "daemon")]
 pub(crate) mod source;
 #[cfg(feature = "daemon")]

@@ -180,7 +180,7 @@ mod tests {
         let gone = WatchedService {
             object: object("gone", 0, 1, 80, "Cluster"),
             labels: BTreeMap::new(),
-            source_ranges: Vec::new(),
+            extra: crate::controller::request::ExtraSpec::default(),
         };
         metrics.count_event(&WatchUpdate::Gone(gone));
         // The address of the second is a router's.

@@ -85,6 +85,10 @@ pub(crate) struct AddressPool {
     pub(crate) is_descending: bool,
     /// `None` admits every Service, and is tried after the pools that have a scope.
     pub(crate) scope: Option<PoolScope>,
+    /// The ports that Services may use at the addresses of nodes. Without any, they get no such address.
+    pub(crate) node_ports: BTreeSet<u16>,
+    /// Whether allocated IPv6 addresses follow a change of its prefix.
+    pub(crate) renumbers: bool,
 }
 
 impl AddressPool {
@@ -271,6 +275,8 @@ pub(in crate::controller) mod tests {
             avoids_ends: false,
             is_descending: false,
             scope: None,
+            node_ports: BTreeSet::new(),
+            renumbers: false,
         }
     }
 }

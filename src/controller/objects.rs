@@ -6,12 +6,11 @@
 
 mod endpoints;
 
-use ipnetwork::IpNetwork;
 use kube::api::ObjectMeta;
 use serde::Deserialize;
 
 pub(super) use self::endpoints::{EndpointObject, Slice};
-use crate::controller::request::or_default;
+use crate::controller::request::{ExtraSpec, or_default};
 use crate::controller::{ServiceObject, ServiceSpec, ServiceStatus};
 use crate::integrations::kube::partial::{metadata, resource};
 use crate::ownership::placement::hints::Labels;
@@ -37,6 +36,8 @@ struct Spec {
     released: ServiceSpec,
     #[serde(default, deserialize_with = "or_default", rename = "loadBalancerSourceRanges")]
     source_ranges: Vec<String>,
+    #[serde(default, deserialize_with = "or_default", rename = "externalIPs")]
+    external_ips: Vec<String>,
 }
 
 resource!(Service, NamespaceResourceScope, "Service", "", "services");
@@ -77,14 +78,16 @@ fn trimmed_object(service: Service) -> ServiceObject {
 pub(super) struct WatchedService {
     pub(super) object: ServiceObject,
     pub(super) labels: Labels,
-    pub(super) source_ranges: Vec<IpNetwork>,
+    pub(super) extra: ExtraSpec,
 }
 
 impl WatchedService {
     pub(super) fn without_labels(service: Service) -> Self {
         // The API server accepts spaces around a range.
         let source_ranges = service.spec.source_ranges.iter().filter_map(|text| text.trim().parse().ok()).collect();
-        Self { object: trimmed_object(service), labels: Labels::new(), source_ranges }
+        let external_ips = service.spec.external_ips.iter().filter_map(|text| text.parse().ok()).collect();
+        let extra = ExtraSpec { source_ranges, external_ips };
+        Self { object: trimmed_object(service), labels: Labels::new(), extra }
     }
 
     /// Keeps the labels of a load balancer, by which pool objects and advertisements select it.
@@ -115,9 +118,9 @@ mod tests {
     fn source_ranges_may_be_padded_or_null() {
         let read = |ranges: serde_json::Value| {
             let service = serde_json::json!({"metadata": {}, "spec": {"loadBalancerSourceRanges": ranges}});
-            WatchedService::with_labels(serde_json::from_value(service).unwrap()).source_ranges
+            WatchedService::with_labels(serde_json::from_value(service).unwrap()).extra.source_ranges
         };
-        let expected: [IpNetwork; 2] = ["10.0.0.0/8", "fd00::/8"].map(|text| text.parse().unwrap());
+        let expected: [ipnetwork::IpNetwork; 2] = ["10.0.0.0/8", "fd00::/8"].map(|text| text.parse().unwrap());
         assert_eq!(read(serde_json::json!([" 10.0.0.0/8 ", "fd00::/8"])), expected);
         assert_eq!(read(serde_json::Value::Null), []);
     }

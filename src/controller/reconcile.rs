@@ -5,7 +5,7 @@
 //!
 //! | Step | Module |
 //! |---|---|
-//! | Admit or refuse each requested address | [`addresses`], [`sharing`] |
+//! | Admit or refuse each requested address | [`addresses`], [`sharing`], [`on_nodes`] |
 //! | Choose the lease, and derive the claims and the demands | [`serving`], [`advertised`] |
 //! | Derive the *verdict*, from which the status and the Events are written | [`verdict`] |
 //! | Replace the earlier results | [`results`] |
@@ -13,6 +13,7 @@
 mod addresses;
 mod advertised;
 mod endpoints;
+mod on_nodes;
 mod results;
 mod services;
 mod serving;
@@ -45,8 +46,9 @@ use crate::controller::names::Names;
 use crate::controller::needs::PodCache;
 use crate::controller::readiness::API_SERVICE;
 use crate::controller::reconciled::Reconciled;
+use crate::controller::request::ignored::ignored_input;
 use crate::controller::request::pooled::PooledService;
-use crate::controller::request::{ServiceObject, pooled, read};
+use crate::controller::request::{ExtraSpec, ServiceObject, pooled, read};
 use crate::controller::{AddressSource, Readiness, ReservedBy, ServiceRequest};
 use crate::ownership::placement::hints::Labels;
 use crate::settings::ServicesConfig;
@@ -164,15 +166,15 @@ impl ServiceCache {
 
     /// Replaces all Services.
     pub fn replace(&mut self, all: impl Iterator<Item = ServiceObject>) {
-        self.replace_labelled(all.map(|object| (object, Labels::new(), Vec::new())));
+        self.replace_labelled(all.map(|object| (object, Labels::new(), ExtraSpec::default())));
     }
 
-    /// Replaces all Services, each of which comes with its labels and its source ranges.
-    pub(super) fn replace_labelled(&mut self, all: impl Iterator<Item = (ServiceObject, Labels, Vec<IpNetwork>)>) {
+    /// Replaces all Services, each of which comes with its labels and the rest of its spec.
+    pub(super) fn replace_labelled(&mut self, all: impl Iterator<Item = (ServiceObject, Labels, ExtraSpec)>) {
         let mut deleted: BTreeSet<ObjectName> = self.services.names().cloned().collect();
-        for (object, labels, source_ranges) in all {
+        for (object, labels, extra) in all {
             deleted.remove(&object.full_name());
-            self.apply_labelled(&object, labels, source_ranges);
+            self.apply_labelled(&object, labels, extra);
         }
         for name in &deleted {
             self.remove(name);
@@ -183,11 +185,12 @@ impl ServiceCache {
 
     /// Adds or updates a Service.
     pub(crate) fn apply(&mut self, object: &ServiceObject) {
-        self.apply_labelled(object, Labels::new(), Vec::new());
+        self.apply_labelled(object, Labels::new(), ExtraSpec::default());
     }
 
-    /// Adds or updates a Service that has these labels and source ranges.
-    pub(super) fn apply_labelled(&mut self, object: &ServiceObject, labels: Labels, source_ranges: Vec<IpNetwork>) {
+    /// Adds or updates a Service with its labels and the rest of its spec.
+    pub(super) fn apply_labelled(&mut self, object: &ServiceObject, labels: Labels, extra: ExtraSpec) {
+        let ExtraSpec { source_ranges, external_ips } = extra;
         let name = self.services.shared_name(object.full_name());
         // A headless Service has no ClusterIP.
         let cluster_ips = object.spec.cluster_ips.iter().filter_map(|text| text.parse().ok());
@@ -204,8 +207,15 @@ impl ServiceCache {
         let changed_foreign = self.admission.apply(&name, object, is_managed);
         self.dirty.addresses.extend(changed_foreign);
 
-        if !is_managed {
-            self.options.remove(&name);
+        match &request {
+            Some(request) => {
+                let pool_request = self.pooled.as_ref().and_then(|pooled| pooled.requests.get(&name));
+                let ignored = ignored_input(object, &external_ips, request, pool_request.map(Arc::as_ref));
+                if !ignored.is_empty() {
+                    self.options.ignored.insert(name.clone(), ignored);
+                }
+            }
+            None => self.options.remove(&name),
         }
         self.services.put(&name, request, &mut self.dirty);
     }
@@ -437,8 +447,11 @@ impl ServiceCache {
         for address in &dirty.addresses {
             let reserved_by = self.published_reservation(*address);
             self.results.reconciled.desired.reserved.put(*address, reserved_by);
+            let is_allocatable = self.is_allocatable_node_address(*address);
+            self.results.reconciled.desired.node_addresses.addresses.put(*address, is_allocatable);
             self.note_accepted(*address);
         }
+        self.results.reconciled.desired.node_addresses.has_ipvs = host.cluster.has_ipvs;
         self.results.reconciled.clone()
     }
 
@@ -480,7 +493,7 @@ impl ServiceCache {
 
     fn mark_host_changes(&self, host: &HostState, dirty: &mut Dirty) {
         let before = &self.host;
-        if host.node != before.node || host.peers != before.peers {
+        if host.node != before.node || host.peers != before.peers || host.cluster.has_ipvs != before.cluster.has_ipvs {
             dirty.is_all = true;
         }
         if host.cluster.node_names != before.cluster.node_names {

@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use super::ServiceRequest;
 use super::evidence::Evidence;
+use super::ipam::node_addresses::NodeAddresses;
 use super::needs::Needs;
 use super::request::pooled::PoolRequest;
 use crate::base::findings::Finding;
@@ -35,6 +36,8 @@ pub(super) struct Remarks {
     pub(super) findings: Vec<Finding>,
     /// The nodes that should advertise it, if it has only BGPAdvertisements and policy Local.
     pub(super) local_advertisers: Option<BTreeSet<String>>,
+    /// Each node's address that it has, with the nodes of its endpoints, if it has policy Local.
+    pub(super) local_endpoints: Vec<(IpAddr, BTreeSet<String>)>,
 }
 
 /// The desired state of all Services on this node.
@@ -48,6 +51,8 @@ pub(crate) struct DesiredServices {
     pub(crate) verdicts: Map<ObjectName, Arc<ServiceVerdict>>,
     /// Addresses that no Service can have, as this host sees it.
     pub(crate) reserved: Map<IpAddr, ReservedBy>,
+    /// Those of them that a pool can open to Services.
+    pub(crate) node_addresses: NodeAddresses,
     /// Whether an initial list is still outstanding.
     pub(crate) is_incomplete: bool,
 }
@@ -82,6 +87,19 @@ pub enum ReservedBy {
     ControlPlane,
     /// A node, or another host on the LAN.
     Node,
+}
+
+impl ReservedBy {
+    /// A phrase that follows the address.
+    pub(super) const fn phrase(self) -> &'static str {
+        match self {
+            Self::ApiServer => "belongs to an API server",
+            Self::ClusterIp => "is a Service's ClusterIP",
+            Self::Router => "belongs to a router",
+            Self::ControlPlane => "is a control-plane VIP",
+            Self::Node => "belongs to a node",
+        }
+    }
 }
 
 /// The result of reconciling one Service.

@@ -5,6 +5,7 @@
 
 mod addresses;
 mod dhcp;
+pub(super) mod ignored;
 mod object;
 mod options;
 pub(crate) mod pooled;
@@ -73,6 +74,13 @@ pub(crate) struct DhcpRequest {
     pub(crate) preferred_address: Option<IpAddr>,
 }
 
+/// The fields of a Service's spec that [`ServiceSpec`], whose fields are released, lacks.
+#[derive(Clone, Debug, Default)]
+pub(super) struct ExtraSpec {
+    pub(super) source_ranges: Vec<IpNetwork>,
+    pub(super) external_ips: Vec<IpAddr>,
+}
+
 /// The validated request of a Service.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ServiceRequest {
@@ -86,6 +94,8 @@ pub(crate) struct ServiceRequest {
     pub(crate) dhcp_requests: Vec<DhcpRequest>,
     /// The source of the addresses.
     pub(crate) address_source: AddressSource,
+    /// Whether the allocator has chosen its IPv6 address, if it has one.
+    pub(crate) is_ipv6_allocated: bool,
     /// Whether each of its families is IPv6, starting with the primary one.
     pub(crate) families: Vec<bool>,
     /// Whether a dual-stack Service accepts a single family.
@@ -193,6 +203,7 @@ pub(crate) fn read(object: &ServiceObject, config: &ServicesConfig) -> Option<Se
         created: object.created,
         dhcp_requests,
         address_source,
+        is_ipv6_allocated: record.is_some_and(|record| record.pinned.is_none_or(|pinned| pinned.is_ipv4())),
         addresses,
         families,
         allows_single_stack,

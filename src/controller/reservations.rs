@@ -61,10 +61,13 @@ struct HostRecord {
     subnets: BTreeSet<(IpAddr, u8)>,
     routers: BTreeSet<IpAddr>,
     control_plane: BTreeSet<IpAddr>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    ipvs: bool,
 }
 
 impl HostRecord {
     fn of_links(links: &Links) -> Self {
+        let ipvs = links.values().any(Link::is_for_ipvs);
         let links = links.values().filter(|link| !link.is_for_ipvs());
         let floating: BTreeSet<IpAddr> = links.clone().flat_map(Link::floating).collect();
         let own: BTreeSet<IpAddr> = links.clone().flat_map(Link::own).filter(is_routable).collect();
@@ -73,6 +76,7 @@ impl HostRecord {
             addresses: own.difference(&floating).copied().take(MAX_ITEMS).collect(),
             floating: own.intersection(&floating).copied().take(MAX_ITEMS).collect(),
             subnets: subnets.map(|subnet| (subnet.network(), subnet.prefix())).take(MAX_ITEMS).collect(),
+            ipvs,
             ..Self::default()
         }
     }
@@ -289,6 +293,7 @@ fn merge<'a>(entries: impl Iterator<Item = &'a Entry>, now: Timestamp) -> Cluste
             }
             Entry::Host { renewed, .. } if now.duration_since(*renewed) > LIFETIME => {}
             Entry::Host { record, .. } => {
+                cluster.has_ipvs |= record.ipvs;
                 all.addresses.extend(&record.addresses);
                 all.floating.extend(&record.floating);
                 all.subnets.extend(&record.subnets);

@@ -241,6 +241,7 @@ pub(super) fn set_marks(service: &mut Value, marks: &BTreeSet<Mark>) -> bool {
         let (reason, message) = match mark {
             Mark::Unannounced(address) => ("Unannounced", format!("no node has announced {address} yet")),
             Mark::Joined(address) => ("Joined", format!("another Service had {address} first")),
+            Mark::OnNode(address) => ("NodeAddress", format!("{address} belongs to a node, and does not fail over")),
         };
         conditions.push(json!({
             "type": mark.condition_type(),

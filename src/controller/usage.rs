@@ -6,7 +6,7 @@ use std::sync::Arc;
 use http::StatusCode;
 use kube::api::{Api, ListParams};
 use kube::core::NamespaceResourceScope;
-use kube::{Client, Resource};
+use kube::{Client, Resource, ResourceExt as _};
 use serde::de::DeserializeOwned;
 
 use super::diagnosis::{Checker, Context, Members, Observations};
@@ -76,6 +76,7 @@ impl Inspection<'_> {
             pools: self.pools,
             pool_name: self.services.pool.clone(),
             inventory: Arc::new(inventory(&nodes)),
+            nodes: Arc::new(Some(nodes.iter().map(|node| (node.name_any(), node.addresses())).collect())),
             ..Context::default()
         };
         let observed = Observations { reconciled, pool_errors: pool_errors.unwrap_or_default(), context };
@@ -99,7 +100,7 @@ impl Inspection<'_> {
         }
 
         let services = self.list().await?.into_iter().map(WatchedService::with_labels);
-        cache.replace_labelled(services.map(|service| (service.object, service.labels, Vec::new())));
+        cache.replace_labelled(services.map(|service| (service.object, service.labels, service.extra)));
         let names = cache.names.all();
         let answers = futures::future::join_all(names.iter().map(|name| dns::lookup(name))).await;
         for object in cache.names.update(now(), names.into_iter().zip(answers).collect()) {
@@ -119,6 +120,8 @@ impl Inspection<'_> {
         let lease = services_lease(self.config, self.services);
         let mut cluster = unless_denied(reservations::list(&lease, self.client.clone()).await)?.unwrap_or_default();
         cluster.node_names = inventory(nodes).by_any_name().map(|(name, _)| name.clone()).collect();
+
+        cluster.has_ipvs |= self.links.values().any(Link::is_for_ipvs);
 
         // Until the nodes have published their subnets, this host's stand for them if all nodes share one with it.
         if members.is_empty() {

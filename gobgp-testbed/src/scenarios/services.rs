@@ -21,6 +21,7 @@ mod observe;
 mod permissions;
 mod placement;
 pub(super) mod pool;
+mod pool_options;
 mod ports;
 mod problems;
 mod selection;
@@ -211,6 +212,16 @@ pub(super) const SERVICES: &[Scenario] = &[
         description: "--servicesPool allocates unique addresses across failovers, keeps kube-vip-cloud-provider's \
              assignments and reports exhaustion",
         run: Run::Cluster(pool::pool),
+    },
+    Scenario {
+        name: "80-services-pool-options",
+        description: "a pool opens a node's address on its listed ports only, and its Services follow an IPv6 prefix",
+        run: Run::Cluster(pool_options::with_config_map),
+    },
+    Scenario {
+        name: "82-metallb-pool-options",
+        description: "the same for the annotations of an IPAddressPool",
+        run: Run::Cluster(pool_options::with_objects),
     },
     Scenario {
         name: "80-services-edits",

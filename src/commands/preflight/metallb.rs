@@ -14,6 +14,7 @@ use serde_json::Value;
 
 use self::migration::Present;
 use super::{Check, lan};
+use crate::controller::ipam::node_addresses::PORTS_ANNOTATION;
 use crate::controller::ipam::pools::Pools;
 use crate::controller::metallb::forecast::{self, Protocol, Snapshot};
 use crate::controller::metallb::{Kind, NodeView, Object, Store, Translator};
@@ -84,6 +85,9 @@ pub(super) async fn run_checks(
     checks.extend(check_frr_extensions(namespace, endpoint).await);
     if !model.l2.is_empty() {
         checks.extend(check_kube_proxy(endpoint).await);
+    }
+    if model.pools.iter().any(|pool| !pool.node_ports.is_empty()) {
+        checks.extend(check_node_addresses(endpoint).await);
     }
     if model.l2.iter().any(|advertisement| advertisement.interfaces.is_empty()) {
         checks.extend(check_excluded_interfaces(namespace, endpoint).await);
@@ -249,8 +253,7 @@ async fn check_kube_proxy(endpoint: &Endpoint) -> Option<Check> {
     if let Some(check) = lan::check_strict_arp("default") {
         return Some(check);
     }
-    let config_map: Value = get(endpoint, "/api/v1/namespaces/kube-system/configmaps/kube-proxy").await.ok()?;
-    if !lacks_strict_arp(config_map.pointer("/data/config.conf")?.as_str()?) {
+    if !lacks_strict_arp(&read_kube_proxy(endpoint).await?) {
         return None;
     }
     let finding = "in IPVS mode without strictARP, every node answers ARP for all Service addresses";
@@ -258,10 +261,28 @@ async fn check_kube_proxy(endpoint: &Endpoint) -> Option<Check> {
     Some(Check::fail("kube-proxy", finding).remedy(remedy))
 }
 
+/// Checks that kube-proxy lets Services use the addresses of nodes, if the account can read kubeadm's ConfigMap.
+async fn check_node_addresses(endpoint: &Endpoint) -> Option<Check> {
+    let configuration = serde_saphyr::from_str(&read_kube_proxy(endpoint).await?).ok()?;
+    if !is_ipvs(&configuration) {
+        return None;
+    }
+    let finding = format!("in IPVS mode, {PORTS_ANNOTATION} has no effect, and Services get no address of a node");
+    Some(Check::fail("kube-proxy", finding).remedy("use the mode iptables or nftables, or other addresses"))
+}
+
+async fn read_kube_proxy(endpoint: &Endpoint) -> Option<String> {
+    let config_map: Value = get(endpoint, "/api/v1/namespaces/kube-system/configmaps/kube-proxy").await.ok()?;
+    Some(config_map.pointer("/data/config.conf")?.as_str()?.to_owned())
+}
+
+fn is_ipvs(configuration: &Value) -> bool {
+    configuration.get("mode").is_some_and(|mode| mode == "ipvs")
+}
+
 fn lacks_strict_arp(configuration: &str) -> bool {
     let Ok(configuration) = serde_saphyr::from_str::<Value>(configuration) else { return false };
-    let is_ipvs = configuration.get("mode").is_some_and(|mode| mode == "ipvs");
-    is_ipvs && configuration.pointer("/ipvs/strictARP") != Some(&Value::Bool(true))
+    is_ipvs(&configuration) && configuration.pointer("/ipvs/strictARP") != Some(&Value::Bool(true))
 }
 
 /// Warns about interfaces that the administrator has excluded in MetalLB's ConfigMap, if the account can read that.

@@ -57,8 +57,11 @@ async fn check_services(
     };
 
     // A tenant's Service must not make the check fail, because vipcast itself would work.
-    let warning = |finding| Check { verdict: Verdict::Warning, ..Check::from_finding(finding) };
-    let mut checks: Vec<Check> = usage.findings.into_iter().map(warning).collect();
+    let mut checks = Vec::new();
+    for finding in usage.findings {
+        let verdict = if finding.is_advice() { Verdict::Good } else { Verdict::Warning };
+        checks.push(Check { verdict, ..Check::from_finding(finding) });
+    }
     if usage.has_egress {
         let tunnel = if usage.forwards { "; forwarding also needs the vxlan module and its UDP port" } else { "" };
         let finding = format!("nftables NAT and conntrack work{tunnel}");

@@ -6,12 +6,14 @@ use super::*;
 use crate::base::annotations::ADDRESSES;
 use crate::base::vip::{Interface, Nodes};
 use crate::controller::events::notices_of;
+use crate::controller::findings::IGNORED_INPUT;
 use crate::controller::ipam::ledger::initial_errors;
 use crate::controller::ipam::pool::Pool;
 use crate::controller::ipam::pools::Pools;
 use crate::controller::metallb::{Kind, NodeView, Store, Translator};
 use crate::controller::model::EXCLUDE_LABEL;
 use crate::controller::reconcile::tests::{config, host, name, numbered_services, object, services};
+use crate::controller::request::ExtraSpec;
 use crate::controller::{Ingress, Readiness, ServiceCache, ServiceObject};
 use crate::integrations::kube::WatchUpdate;
 use crate::integrations::kube::inventory::{Inventory, NodeInfo};
@@ -163,12 +165,68 @@ fn a_mistake_in_the_annotations_is_one_finding_and_a_deliberate_choice_none() {
 }
 
 #[test]
+fn ignored_input_is_advice_while_the_service_works() {
+    for (key, value, expected) in [
+        ("kube-vip.io/macvlanName", "vip0", "advice: kube-vip.io/macvlanName has no effect"),
+        ("kube-vip.io/ddns", "true", "advice: kube-vip.io/ddns has no effect"),
+        ("kube-vip.io/ddns", "false", ""),
+    ] {
+        let service = web(&[(key, value), (ADDRESSES, "10.0.0.5")]);
+        Node::on_lan(&service, config_map(&[("range-global", "10.0.0.5")])).expect_lasting(expected);
+    }
+}
+
+#[test]
+fn external_ips_are_reported_unless_the_service_requests_an_address() {
+    let severities = |service: &ServiceObject| {
+        let mut cache = services(Election::None, &[], &[("web", &["n1"])]);
+        let extra = ExtraSpec { external_ips: vec![[10, 0, 0, 7].into()], ..ExtraSpec::default() };
+        cache.apply_labelled(service, BTreeMap::new(), extra);
+        let remarks = cache.reconcile(&host()).remarks;
+        let findings = remarks.values().flat_map(|remarks| &remarks.findings);
+        findings.filter(|finding| finding.code == IGNORED_INPUT).map(|finding| finding.severity).collect::<Vec<_>>()
+    };
+    let allocated = |address| web(&[(ADDRESSES, address), ("vipcast.io/allocated-ips", address)]);
+    assert_eq!(severities(&web(&[])), [Severity::Warning]);
+    assert_eq!(severities(&allocated("10.0.0.5")), [Severity::Advice]);
+    assert_eq!(severities(&allocated("10.0.0.7")), []);
+    assert_eq!(severities(&web(&[(ADDRESSES, "10.0.0.5")])), []);
+}
+
+#[test]
+fn only_a_marked_pool_renumbers_and_only_what_it_has_allocated() {
+    let range = ("cidr-global", "fd02::/120");
+    let marked = ("renumber-global", "true");
+    let allocated = web(&[(ADDRESSES, "fd01::7"), ("vipcast.io/allocated-ips", "fd01::7")]);
+    let mut running = allocated.clone();
+    running.status.load_balancer.ingress = vec![Ingress { ip: Some("fd01::7".to_owned()) }];
+    let mut pinned = allocated.clone();
+    pinned.spec.load_balancer_ip = Some("fd01::8".to_owned());
+    let cases: [(_, &[_], _); 7] = [
+        (&allocated, &[range, marked], ""),
+        (&allocated, &[range], "fd01::7 is no longer in a pool"),
+        (&allocated, &[("cidr-a", "fd02::/120"), marked], "fd01::7 is no longer in a pool"),
+        (&running, &[("cidr-a", "fd02::/120"), ("renumber-a", "True"), ("strict", "true")], ""),
+        (&allocated, &[("cidr-global", "fd02::/120,fd03::/120"), marked], "both fd02::7 and fd03::7 have its host"),
+        (&pinned, &[range, marked], "fd01::8 is outside its pool but is not renumbered, because the Service requests"),
+        (&web(&[(ADDRESSES, "fd01::7")]), &[range, marked], "because the Service requests it"),
+    ];
+    for (service, data, expected) in cases {
+        let mut node = Node::on_lan(service, config_map(data));
+        node.expect(0, expected);
+        if expected.is_empty() {
+            assert!(node.reconciled.desired.verdicts[&name("web")].needs_address);
+        }
+    }
+}
+
+#[test]
 fn a_pending_service_has_the_cause_from_its_pool() {
     for (pools, expected) in [
         (config_map(&[]), "error: the pool ConfigMap kube-system/kubevip is missing"),
         (config_map(&[("range-gobal", "10.0.0.1")]), "the similar key range-gobal"),
         (config_map(&[("range-shop-eu", "10.0.0.1")]), "has no pool for namespace a; add range-a"),
-        (config_map(&[("range-global", "10.0.0.99")]), "error: pool range-global has no free IPv4 address"),
+        (config_map(&[("range-global", "10.0.0.99")]), "although no Service uses it: 10.0.0.99 belongs to a router"),
         (config_map(&[("range-global", "10.0.0.1")]), "error: no address has been allocated"),
     ] {
         Node::on_lan(&web(&[]), pools).expect_lasting(expected);

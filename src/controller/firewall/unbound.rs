@@ -185,6 +185,7 @@ mod tests {
     use super::*;
     use crate::base::vip::{Assignment, Via};
     use crate::controller::reconcile::tests::{host, object, services};
+    use crate::controller::request::ExtraSpec;
     use crate::settings::Election;
 
     fn networks(texts: &[&str]) -> Vec<IpNetwork> {
@@ -198,8 +199,9 @@ mod tests {
     /// Two Services in BGP mode that share [`address`], each with its source ranges.
     fn desired(web: &[&str], ssh: &[&str]) -> DesiredServices {
         let mut cache = services(Election::None, &[], &[("web", &["n1"]), ("ssh", &["n1"])]);
-        cache.apply_labelled(&object("web", 1, 1, 80, "Cluster"), BTreeMap::new(), networks(web));
-        cache.apply_labelled(&object("ssh", 2, 1, 22, "Cluster"), BTreeMap::new(), networks(ssh));
+        let extra = |ranges: &[&str]| ExtraSpec { source_ranges: networks(ranges), ..ExtraSpec::default() };
+        cache.apply_labelled(&object("web", 1, 1, 80, "Cluster"), BTreeMap::new(), extra(web));
+        cache.apply_labelled(&object("ssh", 2, 1, 22, "Cluster"), BTreeMap::new(), extra(ssh));
         cache.reconcile(&host()).desired
     }
 

@@ -16,6 +16,7 @@ use super::pool::Allocation;
 use super::pools::Pools;
 use super::record::Record;
 use super::recording::{AllocationWrite, WriteOutcome};
+use super::renumbering::Renumbering;
 use super::source::PoolSource;
 use crate::base::clock::{Timer, now, sleep_until};
 use crate::base::publish;
@@ -220,7 +221,10 @@ impl Allocator {
                 marks: ledger.marks(&verdict, &allocation),
             };
             let result = write.send(route, timeout).await;
-            self.record_write(ledger, &verdict, allocation, &result);
+            if result == Ok(WriteOutcome::Written) {
+                self.report_allocation(pools, &verdict, &allocation);
+            }
+            record_write(ledger, &verdict, allocation, &result);
             match result {
                 Ok(WriteOutcome::Written) => {}
                 Ok(WriteOutcome::ServiceChanged) => outcome = Err(CallError::Answer(Rejection::Conflict)),
@@ -231,28 +235,6 @@ impl Allocator {
             }
         }
         outcome
-    }
-
-    /// Enters the result of a write in the ledger, and reports the allocation if it was written.
-    fn record_write(
-        &self,
-        ledger: &mut Ledger,
-        verdict: &Arc<ServiceVerdict>,
-        allocation: Allocation,
-        result: &Result<WriteOutcome, CallError>,
-    ) {
-        let uid = &verdict.request.uid;
-        let is_written = matches!(result, Ok(WriteOutcome::Written));
-        if is_written {
-            ledger.record_annotation(uid, allocation.addresses.clone());
-            self.report_allocation(verdict, &allocation);
-        }
-
-        // A write that was not rejected may have been applied.
-        let is_rejected = matches!(result, Err(CallError::Answer(_) | CallError::Denied(_)));
-        if !is_rejected {
-            ledger.reserve(now(), uid, Reservation { allocation, is_written, made_for: Some(verdict.clone()) });
-        }
     }
 
     /// The timeout for a write that must end within this node's `term`. `None` if the term is over.
@@ -296,7 +278,7 @@ impl Allocator {
     }
 
     /// Reports the addresses that are new to the Service.
-    fn report_allocation(&self, verdict: &ServiceVerdict, allocation: &Allocation) {
+    fn report_allocation(&self, pools: &Pools, verdict: &ServiceVerdict, allocation: &Allocation) {
         let new = allocation.addresses.iter().filter(|address| !verdict.assigned().contains(address));
         let names = new.map(ToString::to_string).collect::<Vec<_>>().join(",");
         if !names.is_empty() {
@@ -306,8 +288,13 @@ impl Allocator {
                 event = "ip_allocated",
                 "allocated addresses from the pool"
             );
-            let text = format!("allocated {names} from the pool");
-            self.writer.notice(Notice::normal(verdict.subject(), "AddressAssigned", text));
+            let (reason, text) = match pools.renumbering(verdict) {
+                Some(Renumbering { old, new: Ok(new) }) => {
+                    ("Renumbered", format!("replaced {old} with {new}, which has the prefix of the pool"))
+                }
+                Some(_) | None => ("AddressAssigned", format!("allocated {names} from the pool")),
+            };
+            self.writer.notice(Notice::normal(verdict.subject(), reason, text));
             self.report_pool_warnings(verdict);
         }
     }
@@ -318,6 +305,26 @@ impl Allocator {
         for warning in pool.get().warnings() {
             self.writer.notice(Notice::warning(verdict.subject(), REFUSED, warning));
         }
+    }
+}
+
+/// Enters the result of a write in the ledger.
+fn record_write(
+    ledger: &mut Ledger,
+    verdict: &Arc<ServiceVerdict>,
+    allocation: Allocation,
+    result: &Result<WriteOutcome, CallError>,
+) {
+    let uid = &verdict.request.uid;
+    let is_written = matches!(result, Ok(WriteOutcome::Written));
+    if is_written {
+        ledger.record_annotation(uid, allocation.addresses.clone());
+    }
+
+    // A write that was not rejected may have been applied.
+    let is_rejected = matches!(result, Err(CallError::Answer(_) | CallError::Denied(_)));
+    if !is_rejected {
+        ledger.reserve(now(), uid, Reservation { allocation, is_written, made_for: Some(verdict.clone()) });
     }
 }
 

@@ -1,11 +1,12 @@
 //! Chooses the addresses of a Service from MetalLB's IPAddressPools. Performs no I/O.
 //!
-//! A Service keeps its addresses until its owner asks for others. No edit of the pools renumbers it. An IP family is a
-//! `bool` here, as in [`ServiceRequest::families`]: `true` stands for IPv6.
+//! A Service keeps its addresses until its owner asks for others. Only a pool that is marked for it renumbers them. An
+//! IP family is a `bool` here, as in [`ServiceRequest::families`]: `true` stands for IPv6.
 
 use std::net::IpAddr;
 
 use super::pool::{AddressUsers, PoolError};
+use super::renumbering::Renumbering;
 use crate::controller::model::{AddressPool, Model, PoolId};
 use crate::controller::request::pooled::{PoolRequest, RequestedAddresses};
 use crate::controller::request::{ServiceRequest, family_name};
@@ -20,12 +21,33 @@ pub(in crate::controller) struct Applicant<'a> {
     pub(in crate::controller) admitted: &'a [IpAddr],
 }
 
+#[cfg(feature = "daemon")]
+impl<'a> Applicant<'a> {
+    /// `None` unless the pools are MetalLB's objects.
+    pub(super) fn of(verdict: &'a crate::controller::ServiceVerdict) -> Option<Self> {
+        let (namespace, _) = verdict.name.parts();
+        let pool_request = verdict.pool_request.as_deref()?;
+        Some(Self { namespace, request: &verdict.request, pool_request, admitted: &verdict.addresses })
+    }
+}
+
 impl Applicant<'_> {
     /// The pool of the addresses in the status, even if it no longer contains them.
     pub(in crate::controller) fn current_pool<'a>(&'a self, model: &'a Model) -> Option<&'a PoolId> {
         let first = self.request.addresses.first()?;
         let containing = model.pool_of(*first).map(|pool| &pool.name);
         containing.or(self.pool_request.allocated_from.as_ref())
+    }
+
+    /// The address that has to follow the prefix of its pool. A request for other addresses takes precedence.
+    pub(in crate::controller) fn renumbering(&self, model: &Model) -> Option<Renumbering> {
+        let name = self.current_pool(model)?;
+        let pool = model.pools.iter().find(|pool| pool.renumbers && pool.name == *name)?;
+        // The Service's author can write the name of any pool into the annotation.
+        if check_admission(pool, *self).is_err() || self.requests_other_pool(model) {
+            return None;
+        }
+        Renumbering::of(pool, self.request)
     }
 
     /// Whether the annotations describe the right pool for the addresses in the status.
@@ -81,7 +103,7 @@ pub(super) struct Occupancy<'a> {
 
 impl Occupancy<'_> {
     /// Whether an address is free, or its users may share it with the applicant.
-    fn is_available(&self, applicant: Applicant<'_>, address: IpAddr) -> bool {
+    pub(super) fn is_available(&self, applicant: Applicant<'_>, address: IpAddr) -> bool {
         let Some(users) = self.taken.get(&address) else { return true };
         // The users are unknown, so the address cannot be shared.
         if users.is_empty() {

@@ -6,20 +6,20 @@
 //! A Service that needs an allocation is *waiting*. It is also *due* until an attempt leaves nothing to do, and again
 //! when it changes or an address becomes available. An exhausted pool thus costs nothing while other Services change.
 
+mod search;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::choice::{Applicant, Occupancy, choose};
-use super::pool::{AddressUsers, Allocation, Pool, PoolError};
+use super::pool::{AddressUsers, Allocation, PoolError};
 use super::pools::Pools;
 use crate::base::keyed::{Change, Map};
 use crate::base::time::Instant;
 use crate::base::vip::ObjectName;
 use crate::controller::evidence::Mark;
 use crate::controller::index::Index;
-use crate::controller::model::Model;
 use crate::controller::schedule::Schedule;
 use crate::controller::{AddressSource, DesiredServices, ServiceRequest, ServiceVerdict};
 use crate::ownership::placement::demand::Age;
@@ -102,7 +102,7 @@ impl Ledger {
     pub(super) fn update(&mut self, now: Instant, desired: &DesiredServices) {
         let before = std::mem::replace(&mut self.desired, desired.clone());
         // Whether an address may have become free or shareable, so that a refused Service may get one.
-        let mut has_new_room = false;
+        let mut has_new_room = desired.node_addresses != before.node_addresses;
         for Change { key, old, new } in desired.verdicts.changes_since(&before.verdicts) {
             if new.is_none_or(|verdict| !verdict.needs_address) {
                 self.errors.put(key.clone(), None);
@@ -204,22 +204,27 @@ impl Ledger {
         uids.map(|uid| self.reservations.get(uid)?.request()).collect()
     }
 
+    /// The Services that have or have reserved an address. `None` if one is unknown, or another host has it.
+    fn known_users(&self, address: IpAddr) -> Option<Vec<Arc<ServiceRequest>>> {
+        if self.occupied_until.get(&address).is_some() {
+            return None;
+        }
+        let verdicts = self.users.get(&address).iter().filter_map(|name| self.desired.verdicts.get(name));
+        let mut users: Vec<_> = verdicts.map(|verdict| verdict.request.clone()).collect();
+        users.extend(self.reserving_requests(address)?);
+        Some(users)
+    }
+
     /// Updates the entry of an address in `taken`. Returns whether it may now suit a Service that it did not suit
     /// before.
     fn update_taken(&mut self, address: IpAddr) -> bool {
-        let requests = self.reserving_requests(address);
-        let is_exclusive = requests.is_none()
-            || self.occupied_until.get(&address).is_some()
-            || self.desired.reserved.contains_key(&address);
-        if is_exclusive {
+        let is_reserved = self.desired.reserved.contains_key(&address);
+        let Some(users) = self.known_users(address).filter(|_| !is_reserved) else {
             // The users of such an address are unknown, so it cannot be shared.
             self.taken.insert(address, Vec::new());
-            return false;
-        }
-
-        let verdicts = self.users.get(&address).iter().filter_map(|name| self.desired.verdicts.get(name));
-        let mut users: Vec<_> = verdicts.map(|verdict| verdict.request.clone()).collect();
-        users.extend(requests.unwrap_or_default());
+            // A pool may open the address of a node, whose users each search reads anew.
+            return self.desired.node_addresses.addresses.contains(&address);
+        };
         let former_users = self.taken.remove(&address);
         let has_new_room = former_users.is_some_and(|before| !are_same_users(&before, &users));
         if !users.is_empty() {
@@ -235,7 +240,9 @@ impl Ledger {
             self.reserved_by.entry(*address).or_default().insert(uid.clone());
             self.dirty_addresses.insert(*address);
             // The address counts as taken at once, because the same round may allocate to further Services.
-            self.taken.entry(*address).or_default().extend(reservation.request());
+            if !self.desired.reserved.contains_key(address) {
+                self.taken.entry(*address).or_default().extend(reservation.request());
+            }
         }
         self.reservations.insert(uid.clone(), reservation);
         self.reservation_ends.insert(uid.clone(), now + RESERVATION_TTL);
@@ -338,53 +345,21 @@ impl Ledger {
             return Ok(Some(reservation.allocation.clone()));
         }
 
-        match pools {
-            Pools::ConfigMap(pool) => self.allocate_from_config_map(pool, verdict),
-            Pools::Objects(model) => self.allocate_from_objects(model, verdict),
-        }
+        self.search(pools, verdict)
     }
 
     /// The marks of a Service that gets `allocation`: it joins each new address that another Service has.
     pub(super) fn marks(&self, verdict: &ServiceVerdict, allocation: &Allocation) -> BTreeSet<Mark> {
         let mut marks = verdict.marks(&allocation.addresses);
         for address in allocation.addresses.iter().filter(|address| !verdict.request.ingress.contains(address)) {
-            if self.taken.get(address).into_iter().flatten().any(|user| user.uid != verdict.request.uid) {
+            if self.known_users(*address).into_iter().flatten().any(|user| user.uid != verdict.request.uid) {
                 marks.insert(Mark::Joined(*address));
+            }
+            if self.desired.node_addresses.addresses.contains(address) {
+                marks.insert(Mark::OnNode(*address));
             }
         }
         marks
-    }
-
-    fn allocate_from_objects(&self, model: &Model, verdict: &ServiceVerdict) -> Result<Option<Allocation>, PoolError> {
-        let Some(pool_request) = verdict.pool_request.as_deref() else { return Ok(None) };
-        let (namespace, _) = verdict.name.parts();
-        let applicant = Applicant { namespace, request: &verdict.request, pool_request, admitted: &verdict.addresses };
-        let sharing_key = |other: &ServiceRequest| self.sharing_key(other);
-        let addresses = choose(model, applicant, &Occupancy { taken: &self.taken, sharing_key: &sharing_key })?;
-
-        let is_stored = applicant.is_recorded(model) && addresses == verdict.request.ingress;
-        if is_stored {
-            return Ok(None);
-        }
-        Ok(Some(Allocation { addresses, interface: None }))
-    }
-
-    fn sharing_key(&self, request: &ServiceRequest) -> Option<&str> {
-        sharing_key_of(self.verdict_of(&request.uid)?)
-    }
-
-    fn allocate_from_config_map(&self, pool: &Pool, verdict: &ServiceVerdict) -> Result<Option<Allocation>, PoolError> {
-        let request = &verdict.request;
-        let (namespace, _) = verdict.name.parts();
-        let is_in_namespace =
-            |other: &ServiceRequest| self.names_by_uid.get(&other.uid).is_some_and(|name| name.parts().0 == namespace);
-        let allocation = pool.allocate(namespace, request, &verdict.addresses, &self.taken, is_in_namespace)?;
-        let is_stored = request.address_source == AddressSource::Explicit
-            && self.annotated_addresses.get(&request.uid) == Some(&allocation.addresses);
-        if is_stored {
-            return Ok(None);
-        }
-        Ok(Some(allocation))
     }
 }
 
@@ -410,6 +385,8 @@ fn shares_alike(a: &ServiceRequest, b: &ServiceRequest) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::controller::ipam::pool::Pool;
+    use crate::controller::model::Model;
     use crate::controller::model::tests::pool;
     use crate::controller::reconcile::tests::{host, name, object, pooled, services};
     use crate::controller::{Ingress, ServiceCache, ServiceObject};

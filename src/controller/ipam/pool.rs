@@ -7,11 +7,13 @@
 #[cfg(feature = "daemon")]
 mod spelling;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 
+use super::node_addresses::{NodePorts, NodeRefusal, parse_ports};
+use super::renumbering::{Obstacle, Renumbering};
 use crate::controller::model::{AddressPool, Range, address, number};
 use crate::controller::request::{AddressSource, ServiceRequest, family_name};
 use crate::settings::{listed, shortened};
@@ -25,6 +27,9 @@ const CIDR: &str = "cidr";
 const RANGE: &str = "range";
 const INTERFACE: &str = "interface";
 const ALLOW_SHARE: &str = "allow-share";
+// The same, but the global key covers only the global pool.
+const NODE_PORTS: &str = "node-address-ports";
+const RENUMBER: &str = "renumber";
 /// Stands for the namespaces without a key of their own.
 const GLOBAL: &str = "global";
 
@@ -88,6 +93,56 @@ impl Pool {
         self.get(&format!("{name}-{namespace}")).or_else(|| self.get(&format!("{name}-{GLOBAL}")))
     }
 
+    /// Like [`Self::setting`], for a property of the pool `pool_key`. The global key covers only the global pool.
+    fn pool_setting(&self, namespace: &str, pool_key: &str, name: &str) -> Option<(&str, &str)> {
+        self.get(&format!("{name}-{namespace}")).or_else(|| self.get(&format!("{name}-{}", scope_of(pool_key))))
+    }
+
+    /// Whether any key with this name exists, for whichever namespace.
+    fn has_setting(&self, name: &str) -> bool {
+        self.0.keys().any(|key| key.get(..name.len()).is_some_and(|start| start.eq_ignore_ascii_case(name)))
+    }
+
+    #[cfg(feature = "daemon")]
+    pub(crate) fn lists_node_ports(&self) -> bool {
+        self.has_setting(NODE_PORTS)
+    }
+
+    /// The ports that a namespace may use at a node's address, if its pool contains that.
+    pub(crate) fn node_ports(&self, namespace: &str, address: IpAddr) -> Option<NodePorts> {
+        let pool = self.for_namespace(namespace).ok().filter(|pool| pool.spans(address))?;
+        let key = match self.pool_setting(namespace, &pool.name, NODE_PORTS) {
+            Some((key, _)) => key.to_owned(),
+            None => format!("{NODE_PORTS}-{}", scope_of(&pool.name)),
+        };
+        Some(NodePorts { ports: pool.node_ports, setting: format!("the pool key {key}") })
+    }
+
+    /// The address of a Service that has to follow the prefix of its pool.
+    pub(crate) fn renumbering(&self, namespace: &str, request: &ServiceRequest) -> Option<Renumbering> {
+        // This runs for every Service, and most ConfigMaps need not be parsed.
+        if !self.has_setting(RENUMBER) {
+            return None;
+        }
+        Renumbering::of(&self.for_namespace(namespace).ok()?, request)
+    }
+
+    /// Whether a Service may be renumbered to an address that these `users` have.
+    #[cfg(feature = "daemon")]
+    pub(crate) fn may_join(
+        &self,
+        namespace: &str,
+        request: &ServiceRequest,
+        users: &[Arc<ServiceRequest>],
+        is_in_namespace: impl Fn(&ServiceRequest) -> bool,
+    ) -> bool {
+        let is_allowed = |user: &ServiceRequest| !self.is_strict() || is_in_namespace(user);
+        // An empty list means that the users are unknown.
+        self.may_share(namespace)
+            && !users.is_empty()
+            && users.iter().all(|user| request.can_share_with(user) && is_allowed(user))
+    }
+
     fn may_share(&self, namespace: &str) -> bool {
         self.setting(namespace, ALLOW_SHARE).is_some_and(|(_, text)| text.eq_ignore_ascii_case("true"))
     }
@@ -101,7 +156,15 @@ impl Pool {
         let Some((key, text)) = self.setting(namespace, CIDR).or_else(|| self.setting(namespace, RANGE)) else {
             return Err(PoolError::Missing { namespace: namespace.to_owned() });
         };
-        self.pool(key, text).map_err(|InvalidRange(entry)| PoolError::Invalid { key: key.to_owned(), entry })
+        let mut pool =
+            self.pool(key, text).map_err(|InvalidRange(entry)| PoolError::Invalid { key: key.to_owned(), entry })?;
+        if let Some((_, ports)) = self.pool_setting(namespace, key, NODE_PORTS) {
+            pool.node_ports = parse_ports(ports);
+        }
+        if let Some((_, switch)) = self.pool_setting(namespace, key, RENUMBER) {
+            pool.renumbers = switch.eq_ignore_ascii_case("true");
+        }
+        Ok(pool)
     }
 
     /// Every valid pool, apart from those that stand for DHCP.
@@ -121,6 +184,9 @@ impl Pool {
             avoids_ends: true,
             is_descending: self.has_value(SEARCH_ORDER, "desc"),
             scope: None,
+            // These depend on the namespace.
+            node_ports: BTreeSet::new(),
+            renumbers: false,
         })
     }
 
@@ -199,6 +265,11 @@ pub(crate) type AddressUsers = BTreeMap<IpAddr, Vec<Arc<ServiceRequest>>>;
 pub(crate) fn is_pool_key(key: &str) -> bool {
     let key = key.to_ascii_lowercase();
     matches!(key.split_once('-'), Some((CIDR | RANGE, _)))
+}
+
+/// The namespace in the key of a pool, or [`GLOBAL`].
+fn scope_of(pool_key: &str) -> &str {
+    pool_key.split_once('-').map_or(GLOBAL, |(_, scope)| scope)
 }
 
 /// The search for the addresses of one Service in one pool.
@@ -285,6 +356,7 @@ fn family_position(earlier: &[IpAddr], address: IpAddr) -> usize {
 
 /// Why a pool cannot supply an address. `key` is the pool's name, and `named` is the one that the Service requests.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[cfg_attr(not(feature = "daemon"), expect(dead_code, reason = "only the daemon's allocator has some of these"))]
 pub(crate) enum PoolError {
     #[error("no address pool found; the pool ConfigMap must be readable and contain cidr-{namespace} or cidr-global")]
     Missing { namespace: String },
@@ -316,6 +388,16 @@ pub(crate) enum PoolError {
         "{address} is in use; request another address, or share it with metallb.io/allow-shared-ip and different ports"
     )]
     InUse { address: IpAddr },
+    #[error("{address} belongs to a node{refusal}")]
+    RequestedOnNode { address: IpAddr, refusal: NodeRefusal },
+    #[error("pool {key} has no free address for this Service: {address} belongs to a node{refusal}")]
+    OnlyOnNodes { key: String, address: IpAddr, refusal: NodeRefusal },
+    #[error(
+        "pool {key} has no free address, although no Service uses it: {address} {owner}; use addresses that no host has"
+    )]
+    OnlyReserved { key: String, address: IpAddr, owner: &'static str },
+    #[error("{}", Renumbering::message(*.old, *.obstacle))]
+    NotRenumbered { old: IpAddr, obstacle: Obstacle },
 }
 
 /// An entry of a pool that is no CIDR, range or address.

@@ -3,9 +3,15 @@
 use std::sync::Arc;
 
 use super::pool::Pool;
-#[cfg(feature = "daemon")]
-use crate::controller::model::AddressPool;
 use crate::controller::model::Model;
+#[cfg(feature = "daemon")]
+use {
+    super::choice::Applicant,
+    super::node_addresses::NodePorts,
+    super::renumbering::Renumbering,
+    crate::controller::{ServiceVerdict, model::AddressPool},
+    std::net::IpAddr,
+};
 
 /// The declared pools.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -24,6 +30,32 @@ impl Pools {
         match self {
             Self::ConfigMap(pool) => pool.all(),
             Self::Objects(model) => model.pools.clone(),
+        }
+    }
+
+    /// Whether any pool may be open to the addresses of nodes.
+    pub(super) fn list_node_ports(&self) -> bool {
+        match self {
+            Self::ConfigMap(pool) => pool.lists_node_ports(),
+            Self::Objects(model) => model.pools.iter().any(|pool| !pool.node_ports.is_empty()),
+        }
+    }
+
+    /// The ports that a Service may use at a node's address. `None` if no pool of the Service contains that.
+    pub(super) fn node_ports(&self, verdict: &ServiceVerdict, address: IpAddr) -> Option<NodePorts> {
+        let (namespace, _) = verdict.name.parts();
+        match self {
+            Self::ConfigMap(pool) => pool.node_ports(namespace, address),
+            Self::Objects(model) => model.node_ports(namespace, &verdict.pool_request.as_ref()?.labels, address),
+        }
+    }
+
+    /// The address of a Service that has to follow the prefix of its pool.
+    pub(super) fn renumbering(&self, verdict: &ServiceVerdict) -> Option<Renumbering> {
+        let (namespace, _) = verdict.name.parts();
+        match self {
+            Self::ConfigMap(pool) => pool.renumbering(namespace, &verdict.request),
+            Self::Objects(model) => Applicant::of(verdict)?.renumbering(model),
         }
     }
 }

@@ -57,6 +57,8 @@ pub(crate) struct Forecast {
     /// The interface that the Service names.
     pub(crate) interface: Option<String>,
     pub(crate) has_endpoints: bool,
+    /// Whether it is a node's own address, which needs no announcement.
+    pub(crate) is_on_node: bool,
     pub(crate) rejection: Option<Rejection>,
     /// The nodes that would announce it, and the others that its advertisements, peers and endpoints select.
     pub(crate) nodes: BTreeMap<Protocol, BTreeMap<String, Outcome>>,
@@ -104,7 +106,9 @@ pub(crate) fn predict(config: &Config, settings: &ServicesConfig, snapshot: Snap
     let mut cache = new_cache(config, settings);
     cache.set_pools(&Pools::Objects(Arc::new(model)));
     let watched = services.iter().filter(|service| is_watched(settings, service));
-    cache.replace_labelled(watched.map(|service| (service.object.clone(), service.labels.clone(), Vec::new())));
+    cache.replace_labelled(
+        watched.map(|service| (service.object.clone(), service.labels.clone(), service.extra.clone())),
+    );
     cache.replace_endpoints(std::iter::empty());
     for slice in slices.into_iter().filter_map(|EndpointSlice(slice)| EndpointObject::of_slice(slice)) {
         cache.apply_slice(slice.service, slice.summary);
@@ -177,6 +181,7 @@ impl Forecast {
             is_allocated: spellings(ALLOCATED_FROM).iter().any(|key| object.annotations.contains_key(key)),
             interface: object.annotations.get(INTERFACE).map(|name| name.trim().to_owned()),
             has_endpoints: cache.readiness(&object.full_name(), &[address]).has_endpoints(),
+            is_on_node: false,
             rejection,
             nodes: BTreeMap::new(),
         }
@@ -221,7 +226,12 @@ impl NodeResult<'_> {
                 [] => "it is no usable address of the Service's IP families".to_owned(),
                 refusals => refusals.join("; "),
             };
+            forecast.is_on_node = self.reconciled.desired.node_addresses.addresses.contains(&address);
             forecast.rejection = Some(Rejection::Refused(reason));
+            return;
+        }
+        if verdict.evidence.on_nodes.contains(&address) {
+            forecast.is_on_node = true;
             return;
         }
 

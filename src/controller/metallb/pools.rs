@@ -9,9 +9,14 @@ use kube::ResourceExt as _;
 use super::object::Object;
 use super::schema::{self, Invalid, invalid};
 use super::specs::{AllocationSpec, PoolSpec, any_of};
+use crate::controller::ipam::node_addresses::{PORTS_ANNOTATION, parse_ports, ports_warning};
+use crate::controller::ipam::renumbering::RENUMBER_ANNOTATION;
 use crate::controller::model::host_bits_warning;
 use crate::controller::model::{AddressPool, AnyOf, PoolId, PoolScope, Range};
 use crate::settings::shortened;
+
+/// The annotations of an IPAddressPool that vipcast reads.
+pub(super) const POOL_ANNOTATIONS: [&str; 2] = [PORTS_ANNOTATION, RENUMBER_ANNOTATION];
 
 /// A valid IPAddressPool.
 pub(super) struct ParsedPool {
@@ -55,6 +60,8 @@ impl ParsedPool {
             avoids_ends: spec.avoids_ends,
             is_descending: false,
             scope: None,
+            node_ports: read_node_ports(object, warnings),
+            renumbers: read_renumber(object, warnings),
         };
         // Without `serviceAllocation` the pool admits every Service.
         let Some(allocation) = spec.allocation else {
@@ -101,6 +108,25 @@ impl ParsedPool {
             scope.namespaces.get_or_insert_default().extend(selected.map(|namespace| namespace.name().to_owned()));
         }
         pool
+    }
+}
+
+fn read_node_ports(object: &Object, warnings: &mut Vec<String>) -> BTreeSet<u16> {
+    let text = object.annotations().get(PORTS_ANNOTATION).map_or("", String::as_str);
+    warnings.extend(ports_warning(text).map(|warning| format!("{PORTS_ANNOTATION}: {warning}")));
+    parse_ports(text)
+}
+
+fn read_renumber(object: &Object, warnings: &mut Vec<String>) -> bool {
+    match object.annotations().get(RENUMBER_ANNOTATION).map_or("", |text| text.trim()) {
+        "true" => true,
+        "false" | "" => false,
+        other => {
+            let shown = shortened(other);
+            warnings
+                .push(format!("{RENUMBER_ANNOTATION}: {shown} is invalid and has no effect; expected true or false"));
+            false
+        }
     }
 }
 

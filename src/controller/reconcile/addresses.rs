@@ -15,6 +15,7 @@ use super::sharing::{AddressUsage, AddressUsages, Holders, Occupants};
 use crate::base::annotations::OPTIONS;
 use crate::base::vip::{Attributes, Nodes, ObjectName, Vip};
 use crate::controller::admission::ClusterNetwork;
+use crate::controller::ipam::node_addresses::NodeRefusal;
 use crate::controller::{ReservedBy, ServiceRequest};
 use crate::ownership::placement::demand::{History, MAX_ELECTED_ADDRESSES};
 use crate::settings::Election;
@@ -36,6 +37,8 @@ pub(super) struct AdmittedService<'a> {
     /// The shared addresses that follow another lease than the Service does.
     pub(super) other_nodes: BTreeMap<IpAddr, Nodes>,
     pub(super) addresses: Vec<IpAddr>,
+    /// Those of them that are the addresses of nodes.
+    pub(super) on_nodes: Vec<IpAddr>,
     /// The requested addresses that another Service had first.
     pub(super) joined: Vec<IpAddr>,
     /// Those of them whose holder is in another namespace.
@@ -82,6 +85,7 @@ impl ServiceCache {
                 request,
                 nodes,
                 other_nodes: BTreeMap::new(),
+                on_nodes: Vec::new(),
                 joined,
                 guest_at,
                 addresses: Vec::with_capacity(request.addresses.len()),
@@ -97,8 +101,7 @@ impl ServiceCache {
                 }
                 AddressUsage::add(&mut occupants.admitted, address, name, request, &service.nodes);
             }
-            service.refusals.extend(self.admission.warnings(name, request, &service.addresses));
-            evaluations.push(self.evaluate_service(service));
+            evaluations.push(self.evaluate_service(&service));
         }
         evaluations
     }
@@ -107,7 +110,16 @@ impl ServiceCache {
     fn admit_addresses(&self, service: &mut AdmittedService<'_>, occupants: &Occupants<'_>, free_slots: &mut usize) {
         let limit = self.address_limit;
         for &address in &service.request.addresses {
-            if let Some(refusal) = self.first_refusal(service, address, occupants) {
+            let on_node = self.check_node_address(service.name, service.request, address);
+            // Outside the pool, the reservation has the more precise reason.
+            if let Some(Err(refusal)) = &on_node
+                && *refusal != NodeRefusal::OutsidePool
+            {
+                service.refusals.push(format!("{address} belongs to a node{refusal}"));
+                continue;
+            }
+            let reserved_by = if on_node == Some(Ok(())) { None } else { self.reserved_by(address) };
+            if let Some(refusal) = self.first_refusal(service, address, reserved_by, occupants) {
                 service.refusals.push(format!("{address} {refusal}; choose a different address"));
                 continue;
             }
@@ -124,6 +136,9 @@ impl ServiceCache {
                 *free_slots -= 1;
             }
             service.addresses.push(address);
+            if on_node == Some(Ok(())) {
+                service.on_nodes.push(address);
+            }
         }
     }
 
@@ -132,11 +147,12 @@ impl ServiceCache {
         &self,
         service: &AdmittedService<'_>,
         address: IpAddr,
+        reserved_by: Option<ReservedBy>,
         occupants: &Occupants<'_>,
     ) -> Option<String> {
         self.admission
             .refusal(service.request, address)
-            .or_else(|| self.reservation_refusal(self.reserved_by(address)?, service.request))
+            .or_else(|| self.reservation_refusal(reserved_by?, service.request))
             .or_else(|| self.network_refusal(service.name, address))
             .or_else(|| self.admission.strict_refusal(service.name, service.request, address, occupants.users(address)))
             .or_else(|| occupants.refusal(service, address, self.config.election))
@@ -145,14 +161,10 @@ impl ServiceCache {
 
     /// Why a Service cannot use a reserved address, as a phrase that follows the address.
     fn reservation_refusal(&self, reserved_by: ReservedBy, request: &ServiceRequest) -> Option<String> {
-        let reason = match reserved_by {
-            ReservedBy::ApiServer => "belongs to an API server",
-            ReservedBy::ClusterIp => "is a Service's ClusterIP",
-            ReservedBy::Router => "belongs to a router",
-            ReservedBy::ControlPlane => return self.admission.control_plane_refusal(request),
-            ReservedBy::Node => "belongs to a node",
-        };
-        Some(reason.to_owned())
+        if reserved_by == ReservedBy::ControlPlane {
+            return self.admission.control_plane_refusal(request);
+        }
+        Some(reserved_by.phrase().to_owned())
     }
 
     /// The Services that keep the addresses in their status. If two of them conflict, a guest from another namespace
@@ -246,7 +258,7 @@ impl ServiceCache {
         {
             return Some(ReservedBy::ClusterIp);
         }
-        if self.admission.is_broadcast(address) || self.is_node_address(address) {
+        if self.admission.is_broadcast(address) || self.is_marked_on_node(address) || self.is_node_address(address) {
             return Some(ReservedBy::Node);
         }
         None
@@ -346,11 +358,12 @@ impl ServiceCache {
         }
     }
 
-    /// Remembers for the next reconciliation whether a Service has been granted an address.
+    /// Remembers for the next reconciliation whether a Service has been granted an address that vipcast may bind.
     pub(super) fn note_accepted(&mut self, address: IpAddr) {
         let verdicts = &self.results.reconciled.desired.verdicts;
         let mut users = self.services.by_address().get(&address).iter().filter_map(|name| verdicts.get(name));
-        let is_accepted = users.any(|verdict| verdict.addresses.contains(&address));
+        let is_accepted =
+            users.any(|verdict| verdict.addresses.contains(&address) && !verdict.evidence.on_nodes.contains(&address));
         let is_changed = if is_accepted {
             self.previous_addresses.insert(address)
         } else {
@@ -362,7 +375,7 @@ impl ServiceCache {
         }
     }
 
-    fn is_in_node_status(&self, address: IpAddr) -> bool {
+    pub(super) fn is_in_node_status(&self, address: IpAddr) -> bool {
         self.host.nodes.as_ref().is_some_and(|nodes| nodes.contains(&address))
     }
 

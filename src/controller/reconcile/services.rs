@@ -158,6 +158,8 @@ pub(super) struct ServiceOptions {
     pub(super) with_egress: BTreeSet<ObjectName>,
     /// The Services whose routes are weighted by their endpoints.
     pub(super) weighted: BTreeSet<ObjectName>,
+    /// A message for each input that vipcast does not act on.
+    pub(super) ignored: BTreeMap<ObjectName, Vec<String>>,
 }
 
 impl ServiceOptions {
@@ -197,6 +199,7 @@ impl ServiceOptions {
         self.features.remove(name);
         self.with_egress.remove(name);
         self.weighted.remove(name);
+        self.ignored.remove(name);
     }
 
     /// The placement hints of a Service. Without forwarding, egress works only where the pods are, so the address then

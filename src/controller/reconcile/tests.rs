@@ -1,5 +1,7 @@
 mod assignments;
 mod incremental;
+#[cfg(feature = "daemon")]
+mod node_addresses;
 mod pool_objects;
 #[cfg(feature = "daemon")]
 mod tenants;

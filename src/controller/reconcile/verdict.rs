@@ -13,13 +13,15 @@ use super::endpoints::EndpointSync;
 use super::results::Evaluation;
 use super::serving::{ServiceClaimSet, ServiceContext, UnservedReason};
 use crate::base::annotations::{ADDRESSES, EGRESS, INTERFACE, PREFERRED_NODES, VLAN};
-use crate::base::findings::Finding;
+use crate::base::findings::{Finding, Kind, Severity};
 use crate::base::vip::{Claim, Interface, Nodes, ObjectName, Vip};
 use crate::controller::evidence::{Evidence, Unannounced};
 use crate::controller::findings::{
-    NOT_ADVERTISED, OUTSIDE_POOL, OUTSIDE_SUBNET, UNKNOWN_NODE, WRONG_INTERFACE, service_error, service_warning,
+    IGNORED_INPUT, NOT_ADVERTISED, OUTSIDE_POOL, OUTSIDE_SUBNET, UNKNOWN_NODE, WRONG_INTERFACE, from_message,
+    service_error, service_warning,
 };
 use crate::controller::ipam::choice::Applicant;
+use crate::controller::ipam::renumbering::Renumbering;
 use crate::controller::needs::{Holder, ServiceNeeds};
 use crate::controller::reconciled::Remarks;
 use crate::controller::{AddressSource, ReservedBy, ServiceRequest, ServiceVerdict};
@@ -38,64 +40,89 @@ enum StatusState {
 
 impl ServiceCache {
     /// Computes the claims, the demands and the verdict of one Service.
-    pub(super) fn evaluate_service(&self, service: AdmittedService<'_>) -> Evaluation {
+    pub(super) fn evaluate_service(&self, service: &AdmittedService<'_>) -> Evaluation {
         let pooled = self.pooled.as_ref();
-        let AdmittedService {
-            name,
-            request,
-            mut nodes,
-            other_nodes,
-            addresses: admitted,
-            joined,
-            guest_at,
-            mut refusals,
-        } = service;
+        let AdmittedService { name, request, addresses: ref admitted, ref on_nodes, .. } = *service;
         let pool_request = pooled.and_then(|pooled| pooled.requests.get(name));
         let (namespace, _) = name.parts();
-        let applicant =
-            pool_request.map(|pool_request| Applicant { namespace, request, pool_request, admitted: &admitted });
-        let advertised = pooled.zip(applicant.as_ref()).map(|(pooled, one)| pooled.advertised(one, &self.host.node));
+        let applicant = pool_request.map(|pool_request| Applicant { namespace, request, pool_request, admitted });
+        let is_only_on_nodes = !on_nodes.is_empty() && on_nodes == admitted;
+        let advertisable = if is_only_on_nodes { None } else { pooled.zip(applicant.as_ref()) };
+        let advertised = advertisable.map(|(pooled, one)| pooled.advertised(one, &self.host.node));
 
-        // Any node may report on a Service that has no address, and routes need no election.
-        if admitted.is_empty() || advertised.as_ref().is_some_and(|advertised| !advertised.has_l2()) {
-            nodes = Nodes::All;
-        }
-        let eligible = self.eligible(name, request, &nodes, &admitted);
-        let context = ServiceContext { name, request, nodes: &nodes, advertised: advertised.as_ref() };
-        let ServiceClaimSet { mut claims, mut demands, served, mut unserved_reason } =
-            self.build_claim_set(context, &admitted);
-        defer_to_holders(&mut claims, &mut demands, &other_nodes, &joined, &guest_at);
-        refusals.extend(self.pool_warnings(&admitted));
+        // Any node may report on a Service that has nothing to announce, and routes need no election.
+        let is_only_routed = advertised.as_ref().is_some_and(|advertised| !advertised.has_l2());
+        let nodes =
+            if admitted.is_empty() || is_only_on_nodes || is_only_routed { &Nodes::All } else { &service.nodes };
+        let context = ServiceContext { name, request, nodes, advertised: advertised.as_ref() };
+        let mut claim_set = self.build_claim_set(context, admitted);
+        let ServiceClaimSet { claims, demands, .. } = &mut claim_set;
+        defer_to_holders(claims, demands, &service.other_nodes, &service.joined, &service.guest_at);
+        self.conclude(service, context, applicant, claim_set)
+    }
 
-        let addresses = self.without_conflicts(&admitted, &mut refusals);
+    /// Adds the verdict, the needs and the remarks of a Service to its claims.
+    fn conclude(
+        &self,
+        service: &AdmittedService<'_>,
+        context: ServiceContext<'_>,
+        applicant: Option<Applicant<'_>>,
+        claim_set: ServiceClaimSet,
+    ) -> Evaluation {
+        let AdmittedService { name, request, addresses: ref admitted, ref on_nodes, .. } = *service;
+        let ServiceClaimSet { claims, demands, served, mut unserved_reason } = claim_set;
+        let mut refusals = service.refusals.clone();
+
+        // An address that is to be renumbered is outside its pool too, but has its own findings.
+        let renumbering = self.renumbering(name, request, applicant);
+        let mut settled = admitted.clone();
+        settled.retain(|address| renumbering.as_ref().is_none_or(|renumbering| renumbering.old != *address));
+        refusals.extend(self.admission.warnings(name, request, &settled));
+        refusals.extend(self.pool_warnings(&settled));
+
+        let addresses = self.without_conflicts(admitted, &mut refusals);
+        settled.retain(|address| addresses.contains(address));
         if addresses.is_empty() {
             unserved_reason = Some(self.no_address_reason(request, refusals.is_empty()));
         }
 
         let mut needs = ServiceNeeds::default();
-        let warnings = self.add_needs(&mut needs, name, request, &nodes, &addresses);
-        refusals.extend(warnings);
+        let effective_request = if on_nodes.is_empty() {
+            refusals.extend(self.add_needs(&mut needs, name, request, context.nodes, &addresses));
+            request.clone()
+        } else {
+            self.confine_to_ports(name, request, &mut refusals)
+        };
 
-        let remarks = self.remarks(context, &addresses, unserved_reason.as_ref());
+        let will_renumber = renumbering.as_ref().is_some_and(|renumbering| renumbering.new.is_ok());
+        let needs_address = will_renumber || self.needs_address(name, request, applicant, &addresses);
+        let is_down = addresses.is_empty() && !needs_address && request.dhcp_requests.is_empty();
+        let mut remarks = self.remarks(context, &addresses, unserved_reason.as_ref());
+        remarks.findings.extend(self.check_pool(context, &settled, renumbering));
+        remarks.findings.extend(self.check_ignored_input(name, is_down));
+        self.check_endpoints_on_nodes(context, on_nodes, &mut remarks);
+
+        let eligible = self.eligible(name, request, context.nodes, admitted);
+        let unannounced = self.unannounced(request, admitted, &claims);
         let interface = self.interface(context, addresses.first().copied());
         let is_bound = self.are_bound(&interface, &served);
         // Conflicts are detected while binding. Until then, the status must not make kube-proxy capture the traffic.
         let awaits_binding = !is_bound && served.iter().any(|address| !self.services.was_served(*address));
-        let status = self.status_state(request, &admitted, &addresses);
+        let status = self.status_state(name, request, admitted, &addresses);
 
         let verdict = ServiceVerdict {
             name: name.clone(),
-            request: request.clone(),
-            pool_request: pool_request.cloned(),
-            nodes,
+            request: effective_request,
+            pool_request: self.pooled.as_ref().and_then(|pooled| pooled.requests.get(name)).cloned(),
+            nodes: context.nodes.clone(),
             is_reason_cluster_wide: unserved_reason.as_ref().is_some_and(UnservedReason::is_cluster_wide),
             unserved_reason: unserved_reason.map(UnservedReason::into_reason),
             refusals,
-            evidence: Evidence { unannounced: self.unannounced(request, &admitted, &claims), joined },
+            evidence: Evidence { unannounced, joined: service.joined.clone(), on_nodes: on_nodes.as_slice().into() },
             is_status_wrong: status == StatusState::Outdated && !awaits_binding,
             is_served_here: !served.is_empty() && is_bound,
             has_local_endpoint: request.is_local && self.endpoints.is_serving_on(name, &self.host.node),
-            needs_address: self.needs_address(name, request, applicant, &addresses),
+            needs_address,
             awaits_cleanup: request.awaits_cleanup && self.config.pool.is_some(),
             addresses,
             interface,
@@ -150,6 +177,20 @@ impl ServiceCache {
         outside
             .map(|address| format!("{address} is in no IPAddressPool but stays assigned; add it to a pool"))
             .collect()
+    }
+
+    /// The address that has to follow the prefix of its pool. `applicant` is set if the pools are MetalLB's objects.
+    fn renumbering(
+        &self,
+        name: &ObjectName,
+        request: &ServiceRequest,
+        applicant: Option<Applicant<'_>>,
+    ) -> Option<Renumbering> {
+        let (namespace, _) = name.parts();
+        match self.pooled.as_ref().zip(applicant) {
+            Some((pooled, applicant)) => applicant.renumbering(&pooled.model),
+            None => self.admission.pool.renumbering(namespace, request),
+        }
     }
 
     /// Whether the allocator has to act. `applicant` is set if the pools are MetalLB's objects.
@@ -254,12 +295,16 @@ impl ServiceCache {
     /// Compares the status with `usable_addresses`: those of the `admitted_addresses` that no other host answers for.
     fn status_state(
         &self,
+        name: &ObjectName,
         request: &ServiceRequest,
         admitted_addresses: &[IpAddr],
         usable_addresses: &[IpAddr],
     ) -> StatusState {
         if !self.config.writes_status {
             return StatusState::Settled;
+        }
+        if self.has_revoked_node_address(name, request) {
+            return StatusState::Outdated;
         }
         // The host that answers may be another load balancer, whose status vipcast must not retract.
         let has_conflict = usable_addresses != admitted_addresses;
@@ -313,7 +358,7 @@ impl ServiceCache {
 
     /// Whether an address is reserved for a reason that other nodes may not know.
     fn is_reserved_locally(&self, address: IpAddr) -> bool {
-        if self.cluster_reservation(address).is_some() {
+        if self.cluster_reservation(address).is_some() || self.is_marked_on_node(address) {
             return false;
         }
         match self.reserved_by(address) {
@@ -352,11 +397,42 @@ impl ServiceCache {
             remarks.findings.push(service_error(code.clone(), name, reason));
         }
 
-        let outside_pool = self.outside_pool(service, addresses);
-        remarks.findings.extend(outside_pool.iter().map(|text| service_warning(OUTSIDE_POOL, name, text)));
         remarks.findings.extend(addresses.iter().filter_map(|address| self.check_subnet(service, *address)));
         remarks.findings.extend(self.check_preferred_nodes(name));
         remarks
+    }
+
+    /// Warns of the `settled` addresses that are outside the pools, and of one that cannot be renumbered.
+    fn check_pool(
+        &self,
+        service: ServiceContext<'_>,
+        settled: &[IpAddr],
+        renumbering: Option<Renumbering>,
+    ) -> Vec<Finding> {
+        let mut messages = self.outside_pool(service, settled);
+        if let Some(Renumbering { old, new: Err(obstacle) }) = renumbering {
+            messages.push(Renumbering::message(old, obstacle));
+        }
+        messages.iter().map(|text| service_warning(OUTSIDE_POOL, service.name, text)).collect()
+    }
+
+    fn check_ignored_input(&self, name: &ObjectName, is_down: bool) -> impl Iterator<Item = Finding> {
+        let severity = if is_down { Severity::Warning } else { Severity::Advice };
+        let messages = self.options.ignored.get(name).into_iter().flatten();
+        messages.map(move |text| from_message(severity, IGNORED_INPUT, Kind::Service.named(name), text))
+    }
+
+    /// Reports missing endpoints at the addresses of nodes. Only the diagnosis knows which node has each address.
+    fn check_endpoints_on_nodes(&self, service: ServiceContext<'_>, on_nodes: &[IpAddr], remarks: &mut Remarks) {
+        for &address in on_nodes {
+            let readiness = self.readiness(service.name, &[address]);
+            if let Some(UnservedReason::Everywhere(code, reason)) = self.obstacle(&readiness, service.request, address)
+            {
+                remarks.findings.push(service_error(code, service.name, &reason));
+            } else if service.request.is_local {
+                remarks.local_endpoints.push((address, readiness.nodes().clone()));
+            }
+        }
     }
 
     /// A message for each address that an edit of the pools has left outside them.

@@ -93,6 +93,7 @@ pub(in crate::controller) fn read(
             RequestedAddresses::Invalid
         }
     };
+    request.is_ipv6_allocated = addresses == RequestedAddresses::Any;
     let pool_request = PoolRequest {
         addresses,
         pool: annotation(object, REQUESTED_POOL).map(PoolId::from),

@@ -16,11 +16,11 @@ use crate::parts::service::{ADDRESSES, Service, ready_on};
 use crate::parts::vipcast::VipcastSpec;
 use crate::scenarios::TIMEOUT;
 use crate::scenarios::expect::{MAIN_SLICE, wait_warning};
-use crate::scenarios::preflight::inspect;
+use crate::scenarios::preflight::{Verdict, inspect};
 use crate::wait;
 
 /// One of these nodes allocates and places the addresses, and the other has to reach the same findings.
-const RUNNING_NODES: [u8; 2] = [1, 2];
+pub(super) const RUNNING_NODES: [u8; 2] = [1, 2];
 const EXCLUDE_LABEL: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
 
 /// ARP mode with a pool of one address.
@@ -36,7 +36,8 @@ pub(super) fn with_config_map(cluster: &mut Cluster) -> Result<()> {
     }
     let spec = lan_spec(cluster, 1)?.flag("servicesPool", POOL_NAME);
 
-    let first = create(&api, "first", &[])?;
+    let first = create(&api, "first", &[("kube-vip.io/macvlanName", "vip0")])?;
+    first.patch(&json!({"spec": {"externalIPs": ["10.77.0.78"]}}))?;
     first.wait_status(&["10.77.0.200"], TIMEOUT)?;
     let full = create(&api, "full", &[])?;
     let outside = create(&api, "outside", &[(ADDRESSES, "10.99.0.5")])?;
@@ -49,6 +50,15 @@ pub(super) fn with_config_map(cluster: &mut Cluster) -> Result<()> {
         (&tagged, "no node has eth9, the parent of its VLAN"),
     ];
     expect_reported(cluster, &spec, &expected)?;
+    expect_advice(
+        cluster,
+        &spec,
+        &first,
+        &["kube-vip.io/macvlanName has no effect", "10.77.0.78 in spec.externalIPs"],
+    )?;
+    first.patch(
+        &json!({"metadata": {"annotations": {"kube-vip.io/macvlanName": null}}, "spec": {"externalIPs": null}}),
+    )?;
     let pool_causes = ["strict-mode", "covers 10.77.0.128-10.77.0.143"];
     wait_causes(cluster, "pool", &pool_causes)?;
     for cause in pool_causes {
@@ -131,8 +141,27 @@ fn expect_reported(cluster: &Cluster, spec: &VipcastSpec, expected: &[(&Service,
     Ok(())
 }
 
+/// A working Service has these causes as advice: in Normal Events and in the status, while `check` passes it.
+fn expect_advice(cluster: &Cluster, spec: &VipcastSpec, service: &Service, causes: &[&str]) -> Result<()> {
+    wait::until(&format!("the advice {causes:?}"), TIMEOUT, || {
+        let events = service.events()?;
+        let status = status_document(cluster.site.node(1)?)?;
+        for cause in causes {
+            let has_event = events.iter().any(|event| event.starts_with(&format!("Normal Ignored: {cause}")));
+            ensure!(has_event, "the Events are {events:#?}");
+            let advice = status.items_at("/advice");
+            ensure!(advice.iter().any(|one| one.text_at("/cause").contains(cause)), "the advice is {advice:#?}");
+        }
+        Ok(())
+    })?;
+    let checks = inspect(cluster.site.node(1)?, spec)?.checks;
+    let check = checks.get(&format!("Service default/{}", service.name));
+    ensure!(check.is_some_and(|check| check.verdict == Verdict::Good), "check reports {check:?}");
+    Ok(())
+}
+
 /// Waits until each node has exactly these findings about objects of one kind.
-fn wait_causes(cluster: &Cluster, kind: &str, expected: &[&str]) -> Result<()> {
+pub(super) fn wait_causes(cluster: &Cluster, kind: &str, expected: &[&str]) -> Result<()> {
     wait::until(&format!("the findings {expected:?}"), TIMEOUT * 2, || {
         for number in RUNNING_NODES {
             let status = status_document(cluster.site.node(number)?)?;

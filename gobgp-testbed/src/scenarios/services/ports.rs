@@ -69,7 +69,7 @@ pub(super) fn ports(cluster: &mut Cluster) -> Result<()> {
 }
 
 /// Requests `/healthz` from vipcast's status port at this address.
-fn query_health(client: &Host, address: IpAddr) -> Result<String> {
+pub(super) fn query_health(client: &Host, address: IpAddr) -> Result<String> {
     let url = format!("http://{address}:{STATUS_PORT}/healthz");
     client.exec("curl", &["--silent", "--show-error", "--max-time", "1", &url])
 }

@@ -10,6 +10,7 @@ use serde_json::Value;
 use crate::base::annotations::INTERFACE;
 use crate::base::vip::ObjectName;
 use crate::commands::preflight::{Check, Verdict};
+use crate::controller::ipam::node_addresses::PORTS_ANNOTATION;
 use crate::controller::metallb::Object;
 use crate::controller::metallb::forecast::{self, Forecast, Outcome, Protocol, Rejection, Snapshot};
 use crate::integrations::kube::inventory::Inventory;
@@ -152,6 +153,14 @@ impl Comparison<'_> {
 
     fn check_rejection(&self, forecast: &Forecast, rejection: &Rejection) -> Option<Check> {
         let (cause, remedy) = match (rejection, &forecast.class) {
+            (Rejection::Refused(reason), _) if forecast.is_on_node && forecast.is_in_pool => {
+                let cause = reason.split_once("; ").map_or(reason.as_str(), |(cause, _)| cause);
+                let remedy = format!(
+                    "list the Service's ports in the annotation {PORTS_ANNOTATION} of its IPAddressPool, or give it \
+                     another address first"
+                );
+                (cause.to_owned(), remedy)
+            }
             (Rejection::Refused(reason), _) => (reason.clone(), "give the Service another address first".to_owned()),
             _ if !self.present.serves(forecast) => return None,
             (Rejection::OtherNamespace, _) => {
@@ -190,7 +199,7 @@ impl Comparison<'_> {
             let finding = format!("{INTERFACE} {} would apply; MetalLB ignores it", shortened(name));
             checks.push(Check::warning(subject(forecast), finding).remedy("remove the annotation"));
         }
-        if forecast.has_endpoints {
+        if forecast.has_endpoints && !forecast.is_on_node {
             checks.extend(self.check_nodes(forecast, Protocol::L2));
             checks.extend(self.check_nodes(forecast, Protocol::Bgp));
         }

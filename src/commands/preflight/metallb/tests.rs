@@ -14,6 +14,8 @@ struct Cluster {
     protocol: Protocol,
     advertisement: Value,
     peer: Value,
+    /// Those of the pool.
+    annotations: Value,
     nodes: Value,
     service: Value,
     endpoints: Value,
@@ -30,6 +32,7 @@ impl Cluster {
             protocol,
             advertisement: json!({}),
             peer: json!({"myASN": 1, "peerASN": 2, "peerAddress": "198.51.100.1"}),
+            annotations: json!({}),
             nodes: json!([{"metadata": {"name": "n1"}}, {"metadata": {"name": "n2"}}]),
             service: json!({
                 "metadata": {"name": "web", "namespace": "shop", "annotations": {"metallb.io/ip-allocated-from-pool": "p"}},
@@ -59,6 +62,10 @@ impl Cluster {
     }
 
     fn check(&self, flags: &[(&str, &str)]) -> Vec<String> {
+        self.checks(flags).iter().map(|check| format!("{}: {}", check.verdict, check.finding)).collect()
+    }
+
+    fn checks(&self, flags: &[(&str, &str)]) -> Vec<Check> {
         let flags = [&[("metallbNamespace", "lb"), ("nodeName", "laptop")], flags].concat().into_iter();
         let flags =
             flags.map(|(flag, text)| (*OPTIONS.iter().find(|spec| spec.flag == flag).unwrap(), text.to_owned()));
@@ -68,8 +75,8 @@ impl Cluster {
         let kind = if self.protocol == Protocol::L2 { Kind::L2Advertisement } else { Kind::BgpAdvertisement };
         let pool = json!({"addresses": ["192.0.2.0/29"]});
         for (kind, spec) in [(Kind::Pool, &pool), (kind, &self.advertisement), (Kind::Peer, &self.peer)] {
-            store
-                .apply(kind, WatchUpdate::New(after_handover(parse(json!({"metadata": {"name": "p"}, "spec": spec})))));
+            let object = json!({"metadata": {"name": "p", "annotations": self.annotations}, "spec": spec});
+            store.apply(kind, WatchUpdate::New(after_handover(parse(object))));
         }
         let metadata = json!({"name": "web-1", "namespace": "shop", "labels": {"kubernetes.io/service-name": "web"}});
         let slices = parse(json!([{"metadata": metadata, "addressType": "IPv4", "endpoints": self.endpoints}]));
@@ -78,7 +85,7 @@ impl Cluster {
 
         let checks = migration::compare(&config, config.services.as_ref().unwrap(), snapshot, &self.present);
         assert!(checks.iter().all(|check| check.verdict == Verdict::Good || check.remedy.is_some()));
-        checks.iter().map(|check| format!("{}: {}", check.verdict, check.finding)).collect()
+        checks
     }
 }
 
@@ -91,6 +98,21 @@ fn excluding_every_node_is_an_error_without_further_evidence() {
         cluster.exclude(1);
         assert_eq!(cluster.check(&[]), [format!("ERROR: 192.0.2.1 would be {verb} by no node: on n1, n2, {EXCLUDED}")]);
         assert_eq!(cluster.check(&[IGNORE_LABEL]), [KEPT]);
+    }
+}
+
+#[test]
+fn a_nodes_address_needs_its_ports_in_the_pool() {
+    for protocol in [Protocol::L2, Protocol::Bgp] {
+        let mut cluster = Cluster::new(protocol);
+        cluster.nodes[1]["status"] = json!({"addresses": [{"type": "InternalIP", "address": "192.0.2.1"}]});
+        cluster.report("web", "n1");
+        assert_eq!(cluster.check(&[]), ["ERROR: 192.0.2.1 would not be served: 192.0.2.1 belongs to a node"]);
+        assert!(cluster.checks(&[])[0].remedy.as_ref().unwrap().contains(PORTS_ANNOTATION));
+        cluster.annotations = json!({PORTS_ANNOTATION: "443"});
+        assert!(cluster.check(&[])[0].ends_with("IPAddressPool p does not list port 80"));
+        cluster.annotations = json!({PORTS_ANNOTATION: "80,443"});
+        assert_eq!(cluster.check(&[]), [KEPT.replace("1 announced", "0 announced")]);
     }
 }
 
@@ -162,9 +184,7 @@ fn an_unmanaged_service_is_an_error_only_if_it_is_metallbs() {
 
 #[test]
 fn a_reserved_address_is_an_error() {
-    let error = |owner| {
-        [format!("ERROR: 192.0.2.1 would not be served: 192.0.2.1 belongs to {owner}; choose a different address")]
-    };
+    let error = |owner| [format!("ERROR: 192.0.2.1 would not be served: 192.0.2.1 belongs to {owner}")];
     let mut cluster = Cluster::new(Protocol::L2);
     cluster.nodes[1]["status"] = json!({"addresses": [{"type": "InternalIP", "address": "192.0.2.2"}]});
     assert_eq!(cluster.check(&[]), [KEPT]);
@@ -173,7 +193,7 @@ fn a_reserved_address_is_an_error() {
 
     let mut cluster = Cluster::new(Protocol::L2);
     cluster.peer["peerAddress"] = "192.0.2.1".into();
-    assert_eq!(cluster.check(&[]), error("a router"));
+    assert_eq!(cluster.check(&[]), error("a router; choose a different address"));
 }
 
 #[test]

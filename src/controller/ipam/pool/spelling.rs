@@ -1,11 +1,12 @@
 //! Names the entries of the pool ConfigMap that were probably meant for vipcast, but do not work as intended.
 
 use super::{
-    ALLOW_SHARE, CIDR, GLOBAL, INTERFACE, InvalidRange, Pool, PoolError, RANGE, SEARCH_ORDER, SKIP_ENDS, STRICT,
-    entries, is_pool_key,
+    ALLOW_SHARE, CIDR, GLOBAL, INTERFACE, InvalidRange, NODE_PORTS, Pool, PoolError, RANGE, RENUMBER, SEARCH_ORDER,
+    SKIP_ENDS, STRICT, entries, is_pool_key,
 };
 use crate::base::findings::{Finding, Kind, Severity};
 use crate::controller::findings::{INVALID_OBJECT, POOL_MISSING, from_message, similar};
+use crate::controller::ipam::node_addresses::ports_warning;
 use crate::controller::model::host_bits_warning;
 use crate::controller::request::spelling::MAX_TYPO_DISTANCE;
 use crate::settings::{PoolName, distance, shortened};
@@ -14,8 +15,14 @@ use crate::settings::{PoolName, distance, shortened};
 const GLOBAL_SETTINGS: [(&str, &[&str]); 3] =
     [(STRICT, ANY_VALUE), (SEARCH_ORDER, &["asc", "desc"]), (SKIP_ENDS, BOOLEANS)];
 /// The keys that end in a namespace or in `global`, with their valid values.
-const NAMESPACED_SETTINGS: [(&str, &[&str]); 4] =
-    [(CIDR, ANY_VALUE), (RANGE, ANY_VALUE), (INTERFACE, ANY_VALUE), (ALLOW_SHARE, BOOLEANS)];
+const NAMESPACED_SETTINGS: [(&str, &[&str]); 6] = [
+    (CIDR, ANY_VALUE),
+    (RANGE, ANY_VALUE),
+    (INTERFACE, ANY_VALUE),
+    (ALLOW_SHARE, BOOLEANS),
+    (NODE_PORTS, ANY_VALUE),
+    (RENUMBER, BOOLEANS),
+];
 const ANY_VALUE: &[&str] = &[];
 const BOOLEANS: &[&str] = &["true", "false"];
 /// Bounds the Events that the ConfigMap causes.
@@ -102,6 +109,9 @@ fn entry_warning(stored: &str, value: &str) -> Option<String> {
     if key == STRICT && ["", "0", "no", "off", "disabled"].contains(&value.to_lowercase().as_str()) {
         return Some(format!("pool key {stored}: {value:?} turns strict mode on; expected true or false"));
     }
+    if key.starts_with(NODE_PORTS) {
+        return ports_warning(value).map(|warning| format!("pool key {stored}: {warning}"));
+    }
     if values.is_empty() || values.iter().any(|valid| valid.eq_ignore_ascii_case(value)) {
         return None;
     }
@@ -153,7 +163,8 @@ fn intended_key(key: &str) -> Option<String> {
             "order" => return Some(SEARCH_ORDER.to_owned()),
             "skip" => return Some(SKIP_ENDS.to_owned()),
             "share" | "sharing" => return Some(format!("{ALLOW_SHARE}-{GLOBAL}")),
-            CIDR | RANGE | INTERFACE => return Some(format!("{word}-{GLOBAL}")),
+            "ports" => return Some(format!("{NODE_PORTS}-{GLOBAL}")),
+            CIDR | RANGE | INTERFACE | RENUMBER => return Some(format!("{word}-{GLOBAL}")),
             "addresses" => return Some(format!("{RANGE}-{GLOBAL}")),
             _ => {}
         }
@@ -186,6 +197,9 @@ mod tests {
             ("cird-my-shop", "cidr-my-shop"),
             ("allow-share", "allow-share-global"),
             ("allowshare-shop", "allow-share-shop"),
+            ("node-address-ports", "node-address-ports-global"),
+            ("node-ports-global", "node-address-ports-global"),
+            ("renumber", "renumber-global"),
         ] {
             assert_eq!(intended_key(key).as_deref(), Some(expected), "{key}");
         }
@@ -204,6 +218,9 @@ mod tests {
             ("cidr-a", "# lan\r10.77.0.200/24\r", "10.77.0.200/24 covers"),
             ("cidr-a", "10.1.0.200-220", "is not a valid range"),
             ("range-a", "10.1.0.1-10.1.0.9", "cidr-global takes precedence"),
+            ("node-address-ports-global", "80,https", "\"https\" is no port number"),
+            ("node-address-ports-a", "1-1024", "\"1-1024\" is no port number"),
+            ("renumber-global", "yes", "\"yes\" is invalid"),
             ("strict", "off", "turns strict mode on"),
         ] {
             let found = causes(&[("cidr-global", "10.0.0.0/24"), (key, value)]);

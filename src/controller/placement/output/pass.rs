@@ -93,6 +93,7 @@ impl RenderPass<'_> {
             output.desired.leases.put(lease, eligible.cloned());
         }
         output.desired.reserved = desired.reserved.clone();
+        output.desired.node_addresses = desired.node_addresses.clone();
         output.desired.is_incomplete = desired.is_incomplete;
 
         if *self.inventory != output.inventory {

@@ -75,6 +75,10 @@ fn any_service() -> impl Strategy<Value = ServiceObject> {
                 let kinds = texts.iter().map(|address| format!("joined.vipcast.io/{address}"));
                 service.status.conditions.extend(kinds.map(|kind| crate::controller::StatusCondition { kind }));
             }
+            2 | 9 => {
+                let kinds = texts.iter().map(|address| format!("node.vipcast.io/{address}"));
+                service.status.conditions.extend(kinds.map(|kind| crate::controller::StatusCondition { kind }));
+            }
             7 => service.spec.cluster_ips = vec![ip(number + 1).to_string()],
             8 => service.spec.load_balancer_class = Some("other".to_owned()),
             _ => {}
@@ -147,7 +151,11 @@ fn apply(cache: &mut ServiceCache, host: &mut HostState, step: Step) {
         }
         Step::Host(part, last) => change_host(host, part, last),
         Step::Strict(is_strict) => {
-            let data = [("strict", is_strict.to_string()), ("range-global", "10.0.0.1-10.0.0.5".to_owned())];
+            let data = [
+                ("strict", is_strict.to_string()),
+                ("range-global", "10.0.0.1-10.0.0.5".to_owned()),
+                ("node-address-ports-global", "80,81".to_owned()),
+            ];
             cache.set_pool(&Pool::new(data.into_iter().map(|(key, text)| (key.to_owned(), text)).collect()));
         }
         Step::Model(number) => cache.set_pools(&pool_objects::numbered_model(number)),

@@ -1,0 +1,46 @@
+//! Describes the input of a Service that other programs act on, and vipcast does not.
+
+use std::net::IpAddr;
+
+use super::pooled::{PoolRequest, RequestedAddresses};
+use super::{AddressSource, ServiceObject, ServiceRequest};
+use crate::base::annotations::{ADDRESSES, Kind, REQUESTED_ADDRESSES, TABLE};
+use crate::controller::ipam::record::Record;
+
+/// A message for each ignored input. `pool_request` is set if the pools are MetalLB's objects.
+pub(in crate::controller) fn ignored_input(
+    object: &ServiceObject,
+    external_ips: &[IpAddr],
+    request: &ServiceRequest,
+    pool_request: Option<&PoolRequest>,
+) -> Vec<String> {
+    let mut messages = Vec::new();
+    if request.address_source == AddressSource::Withdrawn {
+        return messages;
+    }
+    for &(key, kind) in TABLE {
+        if let Kind::Ignored(explanation) = kind
+            && object.annotation(key).is_some_and(|text| text != "false")
+        {
+            messages.push(format!("{key} has no effect: {explanation}"));
+        }
+    }
+
+    // An owner who also requests an address knows that the two differ.
+    if !requests_address(object, request, pool_request)
+        && let Some(address) = external_ips.iter().find(|address| !request.addresses.contains(address))
+    {
+        let key = if pool_request.is_some() { REQUESTED_ADDRESSES } else { ADDRESSES };
+        messages.push(format!("{address} in spec.externalIPs is not announced; request it in the annotation {key}"));
+    }
+    messages
+}
+
+/// Whether the owner of a Service has chosen any address.
+fn requests_address(object: &ServiceObject, request: &ServiceRequest, pool_request: Option<&PoolRequest>) -> bool {
+    if let Some(pool_request) = pool_request {
+        return pool_request.addresses != RequestedAddresses::Any;
+    }
+    let is_allocated = Record::of(object).is_some_and(|record| record.pinned.is_none());
+    request.address_source == AddressSource::Explicit && !is_allocated
+}
