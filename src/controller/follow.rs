@@ -36,6 +36,8 @@ use crate::protocols::dns;
 const BATCH_INTERVAL: Duration = Duration::from_millis(20);
 /// The time from a list until its memory is released. By then other tasks have processed the result.
 const RELEASE_DELAY: Duration = Duration::from_secs(3);
+/// This many events free about as much memory as a list, for example while all statuses are written.
+const EVENTS_PER_RELEASE: usize = 500;
 /// Capacity of the update queue. The watches block when it is full.
 const QUEUE_DEPTH: usize = 256;
 
@@ -67,6 +69,7 @@ pub(crate) async fn run_reconciler(
     let mut published_at = now();
     let mut reconcile_at = Some(now());
     let mut release_at = None;
+    let mut events_since_release = 0;
 
     services.admission.awaits_pool = pools.is_some();
     // Without pools, a source that never changes takes their place in the loop.
@@ -82,7 +85,8 @@ pub(crate) async fn run_reconciler(
                 if let Update::Services(event) = &update {
                     metrics.count_event(event);
                 }
-                if release_at.is_none() && update.is_list() {
+                events_since_release += 1;
+                if release_at.is_none() && (update.is_list() || events_since_release >= EVENTS_PER_RELEASE) {
                     release_at = Some(now() + RELEASE_DELAY);
                 }
                 apply_update(&mut services, update);
@@ -102,6 +106,7 @@ pub(crate) async fn run_reconciler(
             }
             () = release_timer.until(release_at) => {
                 release_at = None;
+                events_since_release = 0;
                 memory::release();
             }
             () = timer.until(reconcile_at) => {
