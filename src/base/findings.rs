@@ -28,6 +28,9 @@ pub(crate) struct Finding {
     /// A shell command that applies the remedy.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) command: Option<String>,
+    /// The code of a finding of the same node that explains this one, if that finding exists.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) caused_by: Option<Code>,
 }
 
 /// How much a finding matters. The more severe value sorts first.
@@ -81,7 +84,7 @@ impl Finding {
         cause: impl Into<String>,
         remedy: impl Into<String>,
     ) -> Self {
-        Self { severity, object, code, cause: cause.into(), remedy: remedy.into(), command: None }
+        Self { severity, object, code, cause: cause.into(), remedy: remedy.into(), command: None, caused_by: None }
     }
 
     pub(crate) fn error(code: Code, object: Object, cause: impl Into<String>, remedy: impl Into<String>) -> Self {
@@ -94,6 +97,10 @@ impl Finding {
 
     pub(crate) fn with_command(self, command: impl Into<String>) -> Self {
         Self { command: Some(command.into()), ..self }
+    }
+
+    pub(crate) fn caused_by(self, code: Option<Code>) -> Self {
+        Self { caused_by: code, ..self }
     }
 
     pub(crate) fn is_advice(&self) -> bool {
@@ -152,6 +159,17 @@ impl fmt::Display for Object {
 impl fmt::Display for Finding {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}: {}", self.object, self.message())
+    }
+}
+
+/// Lists the first few items, and counts the rest.
+pub(crate) fn summarize(items: impl IntoIterator<Item = impl fmt::Display>) -> String {
+    const MAX_SHOWN: usize = 3;
+    let mut items = items.into_iter();
+    let shown: Vec<String> = items.by_ref().take(MAX_SHOWN).map(|item| item.to_string()).collect();
+    match items.count() {
+        0 => shown.join(", "),
+        hidden => format!("{} and {hidden} more", shown.join(", ")),
     }
 }
 

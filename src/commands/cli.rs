@@ -24,7 +24,7 @@ use crate::daemon::{app, telemetry};
 use crate::settings::{Checked, Config, ConfigErrors, Finding, RuntimeInputs, describe_outages, schema};
 
 use args::{Action, CheckFlags, DaemonArgs, Flags};
-use control::{Caller, ConnectionWait, ControlRequest, Outcome};
+use control::{Caller, ControlRequest, DrainFlags, Outcome};
 use invocation::{Invocation, environment};
 use manifest::{Manifest, ManifestRequest};
 
@@ -45,12 +45,15 @@ pub fn main() -> ExitCode {
         Action::Check(args, flags) => run_preflight(args_to_check(args), flags),
         Action::Manifest(request, flags) => print_manifest(request, flags),
         Action::Cluster(request) => cluster::run(request),
-        Action::Control(request, wait) => run_control(&request, wait),
+        Action::Control(request, flags) => run_control(&request, flags),
     }
 }
 
-fn run_control(request: &ControlRequest, wait: Option<ConnectionWait>) -> ExitCode {
+fn run_control(request: &ControlRequest, DrainFlags { wait, is_forced }: DrainFlags) -> ExitCode {
     let caller = Caller { socket_variable: socket_variable(), is_in_image: is_in_image() };
+    if !is_forced && let Err(error) = control::check_drain(request, &caller) {
+        return fail(error);
+    }
     let Outcome { text, notes, errors } = match control::send(request, &caller) {
         Ok(outcome) => outcome,
         Err(error) => return fail(error),

@@ -92,7 +92,8 @@ impl Check {
     fn from_finding(findings::Finding { severity, object, cause, remedy, command, .. }: findings::Finding) -> Self {
         let verdict = match severity {
             Severity::Error => Verdict::Wrong,
-            Severity::Warning | Severity::Advice => Verdict::Warning,
+            Severity::Warning => Verdict::Warning,
+            Severity::Advice => Verdict::Good,
         };
         Self { check: object.to_string(), verdict, finding: cause, remedy: Some(remedy), command }
     }
@@ -183,13 +184,16 @@ async fn run_all_checks(config: &Config) -> Vec<Check> {
         Ok((_, links)) => links.get(),
         Err(error) => return vec![Check::fail("this host", format!("failed to {error}"))],
     };
-    let mut checks = host::run_checks(config, &links);
-    checks.extend(vips::run_checks(config, &links).await);
+    // The addresses, ports and sessions of a running instance are no conflict.
+    let running = host::running_instance(config);
+    let running = running.as_ref();
+    let mut checks = host::run_checks(config, &links, running);
+    checks.extend(vips::run_checks(config, &links, running).await);
     // The LAN check needs the state of the lease, but the API results are listed last.
     let api = api::run_checks(config).await;
-    checks.extend(lan::run_checks(config, api.lease_state).await);
+    checks.extend(lan::run_checks(config, &links, api.lease_state).await);
     checks.extend(metal::run_checks(config).await);
-    checks.extend(peers::run_checks(config).await);
+    checks.extend(peers::run_checks(config, running).await);
     checks.extend(api.checks);
     checks
 }

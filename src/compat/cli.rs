@@ -7,6 +7,7 @@ use std::ffi::OsString;
 
 pub use crate::commands::cli::args::CheckFlags as CheckForm;
 use crate::commands::cli::args::{self, Action};
+use crate::commands::cli::control::DrainFlags;
 pub use crate::commands::cli::control::{ControlRequest as Ask, Operation as What};
 pub use crate::commands::cli::main;
 use crate::commands::cli::manifest::{ManifestKind, ManifestRequest};
@@ -68,9 +69,9 @@ pub fn parse(arguments: impl IntoIterator<Item = OsString>) -> Result<Request, S
         Action::Schema => Ok(Request::Schema),
         Action::Run(daemon) => Ok(Request::Run(daemon.command, daemon.flags)),
         Action::Check(daemon, check) => Ok(Request::Check(daemon.flags, check)),
-        Action::Control(request, None) => Ok(Request::Ask(request)),
-        Action::Control(_, Some(_)) => {
-            Err("error: `drain --wait` is available only in the vipcast program\n".to_owned())
+        Action::Control(request, flags) if flags == DrainFlags::default() => Ok(Request::Ask(request)),
+        Action::Control(..) => {
+            Err("error: `drain --wait` and `drain --force` are available only in the vipcast program\n".to_owned())
         }
         Action::Manifest(request, flags) => Ok(Request::Manifest(Wanted::from_internal(request), flags)),
         Action::Cluster(_) => Err("error: `status --cluster` is available only in the vipcast program\n".to_owned()),

@@ -2,24 +2,32 @@
 //!
 //! The controller adds the findings about Services and pools.
 
+pub(crate) mod agreement;
+pub(crate) mod api_server;
+pub(crate) mod catalog;
 pub(crate) mod cilium;
+mod detection;
 pub(crate) mod host;
+mod lasting;
 pub(crate) mod network;
 pub(crate) mod permissions;
 pub(crate) mod state;
 
 use std::convert::Infallible;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
+use self::agreement::AgreementCheck;
+use self::detection::DetectionCheck;
 use crate::base::clock::now;
 use crate::base::findings::{Finding, Findings, Publisher, Severity};
 use crate::base::publish;
 use crate::base::tasks::Tasks;
-use crate::daemon::status::snapshot::Sources;
+use crate::daemon::status::snapshot::{Sources, has_no_api_server};
 use crate::host::net::Links;
 use crate::integrations::kube::Endpoints;
 use crate::ownership::election::initial_holdover;
@@ -34,6 +42,8 @@ const STATE_INTERVAL: Duration = Duration::from_secs(3);
 /// How often files and sysctls are read, while they have no finding and while they have one.
 const HOST_INTERVAL: Duration = Duration::from_secs(60);
 const HOST_RETRY_INTERVAL: Duration = Duration::from_secs(5);
+/// How often the API server's certificate is read, while it has no finding. With one, [`HOST_INTERVAL`] applies.
+const CERTIFICATE_INTERVAL: Duration = Duration::from_secs(600);
 /// How often the permissions are reviewed, by the last result. Each review takes one request per verb.
 const REVIEW_INTERVAL: Duration = Duration::from_secs(3600);
 const REVIEW_INTERVAL_AFTER_WARNING: Duration = Duration::from_secs(300);
@@ -54,6 +64,7 @@ pub(crate) struct Checks {
 impl Checks {
     pub(crate) fn start(self, tasks: &mut Tasks, api: Option<Endpoints>) {
         Publisher::new(&self.list).set(host::check_process(&self.config.get()).collect());
+        tasks.spawn("API server checks", self.clone().follow_api_server(api.clone()));
         if let Some(api) = api {
             tasks.spawn("Cilium checks", cilium::follow(self.clone(), api.clone()));
             tasks.spawn("permission checks", self.clone().follow_permissions(api));
@@ -66,6 +77,8 @@ impl Checks {
         let mut publisher = Publisher::new(&self.list);
         let mut routes = Publisher::new(&self.list);
         let mut peers = Arc::default();
+        let mut agreement = AgreementCheck::new();
+        let mut detection = DetectionCheck::new();
         loop {
             let sources = &mut self.sources;
             // A dual-stack cluster has many routes that one of its sessions does not carry.
@@ -81,6 +94,8 @@ impl Checks {
                     findings.extend(state::check_initial_holdover(&snapshot, &member.survey().get()));
                 }
             }
+            findings.extend(agreement.check(now(), &self.config.get().node_name, &sources.candidate_settings.get()));
+            findings.extend(detection.check(now(), &snapshot, &sources.evidence.get()));
             drop(snapshot);
             if let Some(hooks) = &sources.hooks {
                 findings.extend(state::check_hooks(&hooks.get()));
@@ -151,6 +166,34 @@ impl Checks {
         let port = VipPort::new(config, publish::constant(config.vip_addresses()))?;
         let Reachability::NeedsForwarding(vip) = port.reachability().await else { return None };
         Some(host::api_port_closed(&url, vip))
+    }
+
+    async fn follow_api_server(mut self, api: Option<Endpoints>) -> Infallible {
+        let mut publisher = Publisher::new(&self.list);
+        loop {
+            // The first election and the discovery of the servers go first.
+            sleep(STATE_INTERVAL).await;
+            let config = self.config.get_and_update();
+            let health = self.sources.health.get();
+            let finding = if health.state == HealthState::Good {
+                api_server::check_certificate(&config).await
+            } else if has_no_api_server(&health) {
+                let servers = api.iter().flat_map(Endpoints::servers);
+                let ports = servers.filter_map(|server| server.parse().ok()).map(|server: SocketAddr| server.port());
+                api_server::check_port(&config, ports.collect()).await
+            } else {
+                None
+            };
+            let is_settled = health.state == HealthState::Good && finding.as_ref().is_none_or(Finding::is_advice);
+            publisher.set(finding.into_iter().collect());
+
+            let state_changed = async { self.sources.health.wait_for(|new| new.state != health.state).await.is_ok() };
+            tokio::select! {
+                true = state_changed => {}
+                Ok(()) = self.config.changed() => {}
+                () = sleep(if is_settled { CERTIFICATE_INTERVAL } else { HOST_INTERVAL }) => {}
+            }
+        }
     }
 
     async fn follow_permissions(self, api: Endpoints) -> Infallible {

@@ -1,5 +1,6 @@
 //! One snapshot of the node and its renderings: JSON, table, web page, metrics, Kubernetes Events and Node labels.
 
+pub(crate) mod causes;
 pub(crate) mod document;
 pub(crate) mod events;
 pub(crate) mod failover;

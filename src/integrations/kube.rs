@@ -40,6 +40,7 @@ pub use follow::{Selector, WATCH_IDLE_TIMEOUT, WatchScope, WatchUpdate, Watcher}
 pub use health_check::ProbeError;
 pub(crate) use health_check::{HttpProber, ProbeTarget};
 pub use route::Route;
+pub(crate) use validity::locate;
 pub use validity::{Validity, validity};
 
 pub(crate) use super::http::Vips;

@@ -10,6 +10,8 @@
 
 pub(crate) mod access;
 #[cfg(feature = "daemon")]
+pub(crate) mod agreement;
+#[cfg(feature = "daemon")]
 mod candidacy;
 pub(crate) mod candidates;
 #[cfg(feature = "daemon")]

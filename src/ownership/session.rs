@@ -305,6 +305,7 @@ impl Session {
         // The guard gives a reason only if the record names no successors. The caller's is then the real cause.
         if protection.reason.is_some() && obstacle.is_some() {
             protection.reason = obstacle;
+            protection.unanswered.clear();
         }
         protection
     }

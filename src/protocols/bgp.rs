@@ -31,6 +31,8 @@ mod listener;
 #[cfg(feature = "daemon")]
 mod mismatch;
 #[cfg(feature = "daemon")]
+mod obstacle;
+#[cfg(feature = "daemon")]
 mod other_speaker;
 #[cfg(feature = "daemon")]
 mod peer;
@@ -63,6 +65,8 @@ pub use adj_out::Advertised;
 pub use error::Error;
 #[cfg(feature = "daemon")]
 pub(crate) use mismatch::Mismatch;
+#[cfg(feature = "daemon")]
+pub(crate) use obstacle::Obstacle;
 #[cfg(feature = "daemon")]
 pub use peer::{Direction, StatusMessage};
 #[cfg(feature = "daemon")]

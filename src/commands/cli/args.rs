@@ -13,6 +13,7 @@ use super::completion::{self, Shell};
 use super::control::{self, ControlRequest};
 use super::manifest::{self, ManifestRequest, crds, viewer};
 use crate::base::text::escape;
+use crate::daemon::checks::catalog;
 use crate::settings::options::{ARP_TAKE, Kind, OPTIONS, SINGLE_NODE, Spec};
 use crate::settings::{Command, Finding, compatibility, distance, reference};
 
@@ -65,7 +66,7 @@ pub(crate) enum Action {
     /// Validate the configuration and run the preflight checks.
     Check(DaemonArgs, CheckFlags),
     /// Send a request to the running daemon.
-    Control(ControlRequest, Option<control::ConnectionWait>),
+    Control(ControlRequest, control::DrainFlags),
     /// Query all nodes.
     Cluster(ClusterRequest),
     Manifest(ManifestRequest, Flags),
@@ -156,7 +157,7 @@ fn select_action(matches: &ArgMatches) -> Action {
         return Action::Cluster(request);
     }
     if let Some(request) = control::request(matches) {
-        return Action::Control(request, control::connection_wait(matches));
+        return Action::Control(request, control::drain_flags(matches));
     }
 
     match matches.subcommand() {
@@ -205,6 +206,7 @@ fn manifest_action(name: &str, global: &ArgMatches, sub_matches: &ArgMatches) ->
 fn reference_page(sub_matches: &ArgMatches) -> String {
     match sub_matches.get_one::<String>(PAGE).map(String::as_str) {
         Some("compatibility") => compatibility(),
+        Some("troubleshooting") => catalog::troubleshooting(),
         Some(_) | None => reference(),
     }
 }
@@ -235,7 +237,9 @@ fn daemon_command(name: &'static str, about: &'static str) -> Clap {
 
 /// The whole program. As in kube-vip, the flags of the daemon may also precede the subcommand.
 fn command() -> Clap {
-    let page = Arg::new(PAGE).value_parser(["configuration", "compatibility"]).default_value("configuration");
+    let page = Arg::new(PAGE)
+        .value_parser(["configuration", "compatibility", "troubleshooting"])
+        .default_value("configuration");
     let shell = Arg::new(SHELL).value_parser(clap::value_parser!(Shell)).required(true);
     Clap::new("vipcast")
         .about("Virtual IPs for bare-metal Kubernetes, using BGP or ARP")

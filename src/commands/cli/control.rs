@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use clap::{Arg, ArgAction, ArgMatches, Command as Clap};
 
-pub(super) use self::run::{Caller, Outcome, send, wait_for_connections};
+pub(super) use self::run::{Caller, Outcome, check_drain, send, wait_for_connections};
 use crate::settings::options::CONTROL_SOCKET;
 
 /// The names of the subcommands.
@@ -24,6 +24,7 @@ pub(super) const READY: &str = "ready";
 const PERSISTENT: &str = "persistent";
 const TIMEOUT: &str = "timeout";
 const WAIT: &str = "wait";
+const FORCE: &str = "force";
 /// The footer of each help text.
 const EXIT_STATUS_HELP: &str = "Exit status: 0 on success, 1 if the daemon is unreachable or the request fails.";
 
@@ -98,11 +99,16 @@ fn drain_command() -> Clap {
     let wait = Arg::new(WAIT).long(WAIT).action(ArgAction::SetTrue).help(
         "then wait until the open connections of Services have ended; an explicit --timeout limits this wait too",
     );
+    let force = Arg::new(FORCE)
+        .long(FORCE)
+        .action(ArgAction::SetTrue)
+        .help("drain although the settings of another node differ so that an address would be lost");
     Clap::new("drain").about("Move all VIPs off this node and wait for completion").args([
         socket_arg(),
         persistent,
         timeout,
         wait,
+        force,
     ])
 }
 
@@ -136,13 +142,25 @@ pub(super) fn request(global: &ArgMatches) -> Option<ControlRequest> {
     Some(ControlRequest { socket: socket.map(PathBuf::from), what: operation })
 }
 
+/// The flags of `drain` that are no part of its request.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct DrainFlags {
+    pub(super) wait: Option<ConnectionWait>,
+    pub(super) is_forced: bool,
+}
+
+pub(super) fn drain_flags(global: &ArgMatches) -> DrainFlags {
+    let is_forced = global.subcommand_matches("drain").is_some_and(|matches| matches.get_flag(FORCE));
+    DrainFlags { wait: connection_wait(global), is_forced }
+}
+
 /// The wait that `drain --wait` adds to its request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ConnectionWait {
     timeout: Option<Duration>,
 }
 
-pub(super) fn connection_wait(global: &ArgMatches) -> Option<ConnectionWait> {
+fn connection_wait(global: &ArgMatches) -> Option<ConnectionWait> {
     let matches = global.subcommand_matches("drain").filter(|matches| matches.get_flag(WAIT))?;
     let is_explicit = matches.value_source(TIMEOUT) == Some(clap::parser::ValueSource::CommandLine);
     let seconds = matches.get_one::<u32>(TIMEOUT).filter(|_| is_explicit);

@@ -80,7 +80,7 @@ impl Service {
 
     /// Whether it is meant for vipcast or kube-vip rather than for another load balancer.
     pub(super) fn is_ours(&self) -> bool {
-        if self.text("/metadata/annotations/kube-vip.io~1ignore") == Some("true") {
+        if self.is_ignored() {
             return false;
         }
         match self.text("/spec/loadBalancerClass") {
@@ -88,6 +88,20 @@ impl Service {
             // Without a class, any load balancer may serve it, so only kube-vip's annotation shows that it is ours.
             None => self.address_annotation().is_some(),
         }
+    }
+
+    /// Whether any load balancer has given it an address or a host name.
+    pub(super) fn has_ingress(&self) -> bool {
+        self.0.pointer("/status/loadBalancer/ingress/0").is_some()
+    }
+
+    /// Whether it has no class, so that any load balancer may serve it.
+    pub(super) fn is_unclassified(&self) -> bool {
+        self.text("/spec/loadBalancerClass").is_none() && !self.is_ignored()
+    }
+
+    fn is_ignored(&self) -> bool {
+        self.text("/metadata/annotations/kube-vip.io~1ignore") == Some("true")
     }
 
     /// The addresses that it requests or has.

@@ -2,6 +2,7 @@
 //!
 //! [`vips`] builds the rows of the VIPs.
 
+mod sentences;
 mod vips;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,11 +17,13 @@ use super::data::{ClusterData, NodeResponse, Service, statuses};
 use super::discovery::Instance;
 use super::nodes::NodeError;
 use super::pools::{self, Usage};
-use crate::base::findings::Finding;
+use crate::base::findings::{Code, Finding, Kind, summarize};
 use crate::daemon::status::document::{self, NodeStatus, VERSION};
 use crate::daemon::status::timestamps::Utc;
 use crate::ownership::election::candidates::LEASE;
 use crate::settings::options::LEASE_NAME;
+
+const SERVICES_NOT_SERVED: Code = Code::new("services_not_served");
 
 /// A process whose Lease is this old has stopped, so it owns nothing. It allows for the workstation's clock skew.
 const STOPPED_SECONDS: i64 = 300;
@@ -35,6 +38,8 @@ pub(crate) struct Overview {
     pub(super) leases: Vec<Election>,
     /// Control-plane VIPs first.
     pub(super) vips: Vec<Vip>,
+    /// The Services that have no address because no process serves Services.
+    pub(super) pending_services: BTreeSet<String>,
     pub(super) nodes: Vec<Node>,
     pub(super) pools: Vec<Usage>,
     /// What could not be read.
@@ -54,6 +59,14 @@ impl Overview {
         let unreachable_names = unreachable.map(|node| node.node.as_str()).collect();
         let vips = vip_rows(cluster, &unreachable_names);
 
+        // An unreachable process may be the one for Services.
+        let pending_services = if unreachable_names.is_empty() { pending_services(cluster) } else { BTreeSet::new() };
+        let mut findings = merge_findings(&cluster.responses);
+        if !pending_services.is_empty() {
+            findings.push(SharedFinding { finding: services_not_served(&pending_services), nodes: BTreeSet::new() });
+            findings.sort_by_key(|shared| shared.finding.severity);
+        }
+
         let used_addresses = cluster.services.iter().flat_map(Service::addresses).collect();
         let config_map_rows =
             cluster.pools.iter().flat_map(|(name, data)| pools::config_map_usage(name, data, &used_addresses));
@@ -61,7 +74,8 @@ impl Overview {
         Self {
             version: VERSION,
             time: Utc(wall).to_string(),
-            findings: merge_findings(&cluster.responses),
+            findings,
+            pending_services,
             leases: elections(&cluster.leases, now),
             vips,
             nodes,
@@ -202,6 +216,21 @@ fn merge_findings(responses: &[NodeResponse]) -> Vec<SharedFinding> {
         }
     }
     nodes.into_iter().map(|(finding, nodes)| SharedFinding { finding: finding.clone(), nodes }).collect()
+}
+
+/// The Services that wait for a load balancer, if no process serves Services and nothing shows that another program does.
+fn pending_services(cluster: &ClusterData) -> BTreeSet<String> {
+    let is_ignored = statuses(&cluster.responses).all(|status| status.ignores_services);
+    let has_other_balancer = cluster.services.iter().any(|service| service.is_unclassified() && service.has_ingress());
+    let is_waiting = |service: &&Service| service.is_ours() || (service.is_unclassified() && !has_other_balancer);
+    let pending = cluster.services.iter().filter(|service| is_ignored && !service.has_ingress());
+    pending.filter(is_waiting).map(Service::name).collect()
+}
+
+fn services_not_served(pending: &BTreeSet<String>) -> Finding {
+    let cause = format!("no vipcast process serves them, so these stay pending: {}", summarize(pending));
+    let remedy = "apply the output of `vipcast manifest services`, unless another load balancer is meant to serve them";
+    Finding::warning(SERVICES_NOT_SERVED, Kind::Other.named("LoadBalancer Services"), cause, remedy)
 }
 
 /// Whether a node does not answer because it is not meant to run vipcast.

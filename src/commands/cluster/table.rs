@@ -1,13 +1,13 @@
 //! Renders the overview as text. Pure.
 
-use std::collections::BTreeSet;
-
-use super::overview::{Election, Node, Overview, Vip, VipState};
+use super::overview::{Election, Node, Overview, SharedFinding, Vip, VipState};
 use super::pools::Usage;
+use crate::base::findings::summarize;
+use crate::daemon::status::causes::{self, Cause};
 use crate::daemon::status::document::{Since, state_label};
 use crate::daemon::status::table::{Text, age};
 
-/// The number of names in a cell, and of reasons for a VIP. The JSON document has all of them.
+/// The number of reasons for a VIP. The JSON document has all of them.
 const MAX_SHOWN: usize = 3;
 /// A larger number of free addresses, as in an IPv6 pool, is printed in scientific notation.
 const MAX_EXACT: u128 = 99_999_999;
@@ -20,13 +20,17 @@ pub(crate) fn render(overview: &Overview) -> String {
     let mut text = Text::default();
     let vips_up = vips.iter().filter(|vip| vip.state == VipState::Up).count();
     let nodes_reachable = nodes.iter().filter(|node| node.reachable).count();
+    let pending = match overview.pending_services.len() {
+        0 => String::new(),
+        count => format!(" ({count} pending, because nobody serves Services)"),
+    };
     let summary = format!(
-        "{vips_up} of {} VIPs up, {nodes_reachable} of {} instances reachable, {time}",
+        "{vips_up} of {} VIPs up{pending}, {nodes_reachable} of {} instances reachable, {time}",
         vips.len(),
         nodes.len()
     );
     text.line("", &summary);
-    text.findings(findings.iter().map(|shared| (&shared.finding, format!(" (from {})", format_names(&shared.nodes)))));
+    add_findings(&mut text, findings);
     for lease in leases {
         text.field("lease", &describe_election(lease));
     }
@@ -51,6 +55,17 @@ pub(crate) fn render(overview: &Overview) -> String {
     text.0
 }
 
+/// Adds each cause once, with the nodes that report it.
+fn add_findings(text: &mut Text, findings: &[SharedFinding]) {
+    let nodes = |index: usize| findings.get(index).map(|shared| &shared.nodes);
+    let share_node = |one, other| nodes(one).zip(nodes(other)).is_some_and(|(one, other)| !one.is_disjoint(other));
+    let causes = causes::of_cluster(&Vec::from_iter(findings.iter().map(|shared| &shared.finding)), share_node);
+    text.findings(&causes, |cause: &Cause<'_>| match nodes(cause.index) {
+        Some(nodes) if !nodes.is_empty() => format!(" (from {})", summarize(nodes)),
+        Some(_) | None => String::new(),
+    });
+}
+
 /// Formats an age such as `3 s ago` or `2 min 5 s ago`.
 fn format_age(seconds: i64) -> String {
     match u32::try_from(seconds) {
@@ -69,15 +84,6 @@ fn describe_election(Election { name, holder, renewed_seconds_ago }: &Election) 
     }
 }
 
-/// Lists the first few names and counts the rest.
-fn format_names(names: &BTreeSet<String>) -> String {
-    let first = names.iter().take(MAX_SHOWN).map(String::as_str).collect::<Vec<_>>().join(", ");
-    match names.len() {
-        0..=MAX_SHOWN => first,
-        count => format!("{first} and {} more", count - MAX_SHOWN),
-    }
-}
-
 fn or_dash(value: Option<impl ToString>) -> String {
     value.map_or("-".to_owned(), |value| value.to_string())
 }
@@ -93,27 +99,27 @@ fn vip_row(Vip { address, control_plane, services, state, owners, standby, .. }:
     };
 
     let users = if !control_plane {
-        format_names(services)
+        summarize(services)
     } else if services.is_empty() {
         "control plane".to_owned()
     } else {
-        format!("control plane, {}", format_names(services))
+        format!("control plane, {}", summarize(services))
     };
 
-    let mut owner = if owners.is_empty() { "-".to_owned() } else { format_names(owners) + owner_note };
+    let mut owner = if owners.is_empty() { "-".to_owned() } else { summarize(owners) + owner_note };
     if !standby.is_empty() {
         owner.push_str("; standby: ");
-        owner.push_str(&format_names(standby));
+        owner.push_str(&summarize(standby));
     }
     vec![or_dash(*address), users, state.to_owned(), owner]
 }
 
 /// The lines below the table that explain why a VIP is not up.
 fn vip_remarks(Vip { address, services, reasons, .. }: &Vip) -> Vec<String> {
-    let name = address.map_or_else(|| format_names(services), |address| address.to_string());
+    let name = address.map_or_else(|| summarize(services), |address| address.to_string());
     let mut remarks = Vec::new();
     for reason in reasons.iter().take(MAX_SHOWN) {
-        let nodes = format_names(&reason.nodes);
+        let nodes = summarize(&reason.nodes);
         let source = if nodes.is_empty() { String::new() } else { format!(" (from {nodes})") };
         remarks.push(format!("{name}: {}{source}", reason.text));
     }

@@ -299,3 +299,35 @@ async fn a_renumbered_node_is_found_at_the_address_of_its_pod() {
     assert_eq!(response.status.as_ref().unwrap().node, "n1");
     assert_eq!(response.instance.address.as_ref().unwrap().to_string(), format!("127.0.0.3:{port}"));
 }
+
+#[test]
+fn the_owner_comes_from_the_codes_whatever_the_sentence_says() {
+    let vips = [vip("10.0.0.9", &[], false, Some("reworded"))];
+    let follower = reachable("n1", json!({"vips": vips, "reason_codes": {"owned_by": {"n2": ["10.0.0.9"]}}}));
+    assert_eq!(verdict(vec![follower, unreachable("n2", 1)]), json!(["unknown", ["n2"], "reworded"]));
+}
+
+#[test]
+fn a_service_is_pending_for_lack_of_a_process_only_if_nothing_else_may_serve_it() {
+    let service = |name: &str, spec: Value, ingress: Value| {
+        let metadata = json!({"namespace": "a", "name": name});
+        json!({"metadata": metadata, "spec": spec, "status": {"loadBalancer": {"ingress": ingress}}})
+    };
+    let web = service("web", json!({}), json!([]));
+    let foreign = service("foreign", json!({"loadBalancerClass": "other"}), json!([]));
+    let served = service("served", json!({}), json!([{"ip": "10.0.0.1"}]));
+    let summary = |other: Option<NodeResponse>, services: Value| {
+        let responses = other.into_iter().chain([reachable("n1", json!({"ignores_services": true}))]).collect();
+        let cluster = ClusterData { responses, services: from_value(services).unwrap(), ..ClusterData::default() };
+        let overview = Overview::new(&cluster, NOW);
+        assert_eq!(overview.unready_reason(), None);
+        overview.findings.first().map(|shared| shared.finding.cause.clone())
+    };
+    assert_eq!(
+        summary(None, json!([web, foreign])).unwrap(),
+        "no vipcast process serves them, so these stay pending: a/web"
+    );
+    assert_eq!(summary(None, json!([web, served])), None);
+    assert_eq!(summary(Some(reachable("n2", json!({}))), json!([web])), None);
+    assert_eq!(summary(Some(unreachable("n2", 1)), json!([web])), None);
+}

@@ -4,8 +4,8 @@
 use super::host::is_root;
 use super::{Check, LeaseState, health, service_features, store};
 use crate::base::publish;
-use crate::daemon::checks::host;
 use crate::daemon::checks::permissions::{self, REQUEST_TIMEOUT, first_ready};
+use crate::daemon::checks::{api_server, host};
 use crate::integrations::kube::{Endpoint, EndpointSettings, Vips, initial_endpoints, validity};
 use crate::settings::{Config, Election, LeaseStoreKind};
 
@@ -18,6 +18,8 @@ pub(super) struct ApiChecks {
 
 pub(super) async fn run_checks(config: &Config) -> ApiChecks {
     let mut checks = Vec::from_iter(health::run_check(config).await);
+    checks.extend(api_server::check_port(config, [].into()).await.map(Check::from_finding));
+    checks.extend(api_server::check_certificate(config).await.map(Check::from_finding));
     match &config.lease_store {
         // Its Leases are checked below, once an API server has been found.
         LeaseStoreKind::Kubernetes => {}

@@ -9,13 +9,15 @@ use super::{Check, Verdict};
 use crate::controller::connections;
 use crate::daemon::checks::host::{self, read_proc_status};
 use crate::daemon::checks::network;
-use crate::daemon::control::location;
+use crate::daemon::control::protocol::{Command, Request};
+use crate::daemon::control::{client, location};
+use crate::daemon::status::document::NodeStatus;
 use crate::host::net::Links;
 use crate::settings::Config;
 
 const ROOT_UID: u32 = 0;
 
-pub(super) fn run_checks(config: &Config, links: &Links) -> Vec<Check> {
+pub(super) fn run_checks(config: &Config, links: &Links, running: Option<&NodeStatus>) -> Vec<Check> {
     let status = read_proc_status();
     let is_root = is_root();
     let mut checks = Vec::new();
@@ -34,22 +36,33 @@ pub(super) fn run_checks(config: &Config, links: &Links) -> Vec<Check> {
 
     // A load balancer on the VIPs listens on an ephemeral port.
     for balancer in config.balancers.iter().filter(|balancer| !balancer.at_vips) {
-        checks.push(check_balancer_port(balancer.port));
+        checks.push(check_balancer_port(balancer.port, running));
     }
-    checks.extend(config.control_socket.as_deref().map(check_control_socket));
+    checks.extend(config.control_socket.as_deref().map(|path| check_control_socket(path, running)));
     checks
 }
 
-/// Warns if a daemon is running, because its addresses, ports and sessions appear in the other checks.
-fn check_control_socket(path: &Path) -> Check {
+/// The status of the daemon at the configured control socket, if one responds.
+pub(super) fn running_instance(config: &Config) -> Option<NodeStatus> {
+    client::send(config.control_socket.as_deref()?, &Request::new(Command::Status)).ok()
+}
+
+/// A running daemon knows what only lasting observation shows, so its findings count too.
+fn check_control_socket(path: &Path, running: Option<&NodeStatus>) -> Check {
     let name = "control socket";
-    if UnixStream::connect(location::find(path)).is_err() {
-        return Check::pass(name, format!("{} is not in use", path.display()));
+    let shown = path.display();
+    let Some(status) = running else {
+        if UnixStream::connect(location::find(path)).is_err() {
+            return Check::pass(name, format!("{shown} is not in use"));
+        }
+        return Check::warning(name, format!("the process at {shown} does not respond"))
+            .remedy("check whether vipcast is hung or stopped");
+    };
+    match status.headline() {
+        None => Check::pass(name, format!("vipcast is running ({shown}), and has no findings")),
+        Some((_, headline)) => Check::warning(name, format!("vipcast is running ({shown}), and reports {headline}"))
+            .remedy("run `vipcast status` for its findings and their remedies"),
     }
-    Check::warning(
-        name,
-        format!("vipcast is already running on this node ({}), which affects these results", path.display()),
-    )
 }
 
 /// Whether the effective user is root.
@@ -86,8 +99,12 @@ fn check_kernel_version() -> Check {
 }
 
 /// A port in use is only a warning, because the process that this one replaces may hold it.
-fn check_balancer_port(port: u16) -> Check {
+fn check_balancer_port(port: u16, running: Option<&NodeStatus>) -> Check {
     let subject = format!("load balancer port {port}");
+    // If the daemon cannot listen there, it has a finding.
+    if running.is_some_and(|status| status.balancers.iter().any(|balancer| balancer.port == port)) {
+        return Check::pass(subject, "is configured in the running vipcast; not probed");
+    }
     match listen_error(port) {
         None => Check::pass(subject, "is available"),
         Some(error) if error.kind() == ErrorKind::AddrInUse => Check::warning(subject, "is already in use").remedy(

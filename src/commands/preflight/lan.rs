@@ -9,7 +9,7 @@ use crate::announcer::backends;
 use crate::base::vip::Vip;
 use crate::daemon::checks::network;
 use crate::host::net::lan::describe_host;
-use crate::host::net::{Lan, Link, LinkWatch, Mac};
+use crate::host::net::{Lan, Link, LinkWatch, Links, Mac};
 use crate::settings::Config;
 
 /// How long to wait for replies to address probes.
@@ -31,7 +31,7 @@ impl ProbeError {
 }
 
 /// Runs the checks in ARP mode. The holder of the lease, if there is one, is expected to answer for the VIPs.
-pub(super) async fn run_checks(config: &Config, lease: LeaseState) -> Vec<Check> {
+pub(super) async fn run_checks(config: &Config, links: &Links, lease: LeaseState) -> Vec<Check> {
     if config.arp.is_none() {
         return Vec::new();
     }
@@ -43,6 +43,11 @@ pub(super) async fn run_checks(config: &Config, lease: LeaseState) -> Vec<Check>
     if interface == "lo" {
         let text = "cannot detect the LAN interface because this host has no default route";
         return vec![Check::fail("LAN", text).remedy("set --interface (vip_interface)")];
+    }
+
+    let unusable = network::check_link_types(config, links, interface);
+    if !unusable.is_empty() {
+        return unusable.into_iter().map(Check::from_finding).collect();
     }
 
     let mut checks: Vec<Check> =

@@ -10,9 +10,11 @@ use super::{Check, Verdict};
 use crate::announcer::backends;
 use crate::announcer::bgp::speaker;
 use crate::base::clock::now;
+use crate::daemon::checks::state::OTHER_RACK;
+use crate::daemon::status::document::NodeStatus;
 use crate::host::net::{Identity, router_id};
 use crate::protocols::bgp::{
-    CONFLICT_REMEDY, Error, Mismatch, PeerSettings, Probe, Reach, SpeakerConfig, connected_speaker, reach,
+    CONFLICT_REMEDY, Error, Mismatch, Obstacle, PeerSettings, Probe, Reach, SpeakerConfig, connected_speaker, reach,
 };
 use crate::settings::{Config, Connect};
 
@@ -24,9 +26,14 @@ const IDLE_HOLD_TIME: Duration = Duration::from_secs(5);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Checks the router ID, and probes all peers concurrently.
-pub(super) async fn run_checks(config: &Config) -> Vec<Check> {
+pub(super) async fn run_checks(config: &Config, running: Option<&NodeStatus>) -> Vec<Check> {
     if !config.bgp.is_on {
         return Vec::new();
+    }
+    let peers = running.iter().flat_map(|status| &status.peers);
+    let established: Vec<&String> = peers.filter(|peer| peer.is_established()).map(|peer| &peer.peer).collect();
+    if config.bgp.peers.is_empty() && !established.is_empty() {
+        return established.iter().map(|peer| existing_session(format!("peer {peer}"), "vipcast").check).collect();
     }
     if config.bgp.peers.is_empty() {
         let text = "not checked, because a provider supplies the peers at run time";
@@ -37,7 +44,13 @@ pub(super) async fn run_checks(config: &Config) -> Vec<Check> {
     // An OPEN could make a router drop the routes that it keeps for a restarting vipcast.
     let depth = if id.is_some() && config.graceful_restart.is_none() { Probe::Open } else { Probe::Connect };
     let speaker = speaker::settings(config, id.unwrap_or(Ipv4Addr::UNSPECIFIED));
-    let peers = speaker.peers.iter().map(|peer| probe(format!("peer {}", peer.name()), peer, &speaker, depth));
+    let peers = speaker.peers.iter().map(async |peer| {
+        let subject = format!("peer {}", peer.name());
+        if established.contains(&&peer.name()) {
+            return existing_session(subject, "vipcast");
+        }
+        probe(subject, peer, &speaker, depth).await
+    });
     let results = join_all(peers).await;
     checks.extend(downgrade_unreachable(results));
     checks
@@ -74,7 +87,7 @@ fn downgrade_unreachable(peers: Vec<PeerCheck>) -> Vec<Check> {
     for PeerCheck { mut check, reachability } in peers {
         if has_usable && reachability == Reachability::Unreachable {
             let remedy = check.remedy.map(|remedy| format!("; otherwise {remedy}")).unwrap_or_default();
-            check.remedy = Some(format!("ignore this if the router serves another rack{remedy}"));
+            check.remedy = Some(format!("{OTHER_RACK}{remedy}"));
             check.verdict = Verdict::Warning;
         }
         checks.push(check);
@@ -176,40 +189,29 @@ fn classify_probe(subject: String, peer: &PeerSettings, outcome: Result<Reach, E
 
 /// The finding and the remedy for each outcome of a connection attempt.
 fn describe_probe(subject: String, peer: &PeerSettings, outcome: Result<Reach, Error>) -> Check {
+    let remedy = |obstacle: Obstacle| obstacle.remedy(peer.password.is_some());
     match outcome {
         Ok(Reach::Answers { asn: Some(asn), .. }) if peer.asn.is_some_and(|expected| expected != asn) => {
-            Check::from_finding(Mismatch::PeerAs { actual: asn, expected: peer.asn }.finding(&peer.name()))
+            Check::from_finding(Mismatch::PeerAs { actual: asn, expected: peer.asn }.finding(&peer.name(), &[].into()))
         }
-        Ok(Reach::Mismatch(mismatch)) => Check::from_finding(mismatch.finding(&peer.name())),
+        Ok(Reach::Mismatch(mismatch)) => Check::from_finding(mismatch.finding(&peer.name(), &[].into())),
         Ok(Reach::Answers { from, asn: Some(asn) }) => {
             Check::pass(subject, format!("is reachable from {}, and is in AS {asn}", from.ip()))
         }
         Ok(Reach::Answers { from, asn: None }) => Check::pass(subject, format!("is reachable from {}", from.ip())),
         Ok(Reach::Rejects(reason)) => Check::fail(subject, format!("rejected the session: {reason}"))
             .remedy("configure this node as a neighbour on the router, and check the router's log"),
-        Ok(Reach::Closes) => Check::fail(subject, "accepted the connection and closed it immediately").remedy(
-            "configure this node as a neighbour on the router; if it is one, retry in a minute, because some routers \
-             hold down a failed session",
-        ),
+        Ok(Reach::Closes) => {
+            Check::fail(subject, "accepted the connection and closed it immediately").remedy(remedy(Obstacle::Closed))
+        }
         Ok(Reach::OutOfReach) => Check::fail(subject, "is not directly connected, and multihop is off (TTL 1)")
-            .remedy("set --bgpPeerOptions '*;multihop', or the peer's fourth field in --bgppeers to true"),
-        Ok(Reach::Refused) => Check::fail(subject, "connection refused")
-            .remedy("configure this node as a neighbour on the router, or correct the port"),
+            .remedy(remedy(Obstacle::OutOfReach)),
+        Ok(Reach::Refused) => Check::fail(subject, "connection refused").remedy(remedy(Obstacle::Refused)),
         Ok(Reach::TimedOut) => {
             let finding = format!("connection timed out after {} s", CONNECT_TIMEOUT.as_secs());
-            Check::fail(subject, finding).remedy(timeout_remedy(peer))
+            Check::fail(subject, finding).remedy(remedy(Obstacle::TimedOut))
         }
         Ok(Reach::Failed(reason)) => Check::fail(subject, format!("cannot be reached: {reason}")),
         Err(error) => Check::fail(subject, format!("failed to {error}")),
-    }
-}
-
-/// A router silently drops a SYN whose TCP-MD5 signature is wrong or missing, so that too causes a timeout.
-const fn timeout_remedy(peer: &PeerSettings) -> &'static str {
-    if peer.password.is_some() {
-        "check the TCP-MD5 password on the router and any firewall in between; `vipcast status` shows the cause once \
-         vipcast is running"
-    } else {
-        "check that the router is up, is not filtered, and does not require a TCP-MD5 password"
     }
 }

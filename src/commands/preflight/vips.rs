@@ -11,17 +11,18 @@ use tokio::time::timeout;
 use super::Check;
 use crate::announcer::backends;
 use crate::daemon::checks::network::check_subnet;
+use crate::daemon::status::document::NodeStatus;
 use crate::host::net::{self, Links};
 use crate::settings::Config;
 
 /// How long to wait for another host to respond at the VIP.
 const TIMEOUT: Duration = Duration::from_secs(1);
 
-pub(super) async fn run_checks(config: &Config, links: &Links) -> Vec<Check> {
-    check_vips(config, links).await.unwrap_or_else(|error| vec![describe_error(&error)])
+pub(super) async fn run_checks(config: &Config, links: &Links, running: Option<&NodeStatus>) -> Vec<Check> {
+    check_vips(config, links, running).await.unwrap_or_else(|error| vec![describe_error(&error)])
 }
 
-async fn check_vips(config: &Config, links: &Links) -> Result<Vec<Check>, net::Error> {
+async fn check_vips(config: &Config, links: &Links, running: Option<&NodeStatus>) -> Result<Vec<Check>, net::Error> {
     let vips: BTreeSet<IpAddr> = config.vip_addresses().into_iter().collect();
     let addresses = backends::addresses(config).await?;
     let local_addresses = addresses.all().await?;
@@ -30,8 +31,11 @@ async fn check_vips(config: &Config, links: &Links) -> Result<Vec<Check>, net::E
     let mut checks = Vec::new();
     for vip in vips {
         let is_local = local_addresses.contains(&vip) || leftovers.contains(&vip);
+        let mut known = running.iter().flat_map(|status| &status.vips);
+        let is_managed = known.any(|known| known.address.parse() == Ok(vip));
         checks.push(match check_subnet(config, links, addresses.interface(), vip) {
             Some(finding) => Check { check: format!("VIP {vip}"), ..Check::from_finding(finding) },
+            None if is_local && is_managed => Check::pass(format!("VIP {vip}"), "is bound by the running vipcast"),
             None => check_unused(config, vip, is_local).await,
         });
     }

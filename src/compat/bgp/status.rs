@@ -100,6 +100,7 @@ impl Released for PeerStatus {
         bgp::PeerStatus {
             names: PeerNames::default(),
             local_as: None,
+            obstacle: None,
             mismatch: None,
             routes_lost_at: None,
             is_deferring: false,

@@ -159,8 +159,13 @@ impl Channels {
         }
     }
 
-    pub(super) fn for_elections(&self, member: Option<&Member>) -> groups::Subscriptions {
+    pub(super) fn for_elections(
+        &self,
+        config: publish::Receiver<Config>,
+        member: Option<&Member>,
+    ) -> groups::Subscriptions {
         groups::Subscriptions {
+            config,
             announcer: self.announcer.clone(),
             peers: self.peers.clone(),
             sessions: self.sessions.clone(),
@@ -206,6 +211,7 @@ impl Channels {
             failover: self.liveness.summary(),
             elections: elections.elections.clone(),
             other_nodes: services.neighbours.unwrap_or_else(|| elections.other_nodes.clone()),
+            candidate_settings: elections.settings.clone(),
             services: services.desired,
             placements: services.placements,
             effects: services.effects,

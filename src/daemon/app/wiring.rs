@@ -76,7 +76,7 @@ pub(super) async fn start_components(
     // Ownership decides which addresses this node serves.
     let store = store.map(|store| controller.with_owners(&config, store));
     let leases = controller.leases.clone();
-    let election_inputs = channels.for_elections(member.as_ref());
+    let election_inputs = channels.for_elections(targets.current.subscribe(), member.as_ref());
     let elections = ElectionsHandle::start(tasks, &config, &facts, store, leases, &conditions, election_inputs);
     let placement_setup = controller.placement.take();
     let placement = placement_setup.map(|setup| setup.start(tasks, conditions.for_services.clone(), &elections));

@@ -4,11 +4,12 @@ use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::fs;
 use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use crate::base::findings::{Code, Finding, Kind, Severity};
 use crate::daemon::hooks::{self, Event};
-use crate::integrations::kube::{Validity, validity};
+use crate::integrations::kube::{Validity, locate, validity};
 use crate::settings::hooks::Hooks;
 use crate::settings::{Capability, Config};
 
@@ -114,15 +115,14 @@ pub(crate) fn check_certificate(config: &Config, validity: &Validity) -> Option<
     let object = Kind::Setting.named("credentials");
     let cause = describe_certificate(config, validity);
     let renew = "renew the certificate; vipcast reloads it automatically";
+    let command = kubeconfig_in_use(config).ends_with("admin.conf").then(|| RENEW_COMMAND.to_owned());
     match *validity {
-        Validity::Over { .. } => {
-            Some(Finding::error(CREDENTIALS_INVALID, object, cause, renew).with_command(RENEW_COMMAND))
-        }
+        Validity::Over { .. } => Some(Finding { command, ..Finding::error(CREDENTIALS_INVALID, object, cause, renew) }),
         Validity::NotYet { .. } => {
             Some(Finding::error(CREDENTIALS_INVALID, object, cause, "correct this host's clock"))
         }
         Validity::For { left } if left < EXPIRY_WARNING => {
-            Some(Finding::warning(CREDENTIALS_EXPIRING, object, cause, renew).with_command(RENEW_COMMAND))
+            Some(Finding { command, ..Finding::warning(CREDENTIALS_EXPIRING, object, cause, renew) })
         }
         Validity::For { .. } => None,
     }
@@ -135,7 +135,12 @@ pub(crate) fn describe_certificate(config: &Config, validity: &Validity) -> Stri
         Validity::For { left } if left < EXPIRY_WARNING => format!("expires in {}", format_days(left)),
         Validity::For { left } => format!("is valid for {}", format_days(left)),
     };
-    format!("the client certificate of {} {state}", config.kubeconfig.display())
+    format!("the client certificate of {} {state}", kubeconfig_in_use(config).display())
+}
+
+/// Another file replaces the default one if that does not exist. Blocks.
+fn kubeconfig_in_use(config: &Config) -> PathBuf {
+    locate(&config.kubeconfig).map_or_else(|| config.kubeconfig.clone(), |location| location.path)
 }
 
 fn format_days(time: Duration) -> String {

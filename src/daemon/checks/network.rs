@@ -5,10 +5,12 @@ use std::net::IpAddr;
 use std::path::Path;
 
 use crate::base::findings::{Code, Finding, Kind, Severity};
+use crate::base::vip::Interface;
 use crate::host::net::{LOOPBACK_NAME, Link, Links, without_carrier};
 use crate::settings::Config;
 
-const INTERFACE_DOWN: Code = Code::new("interface_down");
+pub(super) const INTERFACE_DOWN: Code = Code::new("interface_down");
+const INTERFACE_NOT_ETHERNET: Code = Code::new("interface_not_ethernet");
 const WRONG_INTERFACE: Code = Code::new("wrong_interface");
 const VIP_OUTSIDE_SUBNET: Code = Code::new("vip_outside_subnet");
 const VIP_ON_LINK: Code = Code::new("vip_on_link");
@@ -34,6 +36,7 @@ pub(super) fn check_all(config: &Config, links: &Links, interface: &str) -> Vec<
         findings.extend(check_link(links, interface));
     }
     if config.arp.is_some() {
+        findings.extend(check_link_types(config, links, interface));
         findings.extend(check_sysctls(config, interface));
     }
     findings.extend(config.vips.iter().filter_map(|vip| check_subnet(config, links, interface, vip.address())));
@@ -49,6 +52,30 @@ pub(crate) fn check_link(links: &Links, interface: &str) -> Option<Finding> {
     let cause = format!("no carrier on {}", without_carrier(links, *index)?);
     let remedy = "bring the interface up, or in BGP mode bind VIPs to lo";
     Some(Finding::warning(INTERFACE_DOWN, object, cause, remedy).with_command(format!("ip link set {} up", link.name)))
+}
+
+/// Finds the interfaces of ARP mode that cannot carry its Ethernet frames.
+pub(crate) fn check_link_types(config: &Config, links: &Links, interface: &str) -> Vec<Finding> {
+    let mut findings = Vec::from_iter(check_link_type(links, interface, "--interface (vip_interface)"));
+    if let Some(services) = &config.services
+        && let Interface::Named(name) = &services.interface
+        && **name != *interface
+    {
+        findings.extend(check_link_type(links, name, "--serviceInterface (vip_servicesinterface)"));
+    }
+    findings
+}
+
+fn check_link_type(links: &Links, interface: &str, option: &str) -> Option<Finding> {
+    let link = links.values().find(|link| link.is_named(interface))?;
+    let kind = match link.mac {
+        _ if link.is_infiniband => "is an InfiniBand interface",
+        None => "has no Ethernet address",
+        Some(_) => return None,
+    };
+    let cause = format!("{kind}, so ARP mode cannot announce addresses on it");
+    let remedy = format!("set {option} to an Ethernet interface, or use --bgp or --table instead of --arp");
+    Some(Finding::error(INTERFACE_NOT_ETHERNET, Kind::Interface.named(interface), cause, remedy))
 }
 
 /// ARP needs a VIP in the LAN's subnet, and the other modes one outside of it.
@@ -232,5 +259,16 @@ mod tests {
         links.insert(9, Link::new("dark", false, &[]));
         let causes = ["eth0", "dark", "eth9"].map(|name| check_link(&links, name).map(|finding| finding.cause));
         assert_eq!(causes, [None, Some("no carrier on dark".to_owned()), Some("does not exist".to_owned())]);
+    }
+
+    #[test]
+    fn arp_mode_needs_ethernet() {
+        let mut links = links();
+        links.get_mut(&2).unwrap().mac = Some(crate::host::net::Mac([2, 0, 0, 0, 0, 1]));
+        links.get_mut(&3).unwrap().is_infiniband = true;
+        let cause = |name| check_link_type(&links, name, "--interface").map(|finding| finding.cause);
+        assert_eq!([cause("eth0"), cause("eth9")], [None, None]);
+        assert_eq!(cause("eth1").unwrap(), "is an InfiniBand interface, so ARP mode cannot announce addresses on it");
+        assert_eq!(cause("eth2").unwrap(), "has no Ethernet address, so ARP mode cannot announce addresses on it");
     }
 }

@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use super::api_server::WRONG_API_PORT;
+use super::network::INTERFACE_DOWN;
 use crate::base::findings::{Code, Finding, Kind, Severity};
 use crate::base::time::Instant;
 use crate::base::vip::{NodeHealth, Nodes};
@@ -10,6 +12,7 @@ use crate::daemon::hooks::Progress;
 use crate::daemon::reload::ReloadStatus;
 use crate::daemon::status::snapshot::{Snapshot, has_no_api_server};
 use crate::ownership::election::Leadership;
+use crate::ownership::health::HealthState;
 use crate::ownership::paxos::survey::{Outcome, Survey};
 use crate::ownership::peering::is_on_this_host;
 use crate::protocols::bgp::adj_out::Unsendable;
@@ -38,6 +41,10 @@ const BALANCER_PORT: Code = Code::new("balancer_port");
 const BACKEND_DOWN: Code = Code::new("backend_down");
 const HOOK_FAILING: Code = Code::new("hook_failing");
 
+/// The remedy for a peer that does not answer, while another one does.
+pub(crate) const OTHER_RACK: &str = "ignore this if the router serves another rack";
+/// The end of the error of a health check that was refused. Its start names only parts of the HTTP client.
+const CONNECTION_REFUSED: &str = "(os error 111)";
 const CHECK_STORE: &str = "run `vipcast check` on this node to test the lease store";
 
 /// Whether the finding is a state whose changes have their own log lines and Events, such as `SessionDown`.
@@ -48,17 +55,23 @@ pub(crate) fn has_own_events(finding: &Finding) -> bool {
 /// All checks of this module that depend only on the snapshot.
 pub(super) fn check_all(config: &Config, snapshot: &Snapshot, now: Instant) -> Vec<Finding> {
     let mut findings = check_configuration(&snapshot.reload);
-    findings.extend(check_health(&config.node_name, snapshot));
-    findings.extend(check_sessions(&snapshot.peers));
-    findings.extend(check_addresses(snapshot));
-    findings.extend(check_leases(config, snapshot, now));
+    let peers = check_sessions(&snapshot.peers);
+    let addresses = check_addresses(snapshot);
+    let health = check_health(&config.node_name, snapshot)
+        .map(|finding| finding.caused_by(cause_of_health(snapshot, &peers, &addresses)));
+    let health_code = health.as_ref().map(|finding| finding.code.clone());
+    for finding in check_leases(config, snapshot, now) {
+        let cause = if finding.code == LEASE_VACANT { health_code.clone() } else { None };
+        findings.push(finding.caused_by(cause));
+    }
+    findings.extend(health.into_iter().chain(peers).chain(addresses));
     findings.extend(check_fence(config, snapshot));
     findings.extend(check_balancers(snapshot));
     findings
 }
 
 /// Splits a message that ends with its remedy.
-fn split_remedy<'a>(message: &'a str, default: &'a str) -> (&'a str, &'a str) {
+pub(super) fn split_remedy<'a>(message: &'a str, default: &'a str) -> (&'a str, &'a str) {
     message.rsplit_once("; ").unwrap_or((message, default))
 }
 
@@ -99,10 +112,37 @@ fn check_health(node: &str, snapshot: &Snapshot) -> Option<Finding> {
         NodeHealth::Unhealthy | NodeHealth::Disconnected if is_due_to_elastic_ip(snapshot, &condition.reason) => {
             ("unable to get an Elastic IP", "check the API token, this node's device and the reservation")
         }
+        NodeHealth::Unhealthy
+            if snapshot.health.state != HealthState::Bad && snapshot.health.state != HealthState::Unknown =>
+        {
+            ("unhealthy", "resolve the findings about its addresses and interfaces")
+        }
+        NodeHealth::Unhealthy if condition.reason.contains(CONNECTION_REFUSED) => {
+            let cause = "is unhealthy: nothing accepts connections at the address of its health check";
+            let remedy = "start the server, or correct --port (port) or --controlPlaneHealthCheckAddress";
+            return Some(Finding::error(NODE_UNHEALTHY, Kind::Node.named(node), cause, remedy));
+        }
         NodeHealth::Unhealthy => ("unhealthy", "repair the server, or correct --controlPlaneHealthCheckAddress"),
         NodeHealth::Disconnected => ("degraded", "restore this node's links and BGP sessions"),
     };
     Some(Finding::error(NODE_UNHEALTHY, Kind::Node.named(node), format!("is {state}: {}", condition.reason), remedy))
+}
+
+/// The code of the finding that explains this node's health, in the order in which the health is derived.
+fn cause_of_health(snapshot: &Snapshot, peers: &[Finding], addresses: &[Finding]) -> Option<Code> {
+    let is_worker = has_no_api_server(&snapshot.health);
+    if snapshot.health.state == HealthState::Bad && !(is_worker && snapshot.for_services.health != NodeHealth::Unknown)
+    {
+        return is_worker.then_some(WRONG_API_PORT);
+    }
+    if snapshot.is_not_voting || snapshot.condition.health == NodeHealth::Unknown {
+        return None;
+    }
+    if !snapshot.peers.is_empty() && !snapshot.peers.values().any(PeerStatus::established) {
+        return peers.first().map(|finding| finding.code.clone());
+    }
+    let quoted = addresses.iter().find(|finding| snapshot.condition.reason.contains(&finding.cause));
+    Some(quoted.map_or(INTERFACE_DOWN, |finding| finding.code.clone()))
 }
 
 /// Whether the reason for a node's condition is a current failure of an Elastic IP.
@@ -117,18 +157,18 @@ fn check_sessions(peers: &BTreeMap<PeerKey, PeerStatus>) -> Vec<Finding> {
     let mut findings = Vec::new();
     for (key, peer) in peers.iter().filter(|(_, peer)| !peer.established()) {
         if let Some(mismatch) = peer.mismatch {
-            findings.push(mismatch.finding(&key.to_string()));
+            findings.push(mismatch.finding(&key.to_string(), &peer.names));
             continue;
         }
         let error = peer.last_error.as_deref().unwrap_or("waiting for a connection");
         let code = if peer.established_count == 0 { PEER_UNREACHABLE } else { SESSION_DOWN };
+        let default = "check that the router has this node as a neighbour, with the same port and password";
+        let specific = peer.obstacle.map_or(default, |obstacle| obstacle.remedy(peer.has_password));
         let (error, remedy) = match error.strip_suffix(CONFLICT_REMEDY) {
-            Some(conflict) => (conflict.trim_end_matches([';', ':', ' ']), CONFLICT_REMEDY),
-            None if code == SESSION_DOWN => (error, "check the link to the router, and the router's log"),
-            None if has_session => {
-                (error, "compare the peer's settings with the router's, unless it serves another rack")
-            }
-            None => (error, "check that the router has this node as a neighbour, with the same port and password"),
+            Some(conflict) => (conflict.trim_end_matches([';', ':', ' ']), CONFLICT_REMEDY.to_owned()),
+            None if code == SESSION_DOWN => (error, "check the link to the router, and the router's log".to_owned()),
+            None if has_session => (error, format!("{OTHER_RACK}; otherwise {specific}")),
+            None => (error, specific.to_owned()),
         };
         let cause = format!("no session: {error}");
         findings.push(Finding::new(severity, code, Kind::Peer.named(key), cause, remedy));
@@ -367,7 +407,7 @@ mod tests {
     fn a_later_reset_does_not_hide_the_wrong_as() {
         let mismatch = Mismatch::LocalAs(65009);
         let rejected = PeerStatus { mismatch: Some(mismatch), ..down() };
-        assert_eq!(check_sessions(&peers([rejected, up()])), [mismatch.finding("10.0.0.1:1")]);
+        assert_eq!(check_sessions(&peers([rejected, up()])), [mismatch.finding("10.0.0.1:1", &[].into())]);
     }
 
     #[test]

@@ -6,6 +6,7 @@ use super::{CommandError, Controllable};
 use crate::base::findings::Finding;
 use crate::base::publish;
 use crate::base::time::Instant;
+use crate::daemon::checks::agreement::drain_losses;
 use crate::daemon::status::document::{NodeStatus, Pool};
 use crate::daemon::status::failover::Failover;
 use crate::daemon::status::features::{Hooks, Priority};
@@ -44,6 +45,8 @@ impl Controllable for RunningNode {
         NodeStatus {
             failover: self.failover(&snapshot),
             priority: Priority::new(self.config.priority, &snapshot.elections, moment.now),
+            drain_losses: drain_losses(&self.sources.candidate_settings.get(), &snapshot, moment.now),
+            ignores_services: self.config.services.is_none() && self.config.needs_kubernetes(),
             hooks: self.hooks(),
             pool: self.pool(),
             pools: self.pools(),

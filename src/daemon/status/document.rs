@@ -3,11 +3,12 @@
 //! The `pub` types are also part of the released Rust API, so their field names cannot change. In those names, *fit*
 //! means healthy, *refused* means rejected, and a *mistake* is a configuration error.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use super::causes;
 use super::events::EventKind;
 use super::failover::Failover;
 use super::features::{Hooks, Priority};
@@ -62,6 +63,12 @@ pub(crate) struct NodeStatus {
     /// The names of the Services that no node serves, or serves in full, as far as this node knows. Omitted if empty.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) services_down: Vec<String>,
+    /// Whether the process runs in a Kubernetes cluster without serving its Services. Omitted if not.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) ignores_services: bool,
+    /// The codes of the reasons that `vips` and `services` give as sentences. Omitted if empty.
+    #[serde(default, skip_serializing_if = "ReasonCodes::is_empty")]
+    pub(crate) reason_codes: ReasonCodes,
     /// The election; `null` without one.
     pub(crate) leadership: Option<Leadership>,
     /// The elections for other leases, such as per-Service leases. Omitted if empty.
@@ -78,6 +85,9 @@ pub(crate) struct NodeStatus {
     pub(crate) health: HealthReport,
     /// The drain state.
     pub(crate) drain: Drain,
+    /// The differences in the other nodes' settings because of which a drain would lose addresses. Omitted if empty.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) drain_losses: Vec<String>,
     /// The BGP peers.
     pub(crate) peers: Vec<Peer>,
     /// The attributes of the routes that the peers were sent. Omitted if empty.
@@ -117,6 +127,24 @@ pub(crate) struct NodeStatus {
     pub(crate) service_features: Option<ServiceFeatures>,
 }
 
+/// The reasons on which other programs act.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct ReasonCodes {
+    /// The addresses that another node owns, by that node.
+    pub(crate) owned_by: BTreeMap<String, BTreeSet<String>>,
+    /// The addresses that are still bound although nothing requests them.
+    pub(crate) leftover: BTreeSet<String>,
+    /// The Services that do not get an address which they request.
+    pub(crate) address_rejected: BTreeSet<String>,
+}
+
+impl ReasonCodes {
+    pub(crate) fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+}
+
 /// The usage of one address family of a pool.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Pool {
@@ -133,9 +161,10 @@ impl NodeStatus {
     /// The most severe finding in one line, or `None` if nothing is wrong.
     #[cfg_attr(not(feature = "daemon"), expect(dead_code, reason = "only the daemon serves the page"))]
     pub(crate) fn headline(&self) -> Option<(Severity, String)> {
-        let (first, others) = self.findings.split_first()?;
+        let causes = causes::of_node(&self.findings);
+        let (first, others) = causes.split_first()?;
         let more = if others.is_empty() { String::new() } else { format!(" (and {} more)", others.len()) };
-        Some((first.severity, format!("{}: {}{more}", first.object, first.cause)))
+        Some((first.severity, format!("{}: {}{more}", first.finding.object, first.finding.cause)))
     }
 
     /// Whether the node is ready. A drained node counts as ready, because waiting for it would never end.

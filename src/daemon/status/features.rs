@@ -70,6 +70,11 @@ pub(crate) type LabelledLine = (&'static str, String);
 /// Describes the optional features that are on, for the text and the web page.
 pub(super) fn describe(status: &NodeStatus) -> Vec<LabelledLine> {
     let mut lines = Vec::new();
+    if status.ignores_services {
+        let text = "the control plane only; LoadBalancer Services stay pending unless another process serves them \
+                    (vipcast manifest services)";
+        lines.push(("serves", text.to_owned()));
+    }
     if let Some(priority) = &status.priority {
         lines.extend(priority.describe());
     }

@@ -17,6 +17,7 @@ use ring::digest::{SHA256, digest};
 
 use self::addresses::write_addresses;
 use self::html::{Cell, Table, Tone, escape_html};
+use super::causes::{self, Cause};
 use super::document::{Balancer, BalancerServer, Event, NodeStatus, OtherNode, Peer, Pool, health_state, state_label};
 use super::failover::Failover;
 use super::features;
@@ -56,10 +57,10 @@ impl Display for Page<'_> {
         writeln!(f, r#"<p id="stale" class="bad" role="alert" hidden></p>"#)?;
         writeln!(f, r#"<div id="summary" data-live>"#)?;
         writeln!(f, "<header{}><h1>{node}</h1><p>{headline}</p></header>", tone.attribute())?;
-        write_findings(f, &status.findings)?;
+        write_findings(f, &causes::of_node(&status.findings))?;
         if !status.advice.is_empty() {
             writeln!(f, "<h2>Advice</h2>")?;
-            write_finding_list(f, &status.advice)?;
+            write_finding_list(f, &causes::of_node(&status.advice))?;
         }
         writeln!(f, "</div>")?;
         write_addresses(f, status)?;
@@ -105,7 +106,7 @@ fn describe_role(status: &NodeStatus) -> String {
     }
 }
 
-fn write_findings(f: &mut Formatter<'_>, findings: &[Finding]) -> fmt::Result {
+fn write_findings(f: &mut Formatter<'_>, findings: &[Cause<'_>]) -> fmt::Result {
     if findings.is_empty() {
         return Ok(());
     }
@@ -120,12 +121,17 @@ fn write_findings(f: &mut Formatter<'_>, findings: &[Finding]) -> fmt::Result {
     Ok(())
 }
 
-fn write_finding_list(f: &mut Formatter<'_>, findings: &[Finding]) -> fmt::Result {
+fn write_finding_list(f: &mut Formatter<'_>, findings: &[Cause<'_>]) -> fmt::Result {
     writeln!(f, "<ul>")?;
-    for Finding { severity, object, cause, remedy, .. } in findings {
+    for entry @ Cause { severity, finding, .. } in findings {
+        let Finding { object, cause, remedy, .. } = finding;
         write!(f, "<li{}><em>{}</em> ", Tone::from(*severity).attribute(), severity.name())?;
         write!(f, "<b>{}</b>", escape_html(&object.to_string()))?;
-        writeln!(f, "<p>{}<p><b>Fix:</b> {}", escape_html(cause), escape_html(remedy))?;
+        write!(f, "<p>{}", escape_html(cause))?;
+        if let Some(effects) = entry.effects() {
+            write!(f, "<p>This {}", escape_html(&effects))?;
+        }
+        writeln!(f, "<p><b>Fix:</b> {}", escape_html(remedy))?;
     }
     writeln!(f, "</ul>")
 }

@@ -12,7 +12,7 @@
 //! 3. Every peer or LAN receives the announcement.
 //!
 //! The routes that MetalLB's BGPAdvertisements name need no binding, and are explained separately.
-//! `commands::cluster::overview::vips` recognises some of these sentences by their text.
+//! Other programs read the reason codes instead of these sentences.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -82,6 +82,7 @@ impl Report<'_> {
             vips: self.vips(),
             services: self.services(),
             services_down: self.services_down(),
+            reason_codes: self.reason_codes(),
             leadership: main_election.map(|(lease, election)| self.leadership(lease, election)),
             other_leases: other_elections.map(|(lease, election)| self.leadership(lease, election)).collect(),
             other_nodes: snapshot.other_nodes.iter().map(report_other_node).collect(),
@@ -436,6 +437,39 @@ impl Report<'_> {
             }
         }
         services
+    }
+
+    fn reason_codes(&self) -> document::ReasonCodes {
+        let Snapshot { facts, announcer, services, .. } = self.snapshot;
+        let mut codes = document::ReasonCodes::default();
+        for claim in facts.claims().filter(|claim| facts.desired(claim.vip, self.moment.now).is_none()) {
+            if let Some(owner) = self.other_owner(claim) {
+                codes.owned_by.entry(owner.to_owned()).or_default().insert(claim.vip.address().to_string());
+            }
+        }
+        let unclaimed = announcer.bound.iter().filter(|vip| facts.claims_of(**vip).next().is_none());
+        codes.leftover = unclaimed.map(|vip| vip.address().to_string()).collect();
+
+        for verdict in services.verdicts.values().filter(|verdict| !verdict.refusals.is_empty()) {
+            if verdict.request.addresses.iter().any(|address| !verdict.addresses.contains(address)) {
+                codes.address_rejected.insert(verdict.name.to_string());
+            }
+        }
+        codes
+    }
+
+    /// The other node that the plan or the lease names for the claim.
+    fn other_owner(&self, claim: &Claim) -> Option<&str> {
+        let owner: &str = if claim.nodes.is_placed() {
+            self.snapshot.placements.owners.get(&claim.vip.address())?
+        } else {
+            let election = self.snapshot.elections.all.get(claim.nodes.lease()?)?;
+            match &election.leadership {
+                Leadership::Follower { holder, .. } if !election.is_old(self.moment.now) => holder.as_deref()?,
+                Leadership::Follower { .. } | Leadership::Held { .. } => return None,
+            }
+        };
+        if owner == self.node { None } else { Some(owner) }
     }
 
     /// The Services that are down on all nodes, the oldest first.

@@ -18,7 +18,7 @@ use crate::daemon::hooks::Progress;
 use crate::daemon::reload::{ReloadEvent, ReloadStatus};
 use crate::ownership::drain::DrainState;
 use crate::ownership::election::OtherNode;
-use crate::ownership::election::groups::{ElectionState, Elections};
+use crate::ownership::election::groups::{CandidateSettings, ElectionState, Elections};
 use crate::ownership::health::Health;
 use crate::ownership::liveness::{Evidence, Incident, Summary};
 use crate::ownership::paxos::Member;
@@ -95,6 +95,7 @@ pub(crate) struct Sources {
     pub(crate) evidence: publish::Receiver<Evidence>,
     pub(crate) elections: publish::Receiver<Elections>,
     pub(crate) other_nodes: publish::Receiver<Vec<OtherNode>>,
+    pub(crate) candidate_settings: CandidateSettings,
     /// The local member, if the member election is used.
     pub(crate) member: Option<Member>,
     pub(crate) has_services: bool,
@@ -269,6 +270,7 @@ mod tests {
             evidence: closed(),
             elections: closed(),
             other_nodes: closed(),
+            candidate_settings: CandidateSettings::default(),
             member: None,
             has_services: true,
             balancers: Arc::default(),

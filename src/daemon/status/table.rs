@@ -5,6 +5,7 @@
 mod text;
 
 pub(crate) use self::text::Text;
+use super::causes;
 use super::document::{
     Balancer, BalancerServer, Bfd, Configuration, Drain, Event, HealthReport, Leadership, Mode, NodeStatus, Peer, Role,
     Service, Since, TimedMessage, Vip, health_state, state_label,
@@ -169,8 +170,8 @@ pub(crate) fn age(since: &Since) -> String {
 fn add_header(text: &mut Text, status: &NodeStatus) {
     let uptime = age(&status.started);
     text.line("", &format!("vipcast {} on {}, up {uptime}, {}", status.vipcast, status.node, status.time));
-    text.findings(status.findings.iter().map(|finding| (finding, String::new())));
-    text.findings(status.advice.iter().map(|advice| (advice, String::new())));
+    text.findings(&causes::of_node(&status.findings), |_| String::new());
+    text.findings(&causes::of_node(&status.advice), |_| String::new());
 
     add_leases(text, status);
     add_health(text, &status.health);

@@ -13,7 +13,7 @@ use futures::channel::mpsc::UnboundedReceiver;
 use ipnetwork::IpNetwork;
 use rtnetlink::packet_core::{NetlinkMessage, NetlinkPayload};
 use rtnetlink::packet_route::address::{AddressHeaderFlags, AddressMessage};
-use rtnetlink::packet_route::link::{InfoKind, LinkAttribute, LinkFlags, LinkInfo, LinkMessage, Prop};
+use rtnetlink::packet_route::link::{InfoKind, LinkAttribute, LinkFlags, LinkInfo, LinkLayerType, LinkMessage, Prop};
 use rtnetlink::packet_route::{AddressFamily, RouteNetlinkMessage};
 use rtnetlink::sys::{AsyncSocket as _, SocketAddr};
 use rtnetlink::{Handle, MulticastGroup};
@@ -64,6 +64,8 @@ pub struct Link {
     is_port: bool,
     /// Whether it resolves addresses by broadcast, unlike a loopback, dummy or tunnel interface.
     has_arp: bool,
+    /// Whether it is IP over InfiniBand, whose hardware addresses have 20 bytes.
+    pub(crate) is_infiniband: bool,
 }
 
 impl Link {
@@ -83,6 +85,7 @@ impl Link {
             stacked_on: None,
             is_port: false,
             has_arp: true,
+            is_infiniband: false,
         }
     }
 
@@ -219,6 +222,7 @@ fn parse_link(message: &LinkMessage) -> Option<(u32, Link)> {
     let has_carrier = message.header.flags.contains(LinkFlags::Up | LinkFlags::LowerUp);
     let mut link = Link { mac: mac_of(message), ..Link::new(name, has_carrier, &[]) };
     link.has_arp = !message.header.flags.intersects(LinkFlags::Loopback | LinkFlags::Noarp);
+    link.is_infiniband = message.header.link_layer_type == LinkLayerType::Infiniband;
     link.is_port = message.attributes.iter().any(|attribute| matches!(attribute, LinkAttribute::Controller(_)));
     let kind = kind_of(message);
     // These link types connect pods and virtual machines.

@@ -1,6 +1,6 @@
 //! Checks when a kubeconfig's client certificate expires.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use super::auth;
@@ -47,6 +47,21 @@ pub fn validity(path: &Path) -> Result<Option<Validity>, CredentialsError> {
         return Err(CredentialsError::invalid(&source.path, "the client certificate is not a valid X.509 certificate"));
     };
     Ok(Some(validity_at(not_before, not_after, clock::wall().as_secs())))
+}
+
+/// Where credentials were found.
+pub(crate) struct Location {
+    /// The kubeconfig or the service account, which may replace a configured file that does not exist.
+    pub(crate) path: PathBuf,
+    /// The port of its server.
+    pub(crate) port: Option<u16>,
+}
+
+/// Finds the credentials that apply if the kubeconfig is configured as `path`. Blocks.
+pub(crate) fn locate(path: &Path) -> Option<Location> {
+    let source = credentials::find(path).ok()?;
+    let port = source.credentials().ok().map(|credentials| credentials.options.url.port());
+    Some(Location { path: source.path, port })
 }
 
 /// All times are in seconds since the Unix epoch.

@@ -7,6 +7,7 @@ mod annotations;
 
 use std::collections::BTreeMap;
 use std::io;
+use std::sync::Arc;
 
 use futures::StreamExt as _;
 use k8s_openapi::api::coordination::v1::{Lease, LeaseSpec};
@@ -14,7 +15,8 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1 as meta;
 use k8s_openapi::jiff::Timestamp;
 use kube::api::ObjectMeta;
 
-use self::annotations::{HEARTBEAT, PEERING, PRIORITY, StoredPriority, WITHDRAWN, decode_for, encode_for};
+use self::annotations::{HEARTBEAT, PEERING, PRIORITY, SETTINGS, StoredPriority, WITHDRAWN, decode_for, encode_for};
+use super::agreement::{Comparison, SharedSettings};
 use super::candidates::{self, CandidateRecord, GONE_AFTER, HEALTH, LEASE, PAGE, REASON, SESSIONS};
 use super::directory::{CandidateReport, Directory, Rivals, WithdrawnTerms};
 use super::lease::moment;
@@ -67,6 +69,10 @@ pub(crate) struct Candidacy {
     stored_withdrawn: publish::Sender<WithdrawnTerms>,
     /// Publishes the other candidates' heartbeat addresses, sessions and priorities.
     rivals: publish::Sender<Rivals>,
+    /// This node's settings on which all candidates must agree.
+    settings: publish::Receiver<SharedSettings>,
+    /// Publishes them beside those of the other candidates.
+    comparison: publish::Sender<Comparison>,
 }
 
 impl Candidacy {
@@ -86,6 +92,8 @@ impl Candidacy {
             withdrawn: publish::constant(WithdrawnTerms::new()),
             stored_withdrawn: publish::Sender::default(),
             rivals: publish::Sender::default(),
+            settings: publish::constant(SharedSettings::default()),
+            comparison: publish::Sender::default(),
         }
     }
 
@@ -107,6 +115,15 @@ impl Candidacy {
     /// Publishes this node's priority.
     pub(crate) fn with_priority(self, priority: Priority) -> Self {
         Self { priority, ..self }
+    }
+
+    /// Publishes this node's `settings`, and sends those of all candidates to `comparison`.
+    pub(crate) fn with_settings(
+        self,
+        settings: publish::Receiver<SharedSettings>,
+        comparison: publish::Sender<Comparison>,
+    ) -> Self {
+        Self { settings, comparison, ..self }
     }
 
     /// Connects the candidacy to Service placement.
@@ -170,6 +187,7 @@ impl Candidacy {
         let peering = decode_for(&instance, annotations.get(PEERING));
         let withdrawn = decode_for(&instance, annotations.get(WITHDRAWN)).unwrap_or_default();
         let priority = annotations.get(PRIORITY).and_then(|text| StoredPriority::decode(&instance, text));
+        let settings = decode_for(&instance, annotations.get(SETTINGS)).map(Arc::new);
         let record = CandidateRecord {
             candidate: Candidate { node, instance },
             health: candidates::parse_health(annotations.get(HEALTH)?),
@@ -179,7 +197,7 @@ impl Candidacy {
             renewed: spec.renew_time.map(|time| MicroTime(time.0.as_microsecond())),
             version: Version(lease.metadata.resource_version.unwrap_or_default()),
         };
-        Some(CandidateReport { record, contact, peering, withdrawn, priority: priority.unwrap_or_default() })
+        Some(CandidateReport { record, contact, peering, withdrawn, priority: priority.unwrap_or_default(), settings })
     }
 
     /// Builds the candidate Lease for `condition`, keeping foreign metadata from `stored`.
@@ -222,12 +240,15 @@ impl Candidacy {
         let terms = self.withdrawn.get();
         let withdrawn = if terms.is_empty() { None } else { encode_for(&self.instance, Some(&*terms)) };
         let priority = StoredPriority::encode(&self.instance, self.priority);
+        let own = self.settings.get();
+        let settings = if *own == SharedSettings::default() { None } else { encode_for(&self.instance, Some(&*own)) };
         let optional = [
             (PAGE, self.page.clone()),
             (HEARTBEAT, contact),
             (PEERING, peering),
             (WITHDRAWN, withdrawn),
             (PRIORITY, priority),
+            (SETTINGS, settings),
         ];
         for (key, value) in optional {
             match value {
@@ -255,6 +276,7 @@ impl Candidacy {
             // Without the watch, what is known about the candidates would go stale.
             outputs.others.set(OtherCandidates::default());
             outputs.all.set(Vec::new());
+            self.comparison.set(Comparison::default());
             self.census.set(Census::Unknown);
         }
     }
@@ -276,6 +298,8 @@ impl Candidacy {
                 () = timer.until(directory.table().next_deadline(clock::now())) => {}
             }
             outputs.publish(&directory);
+            // A change of this node's settings causes a write, which the watch delivers too.
+            self.comparison.set(Comparison { own: self.settings.get(), others: directory.settings(moment()) });
             self.census.set(directory.table().census(moment()));
         }
     }
@@ -355,8 +379,10 @@ impl Writer {
         let mut evidence = candidacy.heartbeats.liveness.evidence.clone();
         let mut peering = candidacy.peering.clone();
         let mut withdrawn = candidacy.withdrawn.clone();
+        let mut settings = candidacy.settings.clone();
         loop {
-            // `Candidacy::build_lease` reads these two again.
+            // `Candidacy::build_lease` reads these three again.
+            settings.get_and_update();
             peering.get_and_update();
             let terms = withdrawn.get_and_update();
             let condition = conditions.get_and_update();
@@ -374,6 +400,7 @@ impl Writer {
                 Ok(()) = conditions.changed() => {}
                 Ok(()) = peering.changed() => {}
                 Ok(()) = withdrawn.changed() => {}
+                Ok(()) = settings.changed() => {}
                 true = contact_changed => {}
                 () = timer.until(Some(next_write_at)) => {}
             }

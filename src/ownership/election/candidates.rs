@@ -275,6 +275,12 @@ impl CandidateTable {
         self.unexpired_entries(now).map(|entry| entry.record.status()).collect()
     }
 
+    /// The unexpired candidates, without those whose Lease was left behind long ago.
+    #[cfg(feature = "daemon")]
+    pub(crate) fn running(&self, at: Moment) -> impl Iterator<Item = &CandidateRecord> {
+        self.unexpired_entries(at.now).filter(move |entry| entry.seems_alive(at.wall)).map(|entry| &entry.record)
+    }
+
     fn unexpired_entries(&self, now: Instant) -> impl Iterator<Item = &Entry> {
         self.entries.values().filter(move |entry| !entry.is_expired(now))
     }

@@ -5,9 +5,12 @@
 //!   because an API outage stops all writes, and heartbeats must continue through it.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use super::OtherCandidates;
+use super::agreement::{OtherSettings, SharedSettings};
 use super::candidates::{CandidateRecord, CandidateTable};
+use super::elector::Moment;
 use super::record::Version;
 use crate::base::time::Instant;
 use crate::base::vip::{NodeHealth, Peering};
@@ -59,6 +62,8 @@ pub(crate) struct CandidateReport {
     pub(crate) peering: Option<Peering>,
     pub(crate) withdrawn: WithdrawnTerms,
     pub(crate) priority: Priority,
+    /// `None` for an older release.
+    pub(crate) settings: Option<Arc<SharedSettings>>,
 }
 
 /// Another candidate for the same lease, as its Lease last described it.
@@ -91,6 +96,8 @@ pub(crate) struct Directory {
     shows_own_fault: bool,
     table: CandidateTable,
     rivals: Rivals,
+    /// What each candidate has published of its settings. The elections do not read this.
+    settings: BTreeMap<String, Arc<SharedSettings>>,
 }
 
 impl Directory {
@@ -101,12 +108,14 @@ impl Directory {
             shows_own_fault: false,
             table: CandidateTable::new(now, own_node),
             rivals: Rivals::new(),
+            settings: BTreeMap::new(),
         }
     }
 
     /// Applies a full list taken at `version`.
     pub(crate) fn replace(&mut self, now: Instant, version: &Version, reports: Vec<CandidateReport>) {
         self.rivals.clear();
+        self.settings.clear();
         let records = reports.into_iter().map(|report| self.insert_rival(report, None)).collect();
         self.table.replace(now, version, records);
     }
@@ -120,13 +129,14 @@ impl Directory {
     /// Removes `node` after its Lease was deleted.
     pub(crate) fn remove(&mut self, node: &str) {
         self.rivals.remove(node);
+        self.settings.remove(node);
         self.table.remove(node);
     }
 
     /// Records the candidate as a rival, and returns the rest of `report` for the table. `written_at` is `None` for a
     /// listed Lease, whose write was not observed.
     fn insert_rival(&mut self, report: CandidateReport, written_at: Option<Instant>) -> CandidateRecord {
-        let CandidateReport { record, contact, peering, withdrawn, priority } = report;
+        let CandidateReport { record, contact, peering, withdrawn, priority, settings } = report;
         if record.candidate.node == self.own_node {
             self.shows_own_fault = record.health == NodeHealth::Unhealthy;
             for rival in self.rivals.values_mut() {
@@ -135,6 +145,10 @@ impl Directory {
             return record;
         }
 
+        match settings {
+            Some(settings) => self.settings.insert(record.candidate.node.clone(), settings),
+            None => self.settings.remove(&record.candidate.node),
+        };
         let rival = Rival {
             instance: record.candidate.instance.clone(),
             contact,
@@ -162,6 +176,17 @@ impl Directory {
     /// The possible successors, most preferred first.
     pub(crate) fn others(&self, now: Instant) -> OtherCandidates {
         self.table.others_by_priority(now, |node| self.priority_of(node))
+    }
+
+    /// The settings of the candidates that are running.
+    pub(crate) fn settings(&self, at: Moment) -> Vec<OtherSettings> {
+        let mut all = Vec::new();
+        for CandidateRecord { candidate, health, .. } in self.table.running(at) {
+            let Some(settings) = self.settings.get(&candidate.node).cloned() else { continue };
+            let is_healthy = *health == NodeHealth::Healthy;
+            all.push(OtherSettings { node: candidate.node.clone(), is_healthy, settings });
+        }
+        all
     }
 
     fn priority_of(&self, node: &str) -> Priority {

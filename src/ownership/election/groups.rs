@@ -22,6 +22,7 @@ use crate::base::tasks::Tasks;
 use crate::base::time::Instant;
 use crate::base::vip::{Facts, Grant, Nodes};
 use crate::ownership::claims;
+use crate::ownership::election::agreement::{Comparison, Comparisons};
 use crate::ownership::election::candidacy::CensusChannels;
 use crate::ownership::election::policy::{LeaseKind, Policy};
 pub(crate) use crate::ownership::election::state::{ElectionState, Elections};
@@ -39,6 +40,8 @@ use node::{NodeContext, Outputs};
 
 /// The node's state that the elections read.
 pub(crate) struct Subscriptions {
+    /// The running configuration.
+    pub(crate) config: publish::Receiver<Config>,
     pub(crate) announcer: publish::Receiver<AnnouncerState>,
     pub(crate) peers: publish::Receiver<BTreeMap<PeerKey, PeerStatus>>,
     /// Like `peers`, but a route wakes nobody.
@@ -56,10 +59,24 @@ pub(crate) struct ElectionsHandle {
     pub(crate) elections: publish::Receiver<Elections>,
     /// The health that the other candidates report, for the status.
     pub(crate) other_nodes: publish::Receiver<Vec<OtherNode>>,
+    pub(crate) settings: CandidateSettings,
     /// The connection between the elections for Services and Service placement.
     pub(crate) services: ServiceElections,
     /// Ends the control plane's elections. `None` if there are none.
     control_plane: Option<Releaser>,
+}
+
+/// The settings that the candidates of each group publish.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct CandidateSettings {
+    control_plane: publish::Sender<Comparison>,
+    services: publish::Sender<Comparison>,
+}
+
+impl CandidateSettings {
+    pub(crate) fn get(&self) -> Comparisons {
+        Comparisons { control_plane: self.control_plane.get(), services: self.services.get() }
+    }
 }
 
 /// What Service placement shares with the elections for Services.
@@ -101,6 +118,7 @@ impl ElectionsHandle {
         let mut handle = Self {
             elections: elections.subscribe(),
             other_nodes: other_nodes.subscribe(),
+            settings: CandidateSettings::default(),
             services,
             control_plane: None,
         };
@@ -109,7 +127,7 @@ impl ElectionsHandle {
         let outputs = Outputs { facts: facts.clone(), elections, other_nodes };
         let node = NodeContext::new(tasks, config, store, outputs, inputs);
         if let Some(main) = config.election.clone() {
-            let group = control_plane_group(main, config, conditions, node.clone());
+            let group = control_plane_group(main, config, conditions, node.clone(), &handle.settings);
             handle.control_plane = Some(group.start(tasks));
         }
 
@@ -117,7 +135,7 @@ impl ElectionsHandle {
             // An instance ID describes its workload, so Services have another one than the control plane.
             let node = NodeContext { instance: handle.services.instance.clone(), ..node };
             let census = CensusChannels { census, watches_others: handle.services.observes.subscribe() };
-            let group = services_group(main.clone(), leases, config, conditions, node, census);
+            let group = services_group(main.clone(), leases, config, conditions, node, census, &handle.settings);
             handle.services.releaser = Some(group.start(tasks));
         }
         handle
@@ -169,7 +187,13 @@ fn initial_elections(config: &Config) -> Elections {
 }
 
 /// The elections for the control-plane VIPs. `main` is the configured lease.
-fn control_plane_group(main: LeaseConfig, config: &Config, conditions: &Conditions, node: NodeContext) -> Group {
+fn control_plane_group(
+    main: LeaseConfig,
+    config: &Config,
+    conditions: &Conditions,
+    node: NodeContext,
+    settings: &CandidateSettings,
+) -> Group {
     // The set of leases is fixed, and every node is eligible for each.
     let leases = claims::leases(config).into_iter().map(|lease| (lease.lease(), ALL_NODES)).collect();
     let policy = Policy::of(config, LeaseKind::ControlPlane, &main);
@@ -184,6 +208,7 @@ fn control_plane_group(main: LeaseConfig, config: &Config, conditions: &Conditio
         main_policy: policy.clone(),
         other_policy: policy,
         census: None,
+        comparison: settings.control_plane.clone(),
     }
 }
 
@@ -195,6 +220,7 @@ fn services_group(
     conditions: &Conditions,
     node: NodeContext,
     census: CensusChannels,
+    settings: &CandidateSettings,
 ) -> Group {
     let main_policy = Policy::of(config, LeaseKind::Services, &main);
     let other_policy = Policy::of(config, LeaseKind::PerService, &main);
@@ -209,6 +235,7 @@ fn services_group(
         main_policy,
         other_policy,
         census: Some(census),
+        comparison: settings.services.clone(),
     }
 }
 

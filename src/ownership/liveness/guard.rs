@@ -55,6 +55,8 @@ pub(crate) struct Protection {
     pub(crate) successors: Vec<String>,
     /// Why the stored record names no successors.
     pub(crate) reason: Option<String>,
+    /// The candidates that do not acknowledge heartbeats, if the record names no successors for that reason.
+    pub(crate) unanswered: Vec<String>,
     /// Whether the leader has stopped relying on the Lease, because no successor acknowledges its heartbeats.
     pub(crate) is_fenced: bool,
     /// Whether the leader keeps serving although the Lease no longer protects it.
@@ -224,7 +226,17 @@ impl Guard {
         let stored_successors = self.records.first().into_iter().flat_map(PossibleRecord::successors);
         let successors: Vec<String> = stored_successors.map(|contact| contact.node.clone()).collect();
         let reason = if successors.is_empty() { Some(self.explain_missing_successors()) } else { None };
-        Protection { successors, reason, is_fenced: self.is_fenced(), is_holding_over }
+        let unanswered = if successors.is_empty() { self.unanswered() } else { Vec::new() };
+        Protection { successors, reason, unanswered, is_fenced: self.is_fenced(), is_holding_over }
+    }
+
+    /// The nodes that receive heartbeats without acknowledging them, each with its address.
+    fn unanswered(&self) -> Vec<String> {
+        if self.evidence.problem.is_some() || self.responsive_candidates().count() >= MAX_SUCCESSORS {
+            return Vec::new();
+        }
+        let silent = self.targets().into_iter().filter(|target| self.promise(target).is_none());
+        silent.map(|Contact { node, address, .. }| format!("{node} ({address})")).collect()
     }
 
     /// The candidates that acknowledge heartbeats, best first.

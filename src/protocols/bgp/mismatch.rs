@@ -1,14 +1,16 @@
-//! Explains a rejected OPEN: the setting on which this node and the router disagree.
+//! Explains a rejected OPEN or an exceeded prefix limit: the setting on which this node and the router disagree.
 
 use std::collections::BTreeSet;
 
 use super::fsm::Objection;
-use crate::base::findings::{Code, Finding, Kind};
+use crate::base::findings::{Code, Finding, Kind, summarize};
+use crate::base::peer::PeerName;
 use crate::wire::bgp::{Family, Notification, error};
 
 const WRONG_LOCAL_AS: Code = Code::new("wrong_local_as");
 const WRONG_PEER_AS: Code = Code::new("wrong_peer_as");
 const OPEN_REJECTED: Code = Code::new("open_rejected");
+const PREFIX_LIMIT: Code = Code::new("prefix_limit");
 
 /// A disagreement that no retry resolves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,6 +24,8 @@ pub(crate) enum Mismatch {
     RouterId,
     HoldTime,
     Capabilities(Objection),
+    /// The router's limit, if it has stated one.
+    PrefixLimit(Option<u32>),
 }
 
 impl Mismatch {
@@ -32,6 +36,7 @@ impl Mismatch {
             error::BAD_IDENTIFIER => Some(Self::RouterId),
             error::UNACCEPTABLE_HOLD_TIME => Some(Self::HoldTime),
             error::UNSUPPORTED_CAPABILITY => Some(Self::Capabilities(Objection::of(notification, offered))),
+            error::CEASE_MAXIMUM_PREFIXES => Some(Self::PrefixLimit(prefix_limit(&notification.data))),
             _ => None,
         }
     }
@@ -44,6 +49,10 @@ impl Mismatch {
             Self::PeerAs { actual, expected: None } => format!("is in AS {actual}, which is not an external AS"),
             Self::RouterId => "rejects this node's router ID".to_owned(),
             Self::HoldTime => "rejects this node's hold time".to_owned(),
+            Self::PrefixLimit(Some(limit)) => {
+                format!("ends the session, because this node exceeds its prefix limit of {limit}")
+            }
+            Self::PrefixLimit(None) => "ends the session, because this node exceeds its prefix limit".to_owned(),
             Self::Capabilities(Objection::Rejects(family)) => {
                 format!("does not accept the address family {}, which this node offers", name(family))
             }
@@ -56,27 +65,44 @@ impl Mismatch {
         }
     }
 
-    pub(crate) fn finding(self, peer: &str) -> Finding {
+    /// `objects` are the BGPPeers that declare the session. A peer from the flags has none.
+    pub(crate) fn finding(self, peer: &str, objects: &BTreeSet<PeerName>) -> Finding {
+        let setting = |option: &str, field: &str| {
+            if objects.is_empty() { option.to_owned() } else { format!("{field} of BGPPeer {}", summarize(objects)) }
+        };
         let (code, remedy) = match self {
-            Self::LocalAs(_) => (
-                WRONG_LOCAL_AS,
-                "set --localAS (bgp_as), or myASN in a BGPPeer, to the router's remote-as for this node",
-            ),
-            Self::PeerAs { .. } => {
-                (WRONG_PEER_AS, "correct --peerAS, the second field of --bgppeers, or peerASN in a BGPPeer")
+            Self::LocalAs(_) => {
+                let setting = setting("--localAS (bgp_as)", "myASN");
+                (WRONG_LOCAL_AS, format!("set {setting} to the router's remote-as for this node"))
             }
-            Self::RouterId => (OPEN_REJECTED, "set --bgpRouterID (bgp_routerid) to an ID that no other speaker has"),
+            Self::PeerAs { actual, .. } => {
+                let setting = setting("--peerAS, or the peer's second field in --bgppeers,", "peerASN");
+                (WRONG_PEER_AS, format!("set {setting} to {actual}, if that is the right router"))
+            }
+            Self::RouterId => {
+                let setting = setting("--bgpRouterID (bgp_routerid)", "routerID");
+                (OPEN_REJECTED, format!("set {setting} to an ID that no other speaker has"))
+            }
             Self::HoldTime => {
-                (OPEN_REJECTED, "raise --bgpHoldTimer, or holdTime in a BGPPeer, to the router's minimum")
+                (OPEN_REJECTED, format!("raise {} to the router's minimum", setting("--bgpHoldTimer", "holdTime")))
             }
-            Self::Capabilities(_) => (
-                OPEN_REJECTED,
-                "set families in --bgpPeerOptions, or dualStackAddressFamily in a BGPPeer, to match the router, or turn \
-                 off its strict capability check",
-            ),
+            Self::Capabilities(_) => {
+                let setting = setting("families in --bgpPeerOptions", "dualStackAddressFamily");
+                (OPEN_REJECTED, format!("set {setting} to match the router, or turn off its strict capability check"))
+            }
+            Self::PrefixLimit(_) => {
+                let remedy = "raise the prefix limit for this node on the router, and clear the session there";
+                (PREFIX_LIMIT, remedy.to_owned())
+            }
         };
         Finding::error(code, Kind::Peer.named(peer), self.cause(), remedy)
     }
+}
+
+/// The upper bound in a Cease, which follows the AFI and the SAFI (RFC 4486 §4). It is optional.
+fn prefix_limit(data: &[u8]) -> Option<u32> {
+    let [_, _, _, limit @ ..] = <[u8; 7]>::try_from(data).ok()?;
+    Some(u32::from_be_bytes(limit))
 }
 
 const fn name(family: Family) -> &'static str {
@@ -91,12 +117,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_rejected_open_is_a_mismatch() {
+    fn only_a_rejected_open_or_a_prefix_limit_is_a_mismatch() {
         let cases = [
             (error::BAD_PEER_AS, Some(Mismatch::LocalAs(4_200_000_000))),
             (error::BAD_IDENTIFIER, Some(Mismatch::RouterId)),
             (error::UNACCEPTABLE_HOLD_TIME, Some(Mismatch::HoldTime)),
             (error::UNSUPPORTED_CAPABILITY, Some(Mismatch::Capabilities(Objection::Unspecified))),
+            (error::CEASE_MAXIMUM_PREFIXES, Some(Mismatch::PrefixLimit(None))),
             (error::CEASE_COLLISION, None),
         ];
         for (code, expected) in cases {
@@ -116,5 +143,18 @@ mod tests {
         assert_eq!(cause(&ipv6, &both), "does not accept the address family IPv6, which this node offers");
         assert_eq!(cause(&ipv6, &both[..1]), "requires the address family IPv6, which this node does not offer");
         assert_eq!(cause(&ipv6[..5], &both), "requires other address families or capabilities than this node offers");
+    }
+
+    #[test]
+    fn the_prefix_limit_is_read_only_from_complete_data() {
+        let data = [0, 1, 1, 0, 0, 1, 0, 9];
+        assert_eq!([6, 7, 8].map(|length| prefix_limit(&data[..length])), [None, Some(256), None]);
+    }
+
+    #[test]
+    fn the_remedy_names_what_declares_the_peer() {
+        let remedy = |objects| Mismatch::LocalAs(1).finding("r", &objects).remedy;
+        assert_eq!(remedy([].into()), "set --localAS (bgp_as) to the router's remote-as for this node");
+        assert_eq!(remedy(["tor".into()].into()), "set myASN of BGPPeer tor to the router's remote-as for this node");
     }
 }

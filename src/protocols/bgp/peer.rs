@@ -51,7 +51,7 @@ use super::other_speaker::Endpoints;
 use super::settings::{Connect, Passwords, PeerSettings};
 use super::socket::Target;
 use super::watchdog::Watchdog;
-use super::{Mismatch, RouteSet};
+use super::{Mismatch, Obstacle, RouteSet};
 use crate::base::clock::{self, Timer};
 use crate::base::publish;
 use crate::base::time::Instant;
@@ -368,7 +368,8 @@ impl Peer {
         let has_other_connection = self.fsm.state().name() >= StateName::OpenConfirm;
         let is_failure = to == StateName::Idle && !is_intended && !has_other_connection;
 
-        let transition = Transition { side, from, to, text, is_failure };
+        let obstacle = Obstacle::of(from, reason, || self.dialer.target.is_out_of_reach());
+        let transition = Transition { side, from, to, text, is_failure, obstacle };
         self.reporter.log_transition(&transition, &self.settings);
         self.reporter.report_state(now, transition, self.fsm.state(), local);
     }

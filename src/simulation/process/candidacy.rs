@@ -167,5 +167,6 @@ fn candidate_report(lease: &Lease) -> CandidateReport {
         peering: content.peering.clone(),
         withdrawn: content.withdrawn.clone(),
         priority: Priority::default(),
+        settings: None,
     }
 }

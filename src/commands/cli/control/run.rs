@@ -10,6 +10,7 @@ use std::thread::{self, JoinHandle};
 use serde::Serialize;
 
 use super::{ConnectionWait, ControlRequest, Operation};
+use crate::base::findings::summarize;
 use crate::base::text::{escape, escape_json};
 use crate::commands::cli::processes::{SOCKET_OFF, other_sockets};
 use crate::daemon::control::client::{self, Connections};
@@ -36,6 +37,13 @@ pub(in crate::commands::cli) enum Error {
         .other.display()
     )]
     OnlyOtherProcess { own: PathBuf, other: PathBuf },
+    #[error(
+        "not drained, because an address would be lost: {}; correct the setting, or repeat with --force",
+        summarize(.0)
+    )]
+    WouldLoseAddress(Vec<String>),
+    #[error("no vipcast is running on this node: {} has no control socket", .0.display())]
+    NoProcess(PathBuf),
     #[error("failed to encode the status: {0}")]
     Encode(#[from] serde_json::Error),
 }
@@ -110,13 +118,41 @@ pub(in crate::commands::cli) fn send(request: &ControlRequest, caller: &Caller) 
     let operation = &request.what;
     if concerns_whole_node(request, caller) {
         let others = other_sockets(&own);
-        return send_to_all(operation, own, others);
+        return match send_to_all(operation, own, others) {
+            // Nothing shows which of the sockets this node is meant to have.
+            Err(Error::Client(client::Error::Absent(own))) => {
+                Err(Error::NoProcess(own.parent().unwrap_or(&own).to_owned()))
+            }
+            result => result,
+        };
     }
     // The result of a drain must state whether the node is idle, which also depends on the other processes.
     if matches!(operation, Operation::Drain { .. }) {
         return drain_selected_process(operation, &own, &other_sockets(&own));
     }
     send_to_all(operation, own, Vec::new())
+}
+
+/// Fails if `request` is a drain that would lose an address. It precedes the drain, so that none of the node's processes
+/// starts one. The daemon itself never refuses, so neither a cordon nor a shutdown is affected.
+pub(in crate::commands::cli) fn check_drain(request: &ControlRequest, caller: &Caller) -> Result<(), Error> {
+    if !matches!(request.what, Operation::Drain { .. }) {
+        return Ok(());
+    }
+    // The drain itself reports a process that does not respond.
+    let statuses = query_processes(request, caller).into_iter().filter_map(|reply| reply.result.ok());
+    let undrained = statuses.filter(|status| !status.drain.drained);
+    let losses: Vec<String> = undrained.flat_map(|status| status.drain_losses).collect();
+    if losses.is_empty() { Ok(()) } else { Err(Error::WouldLoseAddress(losses)) }
+}
+
+/// The status of each process that the request concerns.
+fn query_processes(request: &ControlRequest, caller: &Caller) -> Vec<Reply> {
+    let own = selected_socket(request, caller);
+    let others = if concerns_whole_node(request, caller) { other_sockets(&own) } else { Vec::new() };
+    let query = Operation::Status { json: false, ready: false };
+    let replies = others.into_iter().chain([own]).map(|socket| Reply::request(&query, socket));
+    replies.filter(Reply::has_process).collect()
 }
 
 /// Unlike in the daemon, the flag overrides the variable, because it was given for this one command.
@@ -132,12 +168,8 @@ pub(in crate::commands::cli) fn wait_for_connections(
     wait: ConnectionWait,
     report: fn(&str),
 ) -> Result<&'static str, Error> {
-    let own = selected_socket(request, caller);
-    let others = if concerns_whole_node(request, caller) { other_sockets(&own) } else { Vec::new() };
-    let query = Operation::Status { json: false, ready: false };
-    let replies = others.into_iter().chain([own]).map(|socket| Reply::request(&query, socket));
     let mut worst = Connections::Ended;
-    for Reply { socket, .. } in Vec::from_iter(replies.filter(Reply::has_process)) {
+    for Reply { socket, .. } in query_processes(request, caller) {
         let outcome = client::wait_for_connections(&socket, wait.timeout, report)?;
         worst = worst.max(outcome);
     }
@@ -198,6 +230,13 @@ fn send_to_all(operation: &Operation, own: PathBuf, others: Vec<PathBuf>) -> Res
     // With no other process, a missing one at `own` is an error instead of being skipped.
     if !others.iter().any(Reply::has_process) {
         let notes = others.iter().filter_map(Reply::skip_note).collect();
+        // A worker has never had the socket at `own`. The one that a crashed process has left says more.
+        if !own.has_process()
+            && !own.is_stale_socket()
+            && let Some(stale) = others.into_iter().find(Reply::is_stale_socket)
+        {
+            return Err(client::Error::Deserted(stale.socket).into());
+        }
         let status = own.result?;
         return Ok(Outcome { text: format_result(operation, &status)?, notes, errors: Vec::new() });
     }
@@ -274,6 +313,12 @@ fn combine_replies(operation: &Operation, replies: Vec<Reply>, outcome: &mut Out
         return Ok(());
     }
 
+    // One process for Services is enough.
+    if processes.iter().any(|process| !process.status.ignores_services) {
+        for process in &mut processes {
+            process.status.ignores_services = false;
+        }
+    }
     let is_table = matches!(operation, Operation::Status { .. });
     // A process that failed to drain may still serve, so it takes success everywhere to call the node idle.
     let is_node_idle = outcome.errors.is_empty() && processes.iter().all(|process| process.status.drain.done);
@@ -433,6 +478,15 @@ mod tests {
         let services = process(&dir, "services.sock", "services-only");
         let expected = Outcome { text: format_json(&status("services-only")).unwrap(), ..Outcome::default() };
         assert_eq!(send_to_all(&JSON, dir.0.join("vipcast.sock"), vec![services]).unwrap(), expected);
+    }
+
+    #[test]
+    fn a_worker_whose_process_has_crashed_names_that_socket() {
+        let dir = Dir::new("crashed");
+        let stale = dir.0.join("services.sock");
+        std::fs::write(&stale, "").unwrap();
+        let error = send_to_all(&JSON, dir.0.join("vipcast.sock"), vec![stale.clone()]).unwrap_err();
+        assert!(matches!(&error, Error::Client(client::Error::Deserted(path)) if *path == stale), "{error}");
     }
 
     #[test]

@@ -4,26 +4,17 @@
 //! `why_not` is the sentence that explains why it does not. Every node but the owner has such a sentence, so a row
 //! shows only those from the most specific source.
 //!
-//! The status document is a released interface that has these reasons only as sentences, and the nodes may run other
-//! releases. A few sentences of `daemon::status::report` are therefore recognised by their text.
+//! The state of a row depends on the status's reason codes, never on those sentences.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use super::{Reason, Vip, VipState};
+use super::{Reason, Vip, VipState, sentences};
 use crate::commands::cluster::data::{ClusterData, statuses};
 use crate::daemon::hooks::Event;
-use crate::daemon::status::document::{self, NodeStatus, Role};
+use crate::daemon::status::document::{self, NodeStatus, ReasonCodes, Role};
 use crate::daemon::status::features::FailingHook;
 
-/// How the `why_not` of a placed address starts before the owner's name.
-const ASSIGNED_PREFIX: &str = "assigned to ";
-/// The `why_not` of an address that is still bound after its last claim has gone.
-const NOT_REQUESTED: &str = "no longer requested";
-/// How the `why_not` of an address starts if the process has inherited it and has not listed the Services yet.
-const INHERITED_PREFIX: &str = "left by a previous vipcast process";
-/// How a follower's `why_not` ends after the leader's name.
-const HOLDS_SUFFIX: &str = " holds the lease";
 /// The reason for a blocked egress tunnel, which the status has only as a state.
 const EGRESS_BLOCKED: &str =
     "the egress tunnel to the owner is blocked; allow its UDP port (--egressTunnelPort) between the nodes";
@@ -45,6 +36,8 @@ struct Reports<'a> {
     services: BTreeSet<String>,
     /// The nodes that announce it.
     owners: BTreeSet<String>,
+    /// The nodes that others name as its owner.
+    named_owners: BTreeSet<String>,
     /// Whether some owner has no problem with it.
     is_up: bool,
     /// Whether some node cannot forward egress traffic to the owner.
@@ -57,9 +50,9 @@ struct Reports<'a> {
 
 impl<'a> Reports<'a> {
     /// Records whether the control plane uses the VIP, and which Services do.
-    fn add_users(&mut self, vip: &document::Vip) {
+    fn add_users(&mut self, vip: &document::Vip, codes: &ReasonCodes) {
         self.services.extend(vip.services.iter().cloned());
-        let is_leftover = vip.why_not.as_deref().is_some_and(is_leftover);
+        let is_leftover = codes.leftover.contains(&vip.address);
         if is_control_plane(vip) && !is_leftover {
             self.is_control_plane = true;
         }
@@ -110,8 +103,7 @@ impl<'a> Reports<'a> {
 
     /// The unreachable nodes that the others name as the owner.
     fn unreachable_owners(&self, unreachable_nodes: &BTreeSet<&str>) -> BTreeSet<String> {
-        let named_owners = self.reasons.keys().filter_map(|reason| named_owner(&reason.text));
-        named_owners.filter(|node| unreachable_nodes.contains(node)).map(str::to_owned).collect()
+        self.named_owners.iter().filter(|node| unreachable_nodes.contains(node.as_str())).cloned().collect()
     }
 
     fn state(&self, address: Option<IpAddr>, unreachable_nodes: &BTreeSet<&str>) -> VipState {
@@ -213,8 +205,10 @@ const fn is_control_plane(vip: &document::Vip) -> bool {
 fn collect_reports(cluster: &ClusterData) -> BTreeMap<RowKey, Reports<'_>> {
     let mut by_row = BTreeMap::<RowKey, Reports<'_>>::new();
     for status in statuses(&cluster.responses) {
-        add_vip_reports(&mut by_row, status);
-        add_service_reports(&mut by_row, status);
+        let codes =
+            if status.reason_codes.is_empty() { &sentences::reason_codes(status) } else { &status.reason_codes };
+        add_vip_reports(&mut by_row, status, codes);
+        add_service_reports(&mut by_row, status, codes);
         add_egress_reports(&mut by_row, status);
     }
     add_unreported_services(&mut by_row, cluster);
@@ -234,7 +228,13 @@ fn add_unreported_services(by_row: &mut BTreeMap<RowKey, Reports<'_>>, cluster: 
 }
 
 /// Adds one node's view of each VIP that it knows.
-fn add_vip_reports<'a>(by_row: &mut BTreeMap<RowKey, Reports<'a>>, status: &'a NodeStatus) {
+fn add_vip_reports<'a>(by_row: &mut BTreeMap<RowKey, Reports<'a>>, status: &'a NodeStatus, codes: &ReasonCodes) {
+    for (owner, addresses) in &codes.owned_by {
+        for address in addresses.iter().filter_map(|address| address.parse().ok()) {
+            by_row.entry(RowKey::Address(address)).or_default().named_owners.insert(owner.clone());
+        }
+    }
+
     let standby_vips = StandbyVips::of(status);
     let leader = status.leadership.as_ref().and_then(|leadership| leadership.holder.as_ref());
     let failing_hooks = failing_gain_hooks(status);
@@ -242,7 +242,7 @@ fn add_vip_reports<'a>(by_row: &mut BTreeMap<RowKey, Reports<'a>>, status: &'a N
     for vip in &status.vips {
         let Ok(address) = vip.address.parse() else { continue };
         let reports = by_row.entry(RowKey::Address(address)).or_default();
-        reports.add_users(vip);
+        reports.add_users(vip, codes);
 
         let is_standby = standby_vips.contains(vip);
         if is_standby && vip.wanted {
@@ -257,7 +257,8 @@ fn add_vip_reports<'a>(by_row: &mut BTreeMap<RowKey, Reports<'a>>, status: &'a N
             && is_control_plane(vip)
             && let Some(leader) = leader
         {
-            reports.add_reason(ReasonSource::OtherNode, format!("{leader}{HOLDS_SUFFIX}"), &status.node);
+            reports.named_owners.insert(leader.clone());
+            reports.add_reason(ReasonSource::OtherNode, format!("{leader} holds the lease"), &status.node);
         }
     }
 }
@@ -269,24 +270,17 @@ fn failing_gain_hooks(status: &NodeStatus) -> BTreeMap<&String, &FailingHook> {
     gain_hooks.map(|hook| (&hook.address, hook)).collect()
 }
 
-/// The address with which a sentence starts, if it does.
-fn leading_address(text: &str) -> Option<IpAddr> {
-    text.split(' ').next()?.parse().ok()
-}
-
 /// Adds the reasons that one node reports for a Service as a whole to the rows of that Service.
-fn add_service_reports<'a>(by_row: &mut BTreeMap<RowKey, Reports<'a>>, status: &'a NodeStatus) {
+fn add_service_reports<'a>(by_row: &mut BTreeMap<RowKey, Reports<'a>>, status: &'a NodeStatus, codes: &ReasonCodes) {
     for service in &status.services {
         let addresses = service.addresses.iter().filter_map(|text| text.parse().ok());
         let address_rows = row_keys(&service.name, addresses);
         let own_row = [RowKey::Service(service.name.clone())];
-        let rejections = &service.refused;
-        for text in service.why_not.iter().chain(rejections) {
-            // A sentence about a rejected address starts with that address. It goes into the Service's own row,
-            // because the address may be another Service's.
-            let subject = leading_address(text).map(RowKey::Address);
-            let is_rejected = subject.is_some_and(|key| !address_rows.contains(&key));
-            let rows = if is_rejected { own_row.as_slice() } else { address_rows.as_slice() };
+        // A rejected address may be another Service's, so its reason goes into the Service's own row.
+        let refusal_rows =
+            if codes.address_rejected.contains(&service.name) { &own_row } else { address_rows.as_slice() };
+        let reasons = service.why_not.iter().map(|text| (text, address_rows.as_slice()));
+        for (text, rows) in reasons.chain(service.refused.iter().map(|text| (text, refusal_rows))) {
             for key in rows {
                 let reports = by_row.entry(key.clone()).or_default();
                 reports.services.insert(service.name.clone());
@@ -312,14 +306,4 @@ fn add_egress_reports<'a>(by_row: &mut BTreeMap<RowKey, Reports<'a>>, status: &'
 fn row_keys(service: &str, addresses: impl Iterator<Item = IpAddr>) -> Vec<RowKey> {
     let keys: Vec<RowKey> = addresses.map(RowKey::Address).collect();
     if keys.is_empty() { vec![RowKey::Service(service.to_owned())] } else { keys }
-}
-
-/// The node that another node's `why_not` names as the owner.
-fn named_owner(text: &str) -> Option<&str> {
-    text.strip_suffix(HOLDS_SUFFIX).or(text.strip_prefix(ASSIGNED_PREFIX))
-}
-
-/// Whether a `why_not` describes an address that is still bound although nothing requests it.
-fn is_leftover(text: &str) -> bool {
-    text == NOT_REQUESTED || text.starts_with(INHERITED_PREFIX)
 }

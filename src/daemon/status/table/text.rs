@@ -2,6 +2,7 @@
 
 use crate::base::findings::Finding;
 use crate::base::text::escape;
+use crate::daemon::status::causes::Cause;
 
 /// The column at which lines wrap.
 pub(super) const WIDTH: usize = 100;
@@ -54,11 +55,15 @@ impl Text {
         self.wrap(indent, &format!("{indent}  "), sentence);
     }
 
-    /// Adds findings, each with a note after its cause, and its remedy below.
-    pub(crate) fn findings<'a>(&mut self, findings: impl ExactSizeIterator<Item = (&'a Finding, String)>) {
-        let hidden = findings.len().saturating_sub(MAX_FINDINGS);
-        for (Finding { severity, object, cause, remedy, .. }, note) in findings.take(MAX_FINDINGS) {
-            self.field(&severity.name().to_uppercase(), &format!("{object}: {cause}{note}"));
+    /// Adds findings, each with a `note` after its cause, and its effects and its remedy below.
+    pub(crate) fn findings(&mut self, causes: &[Cause<'_>], note: impl Fn(&Cause<'_>) -> String) {
+        let hidden = causes.len().saturating_sub(MAX_FINDINGS);
+        for entry in causes.iter().take(MAX_FINDINGS) {
+            let Finding { object, cause, remedy, .. } = entry.finding;
+            self.field(&entry.severity.name().to_uppercase(), &format!("{object}: {cause}{}", note(entry)));
+            if let Some(effects) = entry.effects() {
+                self.field("", &effects);
+            }
             self.field("", &format!("→ {remedy}"));
         }
         if hidden > 0 {

@@ -131,3 +131,12 @@ fn a_macvlan_or_an_ipvlan_shares_the_device_of_its_parent() {
     assert_eq!(device(InfoKind::Vlan, None), "eth7");
     assert_eq!(device(InfoKind::MacVlan, Some(0)), "eth7");
 }
+
+#[test]
+fn an_infiniband_link_has_no_ethernet_address() {
+    let mut message = message(AddressFamily::Unspec, true);
+    message.header.link_layer_type = LinkLayerType::Infiniband;
+    message.attributes.push(LinkAttribute::Address(vec![0x80; 20]));
+    let (_, link) = parse_link(&message).unwrap();
+    assert_eq!((link.is_infiniband, link.mac), (true, None));
+}

@@ -11,12 +11,13 @@ use crate::base::keyed::Map;
 use crate::base::publish;
 use crate::base::tasks::Tasks;
 use crate::base::vip::{Condition, ObjectName};
+use crate::ownership::election::agreement::{Comparison, SharedSettings};
 use crate::ownership::election::candidacy::CensusChannels;
 use crate::ownership::election::own_candidate::published_condition;
 use crate::ownership::election::policy::Policy;
 use crate::ownership::election::{Candidacy, CandidateOutputs, OtherCandidates, Releaser, ShutdownCommand};
 use crate::ownership::health::Health;
-use crate::settings::{LeaseConfig, Priority};
+use crate::settings::{Config, LeaseConfig, Priority};
 
 /// The required leases, each with its eligible nodes.
 pub(crate) type Leases = Map<ObjectName, EligibleNodes>;
@@ -45,6 +46,8 @@ pub(super) struct Group {
     pub(super) other_policy: Policy,
     /// The connection to Service placement. Only the group for Services has it.
     pub(super) census: Option<CensusChannels>,
+    /// Receives the settings of all candidates.
+    pub(super) comparison: publish::Sender<Comparison>,
 }
 
 /// What a group's leases are for.
@@ -91,11 +94,28 @@ impl Group {
             .with_page(node.page.clone())
             .with_liveness(&node.liveness)
             .with_priority(self.priority.unwrap_or_default())
+            .with_settings(self.watch_settings(), self.comparison.clone())
             .with_peering(node.peering.clone());
         if let Some(channels) = self.census.clone() {
             candidacy = candidacy.with_census(channels);
         }
         candidacy
+    }
+
+    /// The settings on which this group's candidates must agree. They follow reloads.
+    fn watch_settings(&self) -> publish::Receiver<SharedSettings> {
+        let select: fn(&Config) -> SharedSettings = match self.purpose {
+            Purpose::ControlPlane => SharedSettings::of_control_plane,
+            Purpose::Services => SharedSettings::of_services,
+        };
+        let mut config = self.node.config.clone();
+        let (sender, settings) = publish::channel(select(&config.get_and_update()));
+        tokio::spawn(async move {
+            while config.changed().await.is_ok() {
+                sender.set(select(&config.get_and_update()));
+            }
+        });
+        settings
     }
 
     /// How the election for one lease fails over.

@@ -33,6 +33,8 @@ pub(super) struct Outputs {
 #[derive(Clone)]
 pub(super) struct NodeContext {
     pub(super) name: String,
+    /// The running configuration.
+    pub(super) config: publish::Receiver<Config>,
     /// This process's instance ID.
     pub(super) instance: String,
     pub(super) store: SharedStore,
@@ -73,6 +75,7 @@ impl NodeContext {
 
         Self {
             name: config.node_name.clone(),
+            config: inputs.config,
             instance: instance::for_control_plane(config),
             store,
             fence: initial_fence(config),

@@ -8,10 +8,10 @@ use ipnetwork::IpNetwork;
 use super::status::{Direction, StatusMessage, StatusWriter, Traffic};
 use crate::base::keyed::{Change, Map};
 use crate::base::time::Instant;
-use crate::protocols::bgp::Mismatch;
 use crate::protocols::bgp::adj_out::{AdjOut, PendingUpdate, Unsendable};
 use crate::protocols::bgp::fsm::{Input, Reason, SessionState, Side, StateName, families_of};
 use crate::protocols::bgp::settings::{Connect, PeerSettings};
+use crate::protocols::bgp::{Mismatch, Obstacle};
 use crate::wire::bgp::error::BAD_PEER_AS;
 use crate::wire::bgp::{Family, Message, MessageType, Origin, Outcome, Outgoing, Route, Update};
 
@@ -55,7 +55,7 @@ impl Reporter {
     }
 
     pub(super) fn log_transition(&mut self, transition: &Transition, settings: &PeerSettings) {
-        let Transition { side, from, to, ref text, is_failure } = *transition;
+        let Transition { side, from, to, ref text, is_failure, .. } = *transition;
         let failure = if is_failure { Some(text.as_str()) } else { None };
         let should_log = self.repeated_failure.should_log(to, failure);
 
@@ -108,7 +108,7 @@ impl Reporter {
         state: &SessionState,
         local: Option<SocketAddr>,
     ) {
-        let Transition { from, to, text, is_failure, .. } = transition;
+        let Transition { from, to, text, is_failure, obstacle, .. } = transition;
         let negotiated = match state {
             SessionState::OpenConfirm { negotiated, .. } | SessionState::Established { negotiated, .. } => {
                 Some(negotiated.clone())
@@ -136,6 +136,7 @@ impl Reporter {
             }
             if is_failure {
                 status.last_error = Some(text);
+                status.obstacle = obstacle;
             }
         });
     }
@@ -188,6 +189,7 @@ pub(super) struct Transition {
     pub(super) text: String,
     /// Whether an attempt or a session has ended unintentionally.
     pub(super) is_failure: bool,
+    pub(super) obstacle: Option<Obstacle>,
 }
 
 /// Logs a malformed UPDATE for troubleshooting. Received routes are otherwise ignored.

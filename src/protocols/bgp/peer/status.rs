@@ -11,10 +11,10 @@ use crate::base::peer::PeerNames;
 use crate::base::publish;
 use crate::base::time::Instant;
 use crate::protocols::bfd;
-use crate::protocols::bgp::Mismatch;
 use crate::protocols::bgp::adj_out::{Advertised, Path, Unsendable};
 use crate::protocols::bgp::fsm::{Negotiated, StateName};
 use crate::protocols::bgp::settings::PeerKey;
+use crate::protocols::bgp::{Mismatch, Obstacle};
 use crate::wire::bgp::{ErrorCode, MessageType, Notification};
 
 /// The status of a peer.
@@ -58,8 +58,10 @@ pub(crate) struct PeerStatus {
     pub(crate) bfd: Option<bfd::SessionStatus>,
     /// Why the last session or attempt ended.
     pub(crate) last_error: Option<String>,
-    /// Why an OPEN was last rejected, until one is accepted. It outlasts `last_error`, because a router then refuses
-    /// connections for a while.
+    /// The type of `last_error`, if the router had sent no message.
+    pub(crate) obstacle: Option<Obstacle>,
+    /// Why the router last rejected an OPEN or the number of routes, until a session is established. It outlasts
+    /// `last_error`, because a router then refuses connections for a while.
     pub(crate) mismatch: Option<Mismatch>,
     /// Why the last established session ended.
     pub(crate) last_down: Option<StatusMessage>,
@@ -101,6 +103,7 @@ impl PeerStatus {
             established_count: 0,
             bfd: None,
             last_error: None,
+            obstacle: None,
             mismatch: None,
             last_down: None,
             last_sent: None,

@@ -36,6 +36,7 @@ fn a_session_comes_up_announces_withdraws_and_ends() {
             established_count: 1,
             bfd: None,
             last_error: None,
+            obstacle: None,
             mismatch: None,
             last_down: None,
             last_sent: None,

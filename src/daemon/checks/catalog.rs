@@ -1,0 +1,295 @@
+//! What each finding code means. `vipcast reference troubleshooting` prints docs/troubleshooting.md with these tables.
+//!
+//! To add a code, add its row here, and replace the page by the output of that command.
+
+const PAGE: &str = include_str!("../../../docs/troubleshooting.md");
+/// The generated section runs from this heading to the next one of its level.
+const HEADING: &str = "\n## Finding codes\n";
+
+/// A code, its meaning, and the usual remedy. The texts are Markdown.
+type Row = [&'static str; 3];
+
+/// The rows under each heading.
+#[rustfmt::skip]
+const SECTIONS: &[(&str, &[Row])] = &[
+    ("Settings", &[
+        ["config_warning",
+            "A setting is ignored or replaced by its default.",
+            "Change or remove it."],
+        ["config_rejected",
+            "The changed configuration file is invalid. The previous one still applies.",
+            "Correct the file before the next restart."],
+        ["restart_needed",
+            "A changed setting cannot be [reloaded](operations.md#configuration-changes).",
+            "Restart vipcast, one node at a time."],
+        ["settings_differ",
+            "The nodes [disagree](operations.md#settings-that-must-agree) on a setting, so a failover can lose addresses.",
+            "Set the same value on all nodes, or finish the rollout."],
+        ["wrong_api_port",
+            "The node's API server listens on another port than `--port`.",
+            "Set `--port`."],
+        ["permission_missing",
+            "The account lacks a [permission](manifests.md#permissions).",
+            "Apply the output of `vipcast manifest rbac` for your flags."],
+        ["credentials_invalid",
+            "The kubeconfig is missing or unreadable, or its certificate is not valid.",
+            "Correct `--k8sConfigPath` or the clock, or renew the certificate."],
+        ["credentials_expiring",
+            "The client certificate expires within 30 days.",
+            "Renew it. vipcast needs no restart."],
+        ["hook_invalid",
+            "A file that a [hook](hooks.md) needs is missing or unusable.",
+            "Provide it on this node."],
+    ]),
+    ("Nodes", &[
+        ["node_starting",
+            "The node waits for its first health check, session or list, or for its configuration.",
+            "If this lasts, provide what the cause names."],
+        ["node_unhealthy",
+            "The [health check](health.md#probe-failures) fails, or the node has lost its links or sessions.",
+            "Repair the server, or resolve the node's other findings."],
+        ["api_port_closed",
+            "The API server is healthy, but does not listen at the VIP.",
+            "Add `--enableLoadBalancer`, unless a proxy forwards the VIP."],
+        ["certificate_lacks_vip",
+            "The API server's certificate names neither the VIP nor a host name that resolves to it. This is advice if it has another VIP or an added name.",
+            "Add the VIP to `certSANs` (kubeadm) or `tls-san` (k3s, RKE2), and issue the certificate again."],
+        ["balancer_port",
+            "A load balancer cannot listen on its port.",
+            "Free the port."],
+        ["backend_down",
+            "A load balancer's backend fails its probe.",
+            "Repair or remove the server."],
+        ["interface_down",
+            "The interface is missing or has no carrier.",
+            "Bring it up, or change `--interface`."],
+        ["interface_not_ethernet",
+            "ARP mode uses an InfiniBand or tunnel interface.",
+            "Use an Ethernet interface, or BGP."],
+        ["sysctl",
+            "A kernel setting breaks ARP mode, or kube-proxy in IPVS mode answers ARP on every node.",
+            "Set the sysctl, or `strictARP: true` for kube-proxy."],
+        ["capability_missing",
+            "The process lacks a Linux capability.",
+            "Add it to the container's `securityContext`."],
+        ["kernel_old",
+            "The kernel cannot mark addresses, so a removed VIP can remain after a crash.",
+            "Upgrade to Linux 5.18."],
+    ]),
+    ("BGP peers", &[
+        ["wrong_local_as",
+            "The router expects this node in another AS.",
+            "Correct `--localAS`, or `myASN` of the BGPPeer."],
+        ["wrong_peer_as",
+            "The router is in another AS than configured.",
+            "Correct `--peerAS` or `--bgppeers`, or `peerASN` of the BGPPeer."],
+        ["open_rejected",
+            "The router rejects the router ID, the hold time or the [address families](bgp.md#session-types).",
+            "Change the setting that the remedy names."],
+        ["prefix_limit",
+            "The router has ended the session, because the node advertises too many routes.",
+            "Raise its prefix limit, and clear the session on the router."],
+        ["peer_unreachable",
+            "No session has been established since the start.",
+            "See [the reasons](#reasons-for-a-missing-session), unless the router serves [another rack](bgp.md#one-peer-list-for-all-racks)."],
+        ["session_down",
+            "An established session has ended.",
+            "Check the link, and the router's log."],
+        ["bfd_down",
+            "The BGP session has been up for 30 s without its [BFD](bgp.md#bfd) session.",
+            "Enable BFD on the router, and open its [port](operations.md#ports)."],
+        ["med_not_compared",
+            "Advice: routers cannot compare the nodes' MEDs, so they keep a [stale route](bgp.md#stale-routes).",
+            "Use BFD or `--bgpFence origin`."],
+    ]),
+    ("Addresses", &[
+        ["wrong_interface",
+            "The VIP is in the subnet of another interface.",
+            "Set `--interface` to that one."],
+        ["vip_outside_subnet",
+            "An ARP VIP is in none of the node's subnets.",
+            "Choose an address of the LAN, or add `--bgp`."],
+        ["vip_on_link",
+            "A BGP VIP is in the node's subnet, whose hosts use no route to it.",
+            "Choose an address outside it, or add `--arp`."],
+        ["bind_failed",
+            "The address cannot be bound, often because [another host has it](arp.md#address-conflicts).",
+            "Remove it from that host, or check `NET_ADMIN` and that IPv6 is enabled."],
+        ["address_problem",
+            "The address is bound, but cannot be announced, or another host claims it too.",
+            "Follow the remedy in the finding."],
+        ["route_not_sent",
+            "A session cannot carry the route.",
+            "Enable the address family on the router, or set a next hop."],
+        ["elastic_ip_failed",
+            "The provider has not assigned the Elastic IP.",
+            "Check the API token, the project and the reservation."],
+        ["hook_failing",
+            "A [hook](hooks.md) fails.",
+            "Run `vipcast log debug` to see its output."],
+    ]),
+    ("Elections and failover", &[
+        ["lease_vacant",
+            "No node holds the lease.",
+            "Make one node healthy."],
+        ["lease_failing",
+            "Requests to the lease store fail, or members are unreachable.",
+            "Run `vipcast check`. It tests credentials, admission webhooks, etcd and members."],
+        ["lease_duration",
+            "The leader has another lease duration than this node.",
+            "Set the same `--leaseDuration` on all nodes."],
+        ["duplicate_node",
+            "Another process holds the lease under this node's name.",
+            "Stop the leftover kube-vip or vipcast, or make `--nodeName` unique."],
+        ["heartbeats_blocked",
+            "Other nodes have not acknowledged the owner's [heartbeats](failover.md) for 30 s, so a failover waits for the lease.",
+            "Open the [UDP ports](operations.md#ports) between the nodes."],
+        ["heartbeats_unavailable",
+            "The node has no address or port for heartbeats.",
+            "Give it an address, or set `--heartbeatPort`."],
+        ["initial_holdover",
+            "The node serves the VIP without a quorum, because of [`--startAsLeader`](without-kubernetes.md#static-pods).",
+            "Start the other members."],
+        ["initial_holdover_blocked",
+            "A member that runs or does not respond prevents that.",
+            "Boot its host and open the member port, or start a majority."],
+    ]),
+    ("Services", &[
+        ["services_not_served",
+            "Services are pending, and all processes serve only the control plane. Only `status --cluster` reports this.",
+            "Install [Services](services.md)."],
+        ["invalid_request",
+            "A setting of the Service is invalid, or its address is [reserved](services.md#reserved-addresses), in use or outside a strict pool.",
+            "Correct the Service."],
+        ["no_address",
+            "Neither a pool nor DHCP has given the Service an address.",
+            "See its Events, and check the DHCP server."],
+        ["no_endpoints",
+            "The Service has no ready endpoint.",
+            "Check its selector and the readiness of its pods."],
+        ["not_advertised",
+            "No L2Advertisement or BGPAdvertisement covers the address.",
+            "Create one for its pool."],
+        ["no_eligible_node",
+            "No node [may serve](services.md#node-selection) the Service.",
+            "Correct the selectors or labels, or run vipcast where the pods are."],
+        ["unknown_preferred_node",
+            "The Service prefers a node that does not exist.",
+            "Correct the annotation."],
+        ["service_without_session",
+            "No node that may serve the Service has a BGP session.",
+            "Resolve the findings about the peers."],
+        ["service_outside_subnet",
+            "An ARP address is in no node's subnet.",
+            "Choose an address of the LAN."],
+        ["service_wrong_interface",
+            "The address is announced on an interface outside its subnet.",
+            "Correct the Service's interface."],
+        ["node_address_down",
+            "The Service has a node's own address, and that node is down or has none of its pods.",
+            "Repair the node, or request another address."],
+        ["ignored_service_input",
+            "The Service has an annotation or a field on which vipcast does not act.",
+            "Follow the remedy in the finding, or remove it."],
+        ["service_feature_failed",
+            "[Egress](egress.md), a VLAN or a conntrack flush fails on this node.",
+            "Run `vipcast check` there."],
+    ]),
+    ("Pools", &[
+        ["pool_missing",
+            "The pool's ConfigMap does not exist.",
+            "Create it, or correct `--servicesPool`."],
+        ["pool_full",
+            "The pool has no free address.",
+            "Extend it, or delete a Service."],
+        ["no_usable_pool",
+            "No [pool](concepts.md#address-pools) applies to the Service.",
+            "Create one, or correct its name, namespace or IP family."],
+        ["outside_pool",
+            "The Service keeps an address that is no longer in a pool.",
+            "Extend the pool, or release the address."],
+        ["invalid_object",
+            "The pool's ConfigMap or one of MetalLB's objects has an error.",
+            "Correct the object."],
+    ]),
+    ("Open connections and Cilium", &[
+        ["connections_unsupported",
+            "The kernel cannot [keep connections](connections.md#requirements).",
+            "Load the modules, or turn the feature off."],
+        ["connections_not_kept",
+            "Setting up the forwarding of open connections has failed.",
+            "Run `vipcast check` on the node."],
+        ["connections_unreachable",
+            "Another node does not answer through the tunnel for open connections.",
+            "Open its [UDP port](operations.md#ports)."],
+        ["connections_too_many_nodes",
+            "More nodes hold open connections than can be forwarded to.",
+            "See the [limits](connections.md#limits)."],
+        ["cilium_drops_replies",
+            "Cilium drops the replies to egress connections.",
+            "See [Cilium](cni.md#findings)."],
+        ["cilium_bypasses_egress",
+            "Cilium sends egress traffic with the node's address.",
+            "See [Cilium](cni.md#findings)."],
+        ["cilium_masquerades_to_vip",
+            "Cilium may use a VIP as the source address of all pods.",
+            "See [Cilium](cni.md#findings)."],
+    ]),
+];
+
+/// The page, with its tables regenerated and its prose unchanged.
+pub(crate) fn troubleshooting() -> String {
+    let (before, rest) = PAGE.split_once(HEADING).unwrap_or((PAGE, ""));
+    let after = rest.find("\n## ").and_then(|start| rest.get(start..)).unwrap_or_default();
+
+    let mut page = format!("{before}{HEADING}");
+    for (title, rows) in SECTIONS {
+        page.push_str(&format!("\n### {title}\n\n| Code | Meaning | Remedy |\n|---|---|---|\n"));
+        for [code, meaning, remedy] in *rows {
+            page.push_str(&format!("| `{code}` | {meaning} | {remedy} |\n"));
+        }
+    }
+    page + after
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+    use std::fs;
+    use std::path::Path;
+
+    use super::*;
+
+    /// Adds the codes that the files under `path` declare outside their tests.
+    fn collect_codes(path: &Path, codes: &mut BTreeSet<String>) {
+        if path.file_stem().is_some_and(|stem| stem == "tests") {
+            return;
+        }
+        if path.is_dir() {
+            fs::read_dir(path).unwrap().for_each(|entry| collect_codes(&entry.unwrap().path(), codes));
+        } else if path.extension().is_some_and(|extension| extension == "rs") {
+            let source = fs::read_to_string(path).unwrap();
+            let code = source.split("\nmod tests {").next().unwrap();
+            codes.extend(code.split("Code::new(\"").skip(1).map(|rest| rest.split('"').next().unwrap().to_owned()));
+        }
+    }
+
+    #[test]
+    fn every_code_has_one_row() {
+        let mut declared = BTreeSet::new();
+        collect_codes(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src"), &mut declared);
+        let mut stale = Vec::new();
+        for [code, ..] in SECTIONS.iter().flat_map(|(_, rows)| *rows) {
+            if !declared.remove(*code) {
+                stale.push(code);
+            }
+        }
+        assert!(declared.is_empty(), "add a row to src/daemon/checks/catalog.rs for {declared:?}");
+        assert!(stale.is_empty(), "these rows are duplicates, or no check has their code: {stale:?}");
+    }
+
+    #[test]
+    fn the_page_is_current() {
+        assert!(troubleshooting() == PAGE, "replace docs/troubleshooting.md by `vipcast reference troubleshooting`");
+    }
+}

@@ -1,0 +1,123 @@
+//! Finds heartbeats and BFD sessions that do not work, so that a failover would be slow. Performs no I/O.
+
+use std::time::Duration;
+
+use super::lasting::Lasting;
+use super::state::split_remedy;
+use crate::base::findings::{Code, Finding, Kind, summarize};
+use crate::base::time::Instant;
+use crate::base::vip::NodeHealth;
+use crate::daemon::status::snapshot::Snapshot;
+use crate::ownership::election::candidates::GONE_AFTER;
+use crate::ownership::liveness::Evidence;
+use crate::protocols::bgp::PeerKey;
+use crate::wire::bfd::State;
+
+const HEARTBEATS_BLOCKED: Code = Code::new("heartbeats_blocked");
+const HEARTBEATS_UNAVAILABLE: Code = Code::new("heartbeats_unavailable");
+const BFD_DOWN: Code = Code::new("bfd_down");
+
+/// A node that has lost power remains a candidate for [`GONE_AFTER`], and its silence is no fault of a firewall.
+const DELAY: Duration = GONE_AFTER.saturating_add(Duration::from_secs(5));
+
+/// Reports the faults that last.
+pub(super) struct DetectionCheck {
+    unanswered: Lasting<String>,
+    problem: Lasting<String>,
+    bfd: Lasting<PeerKey>,
+}
+
+impl DetectionCheck {
+    pub(super) const fn new() -> Self {
+        Self { unanswered: Lasting::new(DELAY), problem: Lasting::new(DELAY), bfd: Lasting::new(DELAY) }
+    }
+
+    pub(super) fn check(&mut self, now: Instant, snapshot: &Snapshot, evidence: &Evidence) -> Vec<Finding> {
+        let mut findings = Vec::from_iter(self.check_acknowledgements(now, snapshot));
+        findings.extend(self.check_receiver(now, snapshot, evidence));
+        findings.extend(self.check_bfd(now, snapshot));
+        findings
+    }
+
+    fn check_acknowledgements(&mut self, now: Instant, snapshot: &Snapshot) -> Option<Finding> {
+        // Without the lease store, a node cannot learn that a candidate has gone.
+        let is_informed = snapshot.placements.problem.is_none() && snapshot.elections.problem(now).is_none();
+        let leases = snapshot.failover.leases.values().filter(|_| is_informed);
+        let nodes = self.unanswered.sample(now, leases.flat_map(|lease| lease.unanswered.iter().cloned()));
+        nodes.first()?;
+        let cause =
+            format!("are not acknowledged by {}, so a failover waits for the lease to expire", summarize(nodes));
+        let remedy = "allow UDP on that port between all nodes, in both directions, or set --heartbeatInterval 0";
+        Some(Finding::warning(HEARTBEATS_BLOCKED, Kind::Other.named("heartbeats"), cause, remedy))
+    }
+
+    fn check_receiver(&mut self, now: Instant, snapshot: &Snapshot, evidence: &Evidence) -> Option<Finding> {
+        // The interval is zero unless the configuration asks for heartbeats. A node without sessions has its own finding.
+        let is_expected = !evidence.interval.is_zero() && snapshot.condition.health == NodeHealth::Healthy;
+        let problem = if is_expected { evidence.problem.clone() } else { None };
+        let problem = self.problem.sample(now, problem).pop_first()?;
+        let (cause, remedy) = split_remedy(&problem, "give the node a routable address");
+        let cause = format!("are not available, so a failover waits for the lease to expire: {cause}");
+        let remedy = format!("{remedy}, or set --heartbeatInterval 0");
+        Some(Finding::warning(HEARTBEATS_UNAVAILABLE, Kind::Other.named("heartbeats"), cause, remedy))
+    }
+
+    fn check_bfd(&mut self, now: Instant, snapshot: &Snapshot) -> Vec<Finding> {
+        let mut down = Vec::new();
+        for (key, peer) in snapshot.peers.iter().filter(|(_, peer)| peer.established()) {
+            if peer.bfd.as_ref().is_some_and(|bfd| bfd.view.state != State::Up) {
+                down.push(key.clone());
+            }
+        }
+
+        let mut findings = Vec::new();
+        for key in self.bfd.sample(now, down) {
+            let error = snapshot.peers.get(&key).and_then(|peer| peer.bfd.as_ref()?.error.as_ref());
+            let detail = error.map(|error| format!(": {error}")).unwrap_or_default();
+            let cause = format!("has a BGP session, but BFD is down, so only the hold timer detects a failure{detail}");
+            let remedy = "enable BFD for this node on the router, and allow UDP port 3784 (multihop: 4784)";
+            findings.push(Finding::warning(BFD_DOWN, Kind::Peer.named(key), cause, remedy));
+        }
+        findings
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ownership::liveness::Protection;
+
+    /// The codes at the end of each phase. A phase has a duration in seconds, and the node that does not answer.
+    fn codes_after(phases: &[(u64, &str)], evidence: &Evidence) -> Vec<Vec<Code>> {
+        let mut now = Instant::from_boot(Duration::ZERO);
+        let mut check = DetectionCheck::new();
+        let mut snapshot = Snapshot::empty(now);
+        snapshot.condition.health = NodeHealth::Healthy;
+        let mut results = Vec::new();
+        for (seconds, node) in phases {
+            let unanswered = node.split_whitespace().map(str::to_owned).collect();
+            snapshot.failover.leases.insert("lock".to_owned(), Protection { unanswered, ..Protection::default() });
+            let mut findings = Vec::new();
+            for _ in 0..*seconds {
+                now = now + Duration::from_secs(1);
+                findings = check.check(now, &snapshot, evidence);
+            }
+            results.push(findings.into_iter().map(|finding| finding.code).collect());
+        }
+        results
+    }
+
+    #[test]
+    fn nodes_that_reboot_in_turn_are_no_firewall() {
+        let phases = [(26, "n2"), (26, "n3"), (5, "n3"), (1, "")];
+        assert_eq!(codes_after(&phases, &Evidence::default()), [vec![], vec![], vec![HEARTBEATS_BLOCKED], vec![]]);
+    }
+
+    #[test]
+    fn heartbeats_that_are_off_are_no_finding() {
+        let off = Evidence { problem: Some("no address".to_owned()), ..Evidence::default() };
+        assert_eq!(codes_after(&[(40, "")], &off), [vec![]]);
+        let on = Evidence { interval: Duration::from_millis(100), ..off };
+        assert_eq!(codes_after(&[(20, ""), (20, "")], &on), [vec![], vec![HEARTBEATS_UNAVAILABLE]]);
+    }
+}
