@@ -81,6 +81,8 @@ impl Pki {
         let mut params = CertificateParams::new(names.map(str::to_owned))?;
         let addresses = [SERVICE_ADDRESS, advertised, endpoint];
         params.subject_alt_names.extend(addresses.map(|address| SanType::IpAddress(IpAddr::V4(address))));
+        // The same servers are behind the VIPs of ARP mode.
+        params.subject_alt_names.extend([crate::lan::vip(), crate::lan::vip6()].map(SanType::IpAddress));
         params.distinguished_name.push(DnType::CommonName, "kube-apiserver");
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
         self.issue(&format!("apiserver-{node}"), params)

@@ -3,6 +3,7 @@
 mod alerts;
 mod describe;
 mod findings;
+mod mistakes;
 mod pages;
 
 use std::net::IpAddr;
@@ -44,6 +45,21 @@ pub(super) const MONITORING: &[Scenario] = &[
         name: "90-findings",
         description: "a wrong interface appears in every output; a node without vipcast and a deleted namespace do not",
         run: Run::Cluster(findings::findings),
+    },
+    Scenario {
+        name: "90-settings-differ",
+        description: "a node with another VIP is a finding on all nodes, and `drain` refuses to lose the VIP to it",
+        run: Run::Cluster(mistakes::settings_differ),
+    },
+    Scenario {
+        name: "90-host-mistakes",
+        description: "a wrong --port, a certificate without the VIP, InfiniBand and dropped heartbeats are findings",
+        run: Run::Cluster(mistakes::on_the_host),
+    },
+    Scenario {
+        name: "90-network-mistakes",
+        description: "a wrong AS is shown once; a prefix limit, a taken address and unserved Services are findings",
+        run: Run::Cluster(mistakes::in_the_network),
     },
 ];
 

@@ -107,7 +107,8 @@ fn expected_status(frr_state: &str) -> Value {
         "object": {"kind": "peer", "name": peer_name(RouterKind::Frr.address())},
         "code": "peer_unreachable",
         "cause": format!("no session: {MD5_TIMEOUT}"),
-        "remedy": "compare the peer's settings with the router's, unless it serves another rack",
+        "remedy": "ignore this if the router serves another rack; otherwise check the TCP-MD5 password on the router \
+                   and any firewall in between",
     });
     with(anycast("n1"), json!({"findings": [finding], "vips": vips, "peers": peers, "sent_attributes": sent}))
 }

@@ -97,7 +97,7 @@ fn expect_no_warning(vipcast: &Process) -> Result<()> {
 /// client certificate has no extensions, so OpenSSL before 3.2 issues it as X.509 v1.
 fn create_certificates(dir: &Path, cluster_ca: &Path) -> Result<()> {
     fs::create_dir_all(dir)?;
-    fs::write(dir.join("server.ext"), "subjectAltName=DNS:kubernetes")?;
+    fs::write(dir.join("server.ext"), format!("subjectAltName=DNS:kubernetes,IP:{VIP}"))?;
 
     let request = "req -newkey ec -pkeyopt ec_paramgen_curve:P-521 -nodes";
     let sign = "x509 -req -CA ca.crt -CAkey ca.key -sha512";

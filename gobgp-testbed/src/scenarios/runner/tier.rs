@@ -96,7 +96,10 @@ const SECOND_TIER: &[&str] = &[
     "83-connections-upgrade",
     "83-connections-uplink",
     "90-alerts",
+    "90-host-mistakes",
+    "90-network-mistakes",
     "90-pages",
+    "90-settings-differ",
 ];
 
 impl Prerequisite {
