@@ -3,6 +3,8 @@
 //! The clap definition generates the flags of the daemon from the option table. [`UsageError`] replaces clap's own
 //! messages, because they quote the offending argument, which may be part of a password.
 
+mod examples;
+
 use std::ffi::OsString;
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
@@ -43,12 +45,6 @@ const COMMON_OPTIONS: &[(&str, &str)] = &[
     ("config-file", "configuration file (YAML or JSON)"),
 ];
 
-const EXAMPLES: &str = "\
-Examples:
-  vipcast manager --bgp --leaderElection --interface lo --address 10.88.0.40 \\
-      --localAS 65000 --bgppeers 10.77.0.1:65001
-  vipcast manager --arp --leaderElection --interface ens192 --address 192.168.0.75
-  vipcast manifest services --addressRange 192.168.0.200-192.168.0.220";
 const PRECEDENCE_HELP: &str = "\
     As in kube-vip, an environment variable takes precedence over a flag; a conflict is logged as a warning.\n\
     Set a boolean flag with \"=\", for example --bgp=false.\n\
@@ -227,12 +223,7 @@ fn daemon_flags(matches: &ArgMatches) -> impl Iterator<Item = (&'static Spec, St
 /// A subcommand that takes the options of the daemon.
 fn daemon_command(name: &'static str, about: &'static str) -> Clap {
     let positional = Arg::new(POSITIONAL).action(ArgAction::Append).hide(true);
-    Clap::new(name)
-        .about(about)
-        .args(options_of(name))
-        .arg(positional)
-        .after_help(EXAMPLES)
-        .after_long_help(format!("{EXAMPLES}\n\n{PRECEDENCE_HELP}"))
+    Clap::new(name).about(about).args(options_of(name)).arg(positional).after_long_help(PRECEDENCE_HELP)
 }
 
 /// The whole program. As in kube-vip, the flags of the daemon may also precede the subcommand.
@@ -241,7 +232,7 @@ fn command() -> Clap {
         .value_parser(["configuration", "compatibility", "troubleshooting"])
         .default_value("configuration");
     let shell = Arg::new(SHELL).value_parser(clap::value_parser!(Shell)).required(true);
-    Clap::new("vipcast")
+    let program = Clap::new("vipcast")
         .about("Virtual IPs for bare-metal Kubernetes, using BGP or ARP")
         .version(env!("CARGO_PKG_VERSION"))
         .args(hidden_options())
@@ -254,7 +245,8 @@ fn command() -> Clap {
         .subcommand(Clap::new("version").about("Print version and commit").args(hidden_options()))
         .subcommand(Clap::new("schema").about("Print the JSON schema of the configuration file"))
         .subcommand(Clap::new("completion").about("Generate a shell completion script").arg(shell))
-        .subcommand(Clap::new("reference").about("Print a reference page").hide(true).arg(page))
+        .subcommand(Clap::new("reference").about("Print a reference page").hide(true).arg(page));
+    examples::add(program)
 }
 
 /// The flags of the daemon that are not specific to a subcommand.
