@@ -58,6 +58,7 @@ pub(super) fn check(host: &Host, base: &[Value]) -> Result<()> {
 
     check_defaults(host, &chart, base)?;
     check_invalid_values(host, &chart)?;
+    check_ranges(host, &chart)?;
     check_permissions(host, &chart)?;
     check_services_only(host, &chart)?;
     check_container(host, &chart)?;
@@ -99,7 +100,8 @@ fn check_invalid_values(host: &Host, chart: &Path) -> Result<()> {
         ("config.vips={192.0.2.75},staticPodVIP=192.0.2.75", "remove config.vips"),
         ("config.vips={192.0.2.75},servicesOnly=true", "remove one of them"),
         ("keepConnectionsSeconds=86401", "maximum"),
-        ("addressRange=192.0.2.200-220", "is not valid"),
+        ("addressRange=192.0.2.200-192.0.2", "is not valid"),
+        ("addressRange=192.0.2.220-192.0.2.200", "write 192.0.2.200-192.0.2.220"),
         ("addressRange=192.0.2.0/28,metallb.namespace=lb", "in an IPAddressPool"),
         ("image.repository=vipcast:1", "move the tag"),
         ("podMonitor.enabled=true,config.control.http=off", "needs a port to scrape"),
@@ -145,6 +147,34 @@ fn check_permissions(host: &Host, chart: &Path) -> Result<()> {
         let generated = documents(&yaml)?;
         let is_equal = rendered.len() == generated.len() && generated.iter().all(|object| rendered.contains(object));
         ensure!(is_equal, "with {values}, the chart renders {:#} instead of\n{yaml}", json!(rendered));
+    }
+    Ok(())
+}
+
+/// The chart and `--addressRange` accept the same ranges.
+fn check_ranges(host: &Host, chart: &Path) -> Result<()> {
+    // The commas are escaped as in docs/helm.md.
+    let render_range = |range: &str| render(host, chart, &format!("addressRange={}", range.replace(',', "\\,")));
+    let generate = |range: &str| run(host, &["manifest", "services", "--addressRange", range]);
+
+    let valid = "192.0.2.9-192.0.2.10,192.0.2.1,fd00::f-FD00::10,fd01::/128";
+    generate(valid)?;
+    let objects = render_range(valid)?;
+    let pool = objects.iter().find_map(|object| object.pointer("/data/range-global"));
+    ensure!(pool == Some(&json!(valid)), "the pool is {pool:?}");
+
+    for range in [
+        "192.0.2.10-192.0.2.9",
+        "192.0.2.200-256",
+        "192.0.2.1-fd00::1",
+        "fd00::10-fd00::f",
+        "fd00::/129",
+        "fd00::1::2",
+        "fd00:1:2",
+        "1:2:3:4::5:6:7:8",
+    ] {
+        ensure!(generate(range).is_err(), "the flag accepts {range}");
+        ensure!(render_range(range).is_err(), "the chart accepts {range}");
     }
     Ok(())
 }
