@@ -41,6 +41,7 @@ mod selectors;
 mod services;
 mod sources;
 mod timings;
+mod unused;
 mod vip_options;
 mod vips;
 
@@ -120,6 +121,7 @@ fn validate(reader: &mut Reader<'_>, command: Command) -> Validated<Config> {
     failover::restrict_holdover(reader, &mut config);
     priority::reset_without_election(reader, &mut config);
     hooks::warn_of_pitfalls(reader, &config);
+    unused::note_unused(reader, &config, command);
     Ok(config)
 }
 

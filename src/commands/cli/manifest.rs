@@ -13,6 +13,7 @@ mod container;
 pub(super) mod crds;
 mod environment;
 mod files;
+mod ignored;
 mod image;
 mod mounts;
 mod objects;
@@ -139,7 +140,7 @@ pub(super) fn generate(
     match request.what {
         ManifestKind::SampleConfig => sample::config(&Options::new(request, flags, variables)),
         ManifestKind::SampleManifest => {
-            Ok(Manifest { yaml: yaml::document(&sample::manifest(request)), notes: Vec::new() })
+            Ok(Manifest { yaml: yaml::document(&sample::manifest(request)), notes: ignored::in_sample(&flags) })
         }
         ManifestKind::Rbac { role, rolebinding, ref flow_schema } => {
             // `--role` includes RoleBindings, so it takes precedence.
@@ -151,7 +152,9 @@ pub(super) fn generate(
                 Scope::Cluster
             };
             let options = Options::new(request, flags, variables).with_file(read);
-            Ok(rbac::manifest(&options, scope, flow_schema.as_deref()))
+            let mut manifest = rbac::manifest(&options, scope, flow_schema.as_deref());
+            manifest.notes.extend(ignored::namespace(&options));
+            Ok(manifest)
         }
         ManifestKind::Pod | ManifestKind::DaemonSet | ManifestKind::Services { .. } => {
             let note = remove_inherited_router_id(request, &mut variables);
@@ -210,10 +213,19 @@ fn generate_workload(options: &Options<'_>) -> Result<Manifest, ConfigErrors> {
     if options.is_vipcast()
         && let Some(mode) = options.unsupported_mode()
     {
+        // A file on the node cannot override a flag or a variable.
+        if options.is_set_by_flag_or_variable(mode) {
+            return Err(option_error(
+                mode,
+                "not supported, so the pod would not start; remove it, or use kube-vip's --image",
+            ));
+        }
         let option = Origin::Flag.name(mode);
         notes.push(format!("warning: {option}: not supported; vipcast will refuse to start with it"));
     }
     notes.extend(usage_notes(options));
+    notes.extend(requirements.notes.iter().flatten().map(|note| format!("note: {note}")));
+    notes.extend(ignored::in_workload(options));
     notes.extend(single_node_warnings(options));
 
     let yaml = if options.request.what == ManifestKind::Pod {

@@ -7,7 +7,8 @@ use super::Command;
 use super::reader::{Invalid, Reader, Validated};
 use super::{balancers, enabled, metal};
 use crate::settings::options::{
-    ARP, BGP, CONTROL_PLANE, Group, Kind, LOAD_BALANCER, LOAD_BALANCERS, Mode, OPTIONS, SERVICES, Spec, TABLE, support,
+    ARP, BGP, CONTROL_PLANE, FWMARK_MASK, Group, Kind, LOAD_BALANCER, LOAD_BALANCERS, Mode, OPTIONS, RETURN_PATH,
+    SERVICES, Spec, TABLE, support,
 };
 use crate::settings::scalar::go_bool;
 
@@ -75,8 +76,8 @@ fn feature_switch(spec: &'static Spec) -> Option<&'static Spec> {
             return None;
         }
     };
-    // `--loadBalancers` needs no switch: listing a load balancer enables it.
-    if spec.is_one_of(&[switch, &LOAD_BALANCERS]) { None } else { Some(switch) }
+    // Listing a load balancer enables it, and the return path and its marks work in every mode.
+    if spec.is_one_of(&[switch, &LOAD_BALANCERS, &RETURN_PATH, &FWMARK_MASK]) { None } else { Some(switch) }
 }
 
 /// Reports an option that is set but has no effect.
@@ -107,7 +108,7 @@ fn note_if_feature_is_off(reader: &mut Reader<'_>, spec: &'static Spec) {
     let Some(switch) = feature_switch(spec) else { return };
     // Other options can enable these features without the switch.
     let is_implied = (spec.group == Group::Balancer && balancers::are_configured(reader))
-        || (spec.group == Group::Services && enabled::has_metallb(reader));
+        || (matches!(spec.group, Group::Services | Group::Bgp | Group::Arp) && enabled::has_metallb(reader));
     if !is_implied && !enabled::is_on(reader, switch) {
         reader.note(spec, format!("has no effect without {}", switch.name()));
     }

@@ -1,7 +1,7 @@
 //! Parses option values and collects the findings about them.
 //!
-//! An error prevents startup. A warning is logged at startup. A note, which reports a setting without effect, appears
-//! only in `vipcast check` and in the debug log.
+//! An error prevents startup. A warning is logged at startup. A note reports a setting without effect. It is logged
+//! at the level INFO, and changes no exit code.
 
 use std::fmt::Display;
 

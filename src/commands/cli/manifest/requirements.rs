@@ -7,9 +7,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::options::Options;
-use crate::settings::options::{
-    ARP, BGP, CONFIG_FILE, DDNS, LB_METHOD, METAL_KEY_FILE, PROVIDER_CONFIG, SERVICES, TABLE,
-};
+use crate::settings::options::{ARP, DDNS, LB_METHOD, SERVICES};
 use crate::settings::{
     Checked, Command, Config, ConfigErrors, Finding, GRACE_PERIOD, HostFacts, LeaseStoreKind, SHUTDOWN_ALLOWANCE,
     check, shutdown,
@@ -32,6 +30,8 @@ pub(super) struct Requirements {
     pub grace_seconds: u64,
     /// The findings of the validation that do not prevent a manifest.
     pub warnings: Vec<String>,
+    /// The options without effect. `None` if no configuration has been validated.
+    pub notes: Option<Vec<Finding>>,
 }
 
 impl Requirements {
@@ -46,6 +46,7 @@ impl Requirements {
             is_privileged: options.raw.get(&LB_METHOD).text == "masquerade",
             grace_seconds: GRACE_PERIOD.as_secs(),
             warnings: Vec::new(),
+            notes: None,
         };
         // ARP, DHCP and the open connections of Services use raw sockets. kube-vip's manifests always grant this.
         if options.is_on(&ARP) || options.is_on(&DDNS) || options.is_on(&SERVICES) || !options.is_vipcast() {
@@ -80,7 +81,8 @@ impl Requirements {
         for raw in options.configurations() {
             match check(raw, Command::Manager, &HostFacts::elsewhere(raw)) {
                 Ok(checked) => self.add_valid_configuration(checked),
-                Err(errors) if is_validation_conclusive(options) => return Err(errors),
+                // Other files hold only credentials, which the validation assumes to be valid.
+                Err(errors) if !options.has_config_file() => return Err(errors),
                 Err(ConfigErrors(errors)) => {
                     // Only a valid configuration can show that it needs no kubeconfig.
                     self.needs_kubeconfig = true;
@@ -95,7 +97,7 @@ impl Requirements {
         Ok(())
     }
 
-    fn add_valid_configuration(&mut self, Checked { config, mut warnings, .. }: Checked) {
+    fn add_valid_configuration(&mut self, Checked { config, mut warnings, notes }: Checked) {
         self.capabilities.extend(config.capabilities().iter().map(|capability| capability.name));
         if needs_kubeconfig(&config) {
             self.needs_kubeconfig = true;
@@ -108,6 +110,12 @@ impl Requirements {
             warnings.retain(|warning| warning.text != advice);
         }
         self.add_warnings("", &warnings);
+
+        // With overrides, an option is unused only if no node uses it.
+        match &mut self.notes {
+            Some(common) => common.retain(|note| notes.contains(note)),
+            None => self.notes = Some(notes),
+        }
     }
 
     /// Adds each finding once, although several configurations may have it.
@@ -124,13 +132,4 @@ impl Requirements {
 /// Whether the daemon contacts the Kubernetes API with this configuration.
 fn needs_kubeconfig(config: &Config) -> bool {
     config.reads_node() || config.lease_store == LeaseStoreKind::Kubernetes || config.needs_kubernetes()
-}
-
-/// Whether an error prevents the manifest: the options select a mode, and no file on the node can change the result.
-fn is_validation_conclusive(options: &Options<'_>) -> bool {
-    let has_mode_switch = [&BGP, &ARP, &TABLE].into_iter().any(|mode| options.is_on(mode));
-    let has_mode = has_mode_switch || options.has_metallb();
-    let file_options = [&CONFIG_FILE, &PROVIDER_CONFIG, &METAL_KEY_FILE];
-    let depends_on_files = file_options.into_iter().any(|spec| options.first_value(spec).is_some());
-    has_mode && !depends_on_files
 }

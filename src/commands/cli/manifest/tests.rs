@@ -297,6 +297,64 @@ fn options_that_fail_on_every_node_are_rejected() {
 }
 
 #[test]
+fn only_a_configuration_file_can_save_a_pod_that_would_not_start() {
+    for (line, expected) in [
+        ("manifest daemonset --services --inCluster", "no mode is enabled"),
+        ("manifest pod --address 10.88.0.40", "no mode is enabled"),
+        ("kubeadm init --address 10.88.0.40 --leaderElection", "no mode is enabled"),
+        ("manifest pod --address 10.88.0.40 --metal --provider-config /etc/cloud-sa/sa.json", "to elect one"),
+        ("manifest pod --address 10.88.0.400 --bgp --metal --metalKeyFile /k", "is not an IP address"),
+        ("manifest pod --address 10.88.0.40 --wireguard", "the pod would not start"),
+    ] {
+        let errors = errors_of(line, &[]);
+        assert!(errors.concat().contains(expected), "{line}: {errors:?}");
+    }
+    for flags in ["--config-file /etc/vipcast/absent.yaml", "--image ghcr.io/kube-vip/kube-vip:v1.2.3"] {
+        assert!(printed(&format!("manifest daemonset --services --inCluster {flags}")).yaml.contains("DaemonSet"));
+    }
+}
+
+#[test]
+fn an_ignored_option_is_named_with_its_remedy() {
+    let services = "manifest services --addressRange 10.0.0.0/28";
+    let anycast = "manifest pod --address 10.88.0.40 --bgp --bgppeers 10.77.0.1:65001";
+    let bgp_services = format!("{services} --bgp --bgppeers 10.77.0.1:65001");
+    for (command, flags, option, remedy) in [
+        (services, "-n vipcast", "--namespace", "use the Helm chart with --namespace"),
+        ("manifest rbac", "-n vipcast", "--namespace", "use the Helm chart with --namespace"),
+        (anycast, "-n vipcast", "--namespace", "it moves only the Leases"),
+        (services, "--bgppeers 10.77.0.1:65001", "--bgppeers", "without --bgp"),
+        (services, "--controlPlaneHealthCheckCommand /hooks/x", "--controlPlaneHealthCheckCommand", "--controlplane"),
+        (services, "--k8sConfigPath /k", "--k8sConfigPath", "--inCluster=false"),
+        (&bgp_services, "--leaderElection", "--leaderElection", "use --servicesElection"),
+        (anycast, "--servicesPool kubevip", "--servicesPool", "without --services"),
+        (anycast, "--leaseDuration 15", "--leaseDuration", "without leader election"),
+        ("sample manifest", "--interface eth0", "--interface", "`sample config`"),
+    ] {
+        let usual = printed(command).notes;
+        let mut notes = printed(&format!("{command} {flags}")).notes;
+        notes.retain(|note| !usual.contains(note));
+        let is_named = |note: &str| note.starts_with(&format!("note: {option}")) && note.contains(remedy);
+        assert!(matches!(&notes[..], [note] if is_named(note)), "{command} {flags}: {notes:?}");
+    }
+}
+
+#[test]
+fn an_option_that_takes_effect_gets_no_note() {
+    let services = "manifest services --addressRange 10.0.0.0/28";
+    let bgp = "manifest pod --address 10.88.0.40 --bgp --bgppeers 10.77.0.1:65001";
+    for (command, flags) in [
+        (services, "-n kube-system"),
+        (services, "--address 10.0.1.1"),
+        (services, "--leaderElection --leaseDuration 15 --leaseRenewDuration 10"),
+        (bgp, "--symmetricReturnPath"),
+        ("manifest services --metallbNamespace lb", "--arpBurstRate 100 --bgpFence origin"),
+    ] {
+        assert_eq!(printed(&format!("{command} {flags}")).notes, printed(command).notes, "{flags}");
+    }
+}
+
+#[test]
 fn kube_vip_has_no_password_files() {
     let expected =
         ["--bgppeers (bgp_peers): kube-vip reads passwords only from its environment, which would expose them in \
