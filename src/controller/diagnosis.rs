@@ -17,14 +17,14 @@ use crate::base::time::Instant;
 use crate::base::vip::{Interface, Nodes, ObjectName};
 use crate::controller::findings::{
     INVALID_REQUEST, NO_ADDRESS, NO_BGP_SESSION, NO_ELIGIBLE_NODE, NO_USABLE_POOL, NODE_ADDRESS_DOWN, OUTSIDE_POOL,
-    POOL_FULL, service_error, service_warning, similar,
+    POOL_FULL, STATUS_OVERWRITTEN, STOP_OTHER_CONTROLLER, service_error, service_warning, similar,
 };
 use crate::controller::ipam::ledger::PoolErrors;
 use crate::controller::ipam::pool::PoolError;
 use crate::controller::ipam::pools::Pools;
 use crate::controller::model::Model;
 use crate::controller::readiness::local_policy_reason;
-use crate::controller::reconciled::Reconciled;
+use crate::controller::reconciled::{Overwrites, Reconciled};
 use crate::controller::request::pooled::RequestedAddresses;
 use crate::controller::schedule::Schedule;
 use crate::controller::writer::view::View;
@@ -41,6 +41,8 @@ use crate::settings::{PoolName, shortened};
 const DELAY: Duration = Duration::from_secs(10);
 /// How long a Service may wait for the allocator or a DHCP server without a known cause.
 const ALLOCATION_DELAY: Duration = Duration::from_secs(60);
+/// How long a status has to stay as vipcast wrote it, before another controller counts as stopped.
+const OVERWRITE_HOLD: Duration = Duration::from_secs(60);
 /// The time between the surveys of two nodes, which keeps the load on the API linear in the size of the cluster.
 const SURVEY_SPACING: Duration = Duration::from_secs(1);
 /// How long a survey can dispel doubts.
@@ -60,6 +62,8 @@ pub(super) struct Diagnosis {
     schedule: Schedule<ObjectName>,
     /// The Services in doubt, each with the time from which a survey counts against it.
     doubts: Schedule<ObjectName>,
+    /// The Services whose status is being overwritten, each with the time when that counts as over.
+    overwritten_until: Schedule<ObjectName>,
     /// The result of the last survey, and when it began.
     members: Members,
     surveyed_at: Option<Instant>,
@@ -80,7 +84,17 @@ impl Diagnosis {
             changed.extend(view.desired.verdicts.keys().cloned());
         }
         changed.extend(pool_errors.changed_keys(&earlier.pool_errors).cloned());
-        changed.extend(reconciled.remarks.changed_keys(&earlier.reconciled.remarks).cloned());
+        for change in reconciled.remarks.changes_since(&earlier.reconciled.remarks) {
+            changed.insert(change.key.clone());
+            let [old, new] = [change.old, change.new].map(|remarks| remarks.and_then(|remarks| remarks.overwrites));
+            // A single overwrite may be the last act of a predecessor.
+            if old != new && new.is_some_and(|overwrites| overwrites.count > 1) {
+                self.overwritten_until.insert(change.key.clone(), now + OVERWRITE_HOLD);
+            }
+        }
+        while let Some(service) = self.overwritten_until.pop_due(now) {
+            changed.insert(service);
+        }
         for change in reconciled.demands.changes_since(&earlier.reconciled.demands) {
             let demands = change.old.into_iter().chain(change.new).flat_map(|demands| demands.iter());
             changed.extend(demands.map(|demand| demand.service.clone()));
@@ -105,6 +119,10 @@ impl Diagnosis {
         for finding in checker.findings() {
             let due = if is_certain(&finding) { now } else { now + DELAY };
             entries.push(Entry { finding, due });
+        }
+
+        if self.overwritten_until.get(service).is_some() {
+            entries.extend(checker.overwrite_finding().map(|finding| Entry { finding, due: now }));
         }
 
         // The remaining findings are less specific, so they apply only if nothing else explains the outage.
@@ -169,7 +187,7 @@ impl Diagnosis {
 
     /// When the next finding is due.
     pub(super) fn next(&self) -> Option<Instant> {
-        self.schedule.next()
+        self.schedule.next().into_iter().chain(self.overwritten_until.next()).min()
     }
 
     pub(super) const fn findings(&self) -> &Findings {
@@ -276,6 +294,17 @@ impl Checker<'_> {
         };
         let finding = if addresses.is_empty() { service_error } else { service_warning };
         Some(finding(code, name, &message))
+    }
+
+    fn overwrite_finding(&self) -> Option<Finding> {
+        let name = &self.verdict.name;
+        let Overwrites { address, .. } = self.observed.reconciled.remarks.get(name)?.overwrites?;
+        let action = match address {
+            Some(address) => format!("overwriting the status with {address}"),
+            None => "removing the addresses from the status".to_owned(),
+        };
+        let message = format!("another controller keeps {action}; {STOP_OTHER_CONTROLLER}");
+        Some(service_error(STATUS_OVERWRITTEN, name, &message))
     }
 
     /// Why the Service is unreachable at a node's own address, which cannot move.

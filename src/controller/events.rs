@@ -238,8 +238,9 @@ fn announcement_notice(
 fn served_notice(verdict: &ServiceVerdict, node: &str, term: Option<u64>) -> Notice {
     let announcers = match term {
         Some(_) => format!("announced by node {node}"),
-        None if verdict.request.is_local => "announced by all nodes with a ready endpoint".to_owned(),
-        None => "announced by all nodes".to_owned(),
+        // This node knows only its own sessions. The text names no node, so that the API merges the Events of all.
+        None if verdict.request.is_local => "announced by at least one node with a ready endpoint".to_owned(),
+        None => "announced by at least one node".to_owned(),
     };
     let addresses = verdict.served.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
     let text = format!("{addresses} {announcers}");

@@ -23,11 +23,19 @@ pub(super) const UNKNOWN_NODE: Code = Code::new("unknown_preferred_node");
 pub(super) const NODE_ADDRESS_DOWN: Code = Code::new("node_address_down");
 /// The Service has an annotation or a field that other programs act on, and vipcast does not.
 pub(super) const IGNORED_INPUT: Code = Code::new("ignored_service_input");
+/// Another controller keeps replacing the addresses in the Service's status.
+pub(super) const STATUS_OVERWRITTEN: Code = Code::new("status_overwritten");
+/// Only BGP announces an address in the nodes' subnet, where clients expect an answer to ARP or NDP.
+pub(super) const ROUTED_IN_SUBNET: Code = Code::new("routed_address_in_subnet");
 /// Egress, a conntrack flush or a VLAN fails on this node.
 pub(super) const FEATURE_FAILED: Code = Code::new("service_feature_failed");
 pub(super) const POOL_MISSING: Code = Code::new("pool_missing");
 /// The pool ConfigMap or one of MetalLB's objects has an error.
 pub(super) const INVALID_OBJECT: Code = Code::new("invalid_object");
+
+/// The remedy if another controller writes the status of a Service.
+pub(super) const STOP_OTHER_CONTROLLER: &str =
+    "stop that controller (on k3s, start all servers with --disable servicelb), or separate them by loadBalancerClass";
 
 /// The finding for a message in the form of an Event, `CAUSE; REMEDY`.
 pub(super) fn from_message(severity: Severity, code: Code, object: Object, message: &str) -> Finding {

@@ -1,5 +1,6 @@
 //! The pools and advertisements that Services are served from, whichever objects declare them. Performs no I/O.
 
+pub(crate) mod range;
 #[cfg(feature = "daemon")]
 mod size;
 
@@ -228,21 +229,6 @@ impl BgpAdvertisement {
             prepend: self.prepend,
         }
     }
-}
-
-/// Warns of a CIDR such as `10.0.0.200/24`, whose addresses begin below the one that is written.
-#[cfg(feature = "daemon")]
-pub(crate) fn host_bits_warning(entry: &str) -> Option<String> {
-    let cidr: ipnetwork::IpNetwork = entry.trim().parse().ok()?;
-    let (written, first, last) = (cidr.ip(), cidr.network(), cidr.broadcast());
-    if written == first {
-        return None;
-    }
-    let length = cidr.prefix();
-    Some(format!(
-        "{cidr} covers {first}-{last}, including the addresses below {written}; write a range such as \
-         {written}-{last}, or {first}/{length} for all of them"
-    ))
 }
 
 /// An address as a number.

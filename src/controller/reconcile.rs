@@ -14,6 +14,7 @@ mod addresses;
 mod advertised;
 mod endpoints;
 mod on_nodes;
+mod overwrites;
 mod results;
 mod services;
 mod serving;
@@ -45,7 +46,7 @@ use crate::controller::ipam::record::Record;
 use crate::controller::names::Names;
 use crate::controller::needs::PodCache;
 use crate::controller::readiness::API_SERVICE;
-use crate::controller::reconciled::Reconciled;
+use crate::controller::reconciled::{Overwrites, Reconciled};
 use crate::controller::request::ignored::ignored_input;
 use crate::controller::request::pooled::PooledService;
 use crate::controller::request::{ExtraSpec, ServiceObject, pooled, read};
@@ -90,6 +91,8 @@ pub struct ServiceCache {
     options: ServiceOptions,
     /// The allocations that follow edits of their Service.
     records: BTreeMap<ObjectName, Record>,
+    /// The Services whose status another controller has replaced.
+    overwrites: BTreeMap<ObjectName, Overwrites>,
     /// `None` unless pools and advertisements are declared by objects.
     pooled: Option<PoolObjects>,
     /// The addresses of endpoints, kept only while a Service has egress.
@@ -140,6 +143,7 @@ impl ServiceCache {
             services: ServiceTable::default(),
             options: ServiceOptions::default(),
             records: BTreeMap::new(),
+            overwrites: BTreeMap::new(),
             pooled: None,
             pods: PodCache::new(),
             names: Names::default(),
@@ -217,6 +221,7 @@ impl ServiceCache {
             }
             None => self.options.remove(&name),
         }
+        self.count_overwrite(&name, request.as_ref());
         self.services.put(&name, request, &mut self.dirty);
     }
 
@@ -225,6 +230,7 @@ impl ServiceCache {
         self.services.remove(name, &mut self.dirty);
         self.options.remove(name);
         self.records.remove(name);
+        self.overwrites.remove(name);
         if let Some(pooled) = &mut self.pooled {
             pooled.requests.remove(name);
         }

@@ -38,6 +38,15 @@ pub(super) struct Remarks {
     pub(super) local_advertisers: Option<BTreeSet<String>>,
     /// Each node's address that it has, with the nodes of its endpoints, if it has policy Local.
     pub(super) local_endpoints: Vec<(IpAddr, BTreeSet<String>)>,
+    pub(super) overwrites: Option<Overwrites>,
+}
+
+/// How another controller has replaced the status of a Service.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Overwrites {
+    pub(super) count: u32,
+    /// What it wrote last. `None` if it removed all addresses.
+    pub(super) address: Option<IpAddr>,
 }
 
 /// The desired state of all Services on this node.

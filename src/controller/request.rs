@@ -147,6 +147,13 @@ impl ServiceRequest {
         self.is_status_ours && self.ingress.contains(&address) && !is_unannounced
     }
 
+    /// Whether it has an address only because the status lists it, and vipcast has not admitted it there as a node's.
+    pub(crate) fn is_from_status(&self, address: IpAddr) -> bool {
+        self.address_source == AddressSource::Status
+            && self.ingress.contains(&address)
+            && !self.marks.contains(&Mark::OnNode(address))
+    }
+
     /// Whether both Services can share an address: their ports differ and the same nodes serve them.
     #[must_use]
     pub(crate) fn can_share_with(&self, other: &Self) -> bool {

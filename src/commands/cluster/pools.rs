@@ -74,7 +74,7 @@ pub(super) fn config_map_usage(
     for (key, text) in data.iter().filter(|(key, _)| is_pool_key(key)) {
         let row = Usage::new(Some(config_map), key);
         match parser.pool(key, text) {
-            Err(item) => rows.push(Usage { error: Some(format!("{item:?} is not a valid range")), ..row }),
+            Err(error) => rows.push(Usage { error: Some(error.to_string()), ..row }),
             Ok(pool) if is_dhcp(&pool.ranges) => rows.push(Usage { family: Some("DHCP"), ..row }),
             Ok(pool) => rows.extend(Usage::rows_for_pool(config_map, &pool, used_addresses)),
         }
@@ -185,9 +185,7 @@ mod tests {
         // Of every 256 IPv4 addresses, those that end in .0 and .255 are not allocated.
         assert_eq!(rows("::/0,0.0.0.0/0"), [(Some("IPv4"), 254 << 24, None), (Some("IPv6"), u128::MAX, None)]);
         assert_eq!(rows("0.0.0.0/32"), [(Some("DHCP"), 0, None)]);
-        assert_eq!(
-            rows("10.0.0.9-10.0.0.1"),
-            [(None, 0, Some("\"10.0.0.9-10.0.0.1\" is not a valid range".to_owned()))]
-        );
+        let swapped = rows("10.0.0.9-10.0.0.1");
+        assert!(matches!(&swapped[..], [(None, 0, Some(error))] if error.contains("ends before it starts")));
     }
 }

@@ -1,6 +1,7 @@
 //! Preflight checks of MetalLB's objects: whether they are valid, and where vipcast would treat them differently.
 
 mod migration;
+mod taints;
 #[cfg(test)]
 mod tests;
 
@@ -94,6 +95,7 @@ pub(super) async fn run_checks(
     }
     if let Some(settings) = &config.services {
         let present = read_present(namespace, endpoint, checks).await;
+        checks.extend(check_taints(endpoint, &present).await);
         match read_snapshot(settings, endpoint, store, nodes).await {
             Ok(snapshot) => checks.extend(migration::compare(config, settings, snapshot, &present)),
             Err(error) => checks.push(read_failure("Services and their EndpointSlices", &error)),
@@ -329,6 +331,20 @@ async fn read_present(namespace: &str, endpoint: &Endpoint, checks: &mut Vec<Che
         Err(error) => checks.push(read_failure("pods", &error)),
     }
     present
+}
+
+/// Compares the taints of the speakers' nodes with vipcast's tolerations.
+async fn check_taints(endpoint: &Endpoint, present: &Present) -> Vec<Check> {
+    if !present.has_speakers() {
+        return Vec::new();
+    }
+    match futures::try_join!(list(endpoint, "/api/v1/nodes"), list(endpoint, taints::DAEMON_SETS)) {
+        Ok((nodes, daemon_sets)) => taints::check(&nodes, &daemon_sets, present),
+        Err(ReadError::Failed(CallError::Denied(_))) => {
+            vec![Check::pass("taints", "they are not compared, because the account cannot list DaemonSets")]
+        }
+        Err(error) => vec![read_failure("nodes and daemonsets", &error)],
+    }
 }
 
 async fn read_snapshot(

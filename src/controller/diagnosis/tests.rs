@@ -170,6 +170,9 @@ fn ignored_input_is_advice_while_the_service_works() {
         ("kube-vip.io/macvlanName", "vip0", "advice: kube-vip.io/macvlanName has no effect"),
         ("kube-vip.io/ddns", "true", "advice: kube-vip.io/ddns has no effect"),
         ("kube-vip.io/ddns", "false", ""),
+        ("metallb.io/loadBalancerIPs", "10.0.0.6", "advice: metallb.io/loadBalancerIPs has no effect without"),
+        ("metallb.universe.tf/loadBalancerIPs", "10.0.0.6", "advice: metallb.io/loadBalancerIPs has no effect"),
+        ("metallb.io/loadBalancerIPs", "10.0.0.5", ""),
     ] {
         let service = web(&[(key, value), (ADDRESSES, "10.0.0.5")]);
         Node::on_lan(&service, config_map(&[("range-global", "10.0.0.5")])).expect_lasting(expected);
@@ -217,6 +220,51 @@ fn only_a_marked_pool_renumbers_and_only_what_it_has_allocated() {
         if expected.is_empty() {
             assert!(node.reconciled.desired.verdicts[&name("web")].needs_address);
         }
+    }
+}
+
+#[test]
+fn a_status_that_is_overwritten_twice_is_reported_until_that_stops() {
+    let with_status = |ingress: &[&str]| {
+        let mut service = web(&[(ADDRESSES, "10.0.0.5")]);
+        let ingress: Value = ingress.iter().map(|ip| json!({"ip": ip})).collect();
+        let status = json!({"loadBalancer": {"ingress": ingress}, "conditions": [{"type": "vipcast.io/Assigned"}]});
+        service.status = serde_json::from_value(status).unwrap();
+        service
+    };
+    let ours = with_status(&["10.0.0.5"]);
+    for (theirs, expected) in [(&["10.0.0.11"][..], "overwriting the status with 10.0.0.11"), (&[], "removing the")] {
+        let mut cache = services(Election::None, std::slice::from_ref(&ours), &[("web", &["n1"])]);
+        let mut node = Node::new(cache.reconcile(&host()));
+        for (second, expected) in [(0, ""), (5, expected), (60, expected)] {
+            cache.apply(&with_status(theirs));
+            cache.apply(&ours);
+            node.reconciled = cache.reconcile(&host());
+            node.expect(second, expected);
+        }
+        node.expect(119, expected);
+        assert_eq!(node.diagnosis.next(), Some(at(120)));
+        node.expect(120, "");
+    }
+}
+
+#[test]
+fn the_addresses_that_servicelb_has_written_name_it() {
+    let mut service = web(&[]);
+    service.status.load_balancer.ingress = vec![Ingress { ip: Some("10.0.0.11".to_owned()) }];
+    let mut host = host();
+    host.nodes = Some([[10, 0, 0, 11].into()].into());
+    let reconciled = services(Election::None, &[service], &[("web", &["n1"])]).reconcile(&host);
+    Node::new(reconciled).expect(0, "--disable servicelb");
+}
+
+#[test]
+fn a_routed_address_in_the_nodes_subnet_gets_a_warning() {
+    let mut host = host();
+    host.cluster.subnets.insert("10.0.0.0/24".parse().unwrap());
+    for (address, expected) in [("10.0.0.5", "warning: 10.0.0.5 is only routed"), ("10.0.1.5", "")] {
+        let mut cache = services(Election::None, &[web(&[(ADDRESSES, address)])], &[("web", &["n1"])]);
+        Node::new(cache.reconcile(&host)).expect_lasting(expected);
     }
 }
 
@@ -349,8 +397,8 @@ fn events_name_the_owner_or_the_reason_for_none() {
     let idle = "NotServed: Service a/idle: no ready IPv4 endpoints; check the Service's selector and the readiness of \
                 its pods";
     let by_all = [
-        "Served: Service a/all: 10.0.0.1 announced by all nodes",
-        "Served: Service a/here: 10.0.0.2 announced by all nodes with a ready endpoint",
+        "Served: Service a/all: 10.0.0.1 announced by at least one node",
+        "Served: Service a/here: 10.0.0.2 announced by at least one node with a ready endpoint",
         idle,
     ];
     assert_eq!(notices(Election::None, Nodes::All, None), by_all);

@@ -254,7 +254,7 @@ mod tests {
             let texts: Vec<String> = notices.iter().map(ToString::to_string).collect();
             (texts.concat(), scheduler.next().map(|at| at.since_boot().as_millis()))
         };
-        let served = |number| format!("Service a/web-{number}: 10.1.0.{number} announced by all nodes");
+        let served = |number| format!("Service a/web-{number}: 10.1.0.{number} announced by at least one node");
 
         let mut desired = numbered_services(12).desired;
         assert_eq!(record(0, &DesiredServices::default()), (String::new(), None));

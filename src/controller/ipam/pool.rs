@@ -8,12 +8,12 @@
 mod spelling;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 
 use super::node_addresses::{NodePorts, NodeRefusal, parse_ports};
 use super::renumbering::{Obstacle, Renumbering};
+use crate::controller::model::range::{DASHES, RangeError, parse_range};
 use crate::controller::model::{AddressPool, Range, address, number};
 use crate::controller::request::{AddressSource, ServiceRequest, family_name};
 use crate::settings::{listed, shortened};
@@ -156,8 +156,7 @@ impl Pool {
         let Some((key, text)) = self.setting(namespace, CIDR).or_else(|| self.setting(namespace, RANGE)) else {
             return Err(PoolError::Missing { namespace: namespace.to_owned() });
         };
-        let mut pool =
-            self.pool(key, text).map_err(|InvalidRange(entry)| PoolError::Invalid { key: key.to_owned(), entry })?;
+        let mut pool = self.pool(key, text).map_err(|range| PoolError::Invalid { key: key.to_owned(), range })?;
         if let Some((_, ports)) = self.pool_setting(namespace, key, NODE_PORTS) {
             pool.node_ports = parse_ports(ports);
         }
@@ -195,8 +194,12 @@ impl Pool {
         let skips_ends = self.has_value(SKIP_ENDS, "true");
         let mut ranges = Vec::new();
         for entry in entries(text) {
-            let range = if entry.contains('/') { parse_cidr(&entry, skips_ends) } else { parse_range(&entry) };
-            ranges.push(range.ok_or(InvalidRange(entry))?);
+            let range = if entry.contains('/') {
+                parse_cidr(&entry, skips_ends).ok_or(RangeError::Malformed)
+            } else {
+                parse_range(&entry)
+            };
+            ranges.push(range.map_err(|error| InvalidRange { entry, error })?);
         }
         Ok(ranges)
     }
@@ -360,11 +363,8 @@ fn family_position(earlier: &[IpAddr], address: IpAddr) -> usize {
 pub(crate) enum PoolError {
     #[error("no address pool found; the pool ConfigMap must be readable and contain cidr-{namespace} or cidr-global")]
     Missing { namespace: String },
-    #[error(
-        "pool {key}: {} is not a valid range; expected a value such as 10.0.0.0/24 or 10.0.0.10-10.0.0.20",
-        shortened(.entry)
-    )]
-    Invalid { key: String, entry: String },
+    #[error("pool {key}: {range}")]
+    Invalid { key: String, range: InvalidRange },
     #[error("pool {key} has no {family} range; add one")]
     NoRange { key: String, family: &'static str },
     #[error("pool {key} has no free {family} address; extend it")]
@@ -401,20 +401,17 @@ pub(crate) enum PoolError {
 }
 
 /// An entry of a pool that is no CIDR, range or address.
-#[derive(Clone, PartialEq, Eq)]
-pub(crate) struct InvalidRange(String);
-
-/// Shows the quoted entry, which messages include.
-impl fmt::Debug for InvalidRange {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:?}", self.0)
-    }
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{} {error}", shortened(.entry))]
+pub(crate) struct InvalidRange {
+    entry: String,
+    pub(crate) error: RangeError,
 }
 
 /// Splits a pool at commas and whitespace, ignoring comments, list markers and spaces around the dash of a range.
-fn entries(text: &str) -> Vec<String> {
+pub(crate) fn entries(text: &str) -> Vec<String> {
     let mut entries = Vec::new();
-    for line in text.split(['\n', '\r']) {
+    for line in text.replace(DASHES, "-").split(['\n', '\r']) {
         let without_comment = line.split('#').next().unwrap_or_default().trim();
         let without_marker = without_comment.strip_prefix("- ").unwrap_or(without_comment);
         for item in listed(without_marker) {
@@ -445,15 +442,6 @@ fn parse_cidr(text: &str, skips_ends: bool) -> Option<Range> {
         return Some((address(first + 1, is_v6), address(last - 1, is_v6)));
     }
     Some((address(first, is_v6), address(last, is_v6)))
-}
-
-/// Parses `first-last`, or a single address.
-fn parse_range(text: &str) -> Option<Range> {
-    let (first, last) = text.split_once('-').unwrap_or((text, text));
-    let first: IpAddr = first.trim().parse().ok()?;
-    let last: IpAddr = last.trim().parse().ok()?;
-    let is_valid = first.is_ipv6() == last.is_ipv6() && first <= last;
-    if is_valid { Some((first, last)) } else { None }
 }
 
 #[cfg(test)]
@@ -580,6 +568,7 @@ mod tests {
         for text in [
             "10.0.0.1-10.0.0.3\n10.0.0.7\n",
             "10.0.0.1 - 10.0.0.3 10.0.0.7",
+            "10.0.0.1 \u{2013} 3 10.0.0.7",
             "10.0.0.1-10.0.0.3,\r\n\r\n10.0.0.7/32,",
             "# rack 1, top\n- 10.0.0.1-10.0.0.3\n- 10.0.0.7 # spare",
         ] {
@@ -602,8 +591,8 @@ mod tests {
         );
         assert_eq!(
             wrong(&[("range-global", "10.0.0.9-10.0.0.1")]),
-            "pool range-global: \"10.0.0.9-10.0.0.1\" is not a valid range; expected a value such as 10.0.0.0/24 or \
-             10.0.0.10-10.0.0.20"
+            "pool range-global: \"10.0.0.9-10.0.0.1\" ends before it starts; swap its ends to get \
+             10.0.0.1-10.0.0.9, or correct one of them"
         );
     }
 }

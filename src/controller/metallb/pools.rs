@@ -11,7 +11,7 @@ use super::schema::{self, Invalid, invalid};
 use super::specs::{AllocationSpec, PoolSpec, any_of};
 use crate::controller::ipam::node_addresses::{PORTS_ANNOTATION, parse_ports, ports_warning};
 use crate::controller::ipam::renumbering::RENUMBER_ANNOTATION;
-use crate::controller::model::host_bits_warning;
+use crate::controller::model::range::{DASHES, RangeError, parse_range, size_warning};
 use crate::controller::model::{AddressPool, AnyOf, PoolId, PoolScope, Range};
 use crate::settings::shortened;
 
@@ -39,14 +39,18 @@ impl ParsedPool {
         let spec: PoolSpec = schema::read(&object.spec, warnings)?;
         let mut ranges: Vec<Range> = Vec::new();
         for text in &spec.addresses {
-            let Some(range) = parse_range(text) else {
-                let expected = "expected a value such as 192.0.2.0/24, 192.0.2.7/32 or 192.0.2.10-192.0.2.20";
-                return Err(invalid!("addresses has the invalid entry {}; {expected}", shortened(text)));
+            let range = match parse_entry(text) {
+                Ok(range) => range,
+                Err(RangeError::Malformed) => {
+                    let expected = "expected a value such as 192.0.2.0/24, 192.0.2.7/32 or 192.0.2.10-192.0.2.20";
+                    return Err(invalid!("addresses has the invalid entry {}; {expected}", shortened(text)));
+                }
+                Err(error) => return Err(invalid!("addresses has {}, which {error}", shortened(text))),
             };
             if ranges.iter().any(|other| overlaps(&range, other)) {
                 return Err(invalid!("addresses has {}, which overlaps an earlier entry", shortened(text)));
             }
-            warnings.extend(host_bits_warning(text));
+            warnings.extend(size_warning(text));
             ranges.push(range);
         }
         if ranges.is_empty() {
@@ -149,13 +153,14 @@ fn parse_scope(spec: AllocationSpec) -> Result<(PoolScope, AnyOf), Invalid> {
 }
 
 /// Parses a CIDR or `first-last`.
-fn parse_range(text: &str) -> Option<Range> {
-    if let Some((first, last)) = text.split_once('-') {
-        let first: IpAddr = first.trim().parse().ok()?;
-        let last: IpAddr = last.trim().parse().ok()?;
-        let is_valid = first.is_ipv4() == last.is_ipv4() && first <= last;
-        return if is_valid { Some((first, last)) } else { None };
+fn parse_entry(text: &str) -> Result<Range, RangeError> {
+    if text.contains('-') || text.contains(DASHES) {
+        return parse_range(text);
     }
+    parse_cidr(text).ok_or(RangeError::Malformed)
+}
+
+fn parse_cidr(text: &str) -> Option<Range> {
     let (address, length) = text.trim().split_once('/')?;
     let network = IpNetwork::new(address.parse().ok()?, length.parse().ok()?).ok()?;
     Some((network.network(), network.broadcast()))

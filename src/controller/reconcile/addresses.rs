@@ -15,6 +15,7 @@ use super::sharing::{AddressUsage, AddressUsages, Holders, Occupants};
 use crate::base::annotations::OPTIONS;
 use crate::base::vip::{Attributes, Nodes, ObjectName, Vip};
 use crate::controller::admission::ClusterNetwork;
+use crate::controller::findings::STOP_OTHER_CONTROLLER;
 use crate::controller::ipam::node_addresses::NodeRefusal;
 use crate::controller::{ReservedBy, ServiceRequest};
 use crate::ownership::placement::demand::{History, MAX_ELECTED_ADDRESSES};
@@ -111,6 +112,11 @@ impl ServiceCache {
         let limit = self.address_limit;
         for &address in &service.request.addresses {
             let on_node = self.check_node_address(service.name, service.request, address);
+            if on_node == Some(Err(NodeRefusal::OutsidePool)) && service.request.is_from_status(address) {
+                let cause = "belongs to a node, and another controller has written it to the status";
+                service.refusals.push(format!("{address} {cause}; {STOP_OTHER_CONTROLLER}"));
+                continue;
+            }
             // Outside the pool, the reservation has the more precise reason.
             if let Some(Err(refusal)) = &on_node
                 && *refusal != NodeRefusal::OutsidePool

@@ -17,8 +17,8 @@ use crate::base::findings::{Finding, Kind, Severity};
 use crate::base::vip::{Claim, Interface, Nodes, ObjectName, Vip};
 use crate::controller::evidence::{Evidence, Unannounced};
 use crate::controller::findings::{
-    IGNORED_INPUT, NOT_ADVERTISED, OUTSIDE_POOL, OUTSIDE_SUBNET, UNKNOWN_NODE, WRONG_INTERFACE, from_message,
-    service_error, service_warning,
+    IGNORED_INPUT, NOT_ADVERTISED, OUTSIDE_POOL, OUTSIDE_SUBNET, ROUTED_IN_SUBNET, UNKNOWN_NODE, WRONG_INTERFACE,
+    from_message, service_error, service_warning,
 };
 use crate::controller::ipam::choice::Applicant;
 use crate::controller::ipam::renumbering::Renumbering;
@@ -378,7 +378,7 @@ impl ServiceCache {
         unserved_reason: Option<&UnservedReason>,
     ) -> Remarks {
         let ServiceContext { name, request, advertised, .. } = service;
-        let mut remarks = Remarks::default();
+        let mut remarks = Remarks { overwrites: self.overwrites.get(name).copied(), ..Remarks::default() };
 
         let mut unadvertised = advertised.and_then(|advertised| advertised.explain_unknown_peers());
         if let Some(advertised) = advertised
@@ -398,6 +398,7 @@ impl ServiceCache {
         }
 
         remarks.findings.extend(addresses.iter().filter_map(|address| self.check_subnet(service, *address)));
+        remarks.findings.extend(addresses.iter().filter_map(|address| self.check_routed(service, *address)));
         remarks.findings.extend(self.check_preferred_nodes(name));
         remarks
     }
@@ -501,6 +502,27 @@ impl ServiceCache {
              nodes' subnet or, if a router delivers it, name the interface in {INTERFACE}"
         );
         Some(service_warning(OUTSIDE_SUBNET, service.name, &message))
+    }
+
+    /// Warns if nothing answers the ARP or NDP requests that the nodes' neighbours send for a routed address.
+    fn check_routed(&self, service: ServiceContext<'_>, address: IpAddr) -> Option<Finding> {
+        let (is_only_routed, alternative) = match service.advertised {
+            Some(advertised) => (advertised.has_bgp() && !advertised.has_l2(), "add an L2Advertisement"),
+            None => (self.config.interface == Interface::None, "announce Services with --arp"),
+        };
+        if !is_only_routed {
+            return None;
+        }
+        let subnet = self.host.cluster.subnets.iter().find(|subnet| subnet.contains(address))?;
+        // A reserved address is a shared control-plane VIP, or a node's own.
+        if self.reserved_by(address).is_some() {
+            return None;
+        }
+        let message = format!(
+            "{address} is only routed, but lies in the nodes' subnet {subnet}, whose hosts get no answer to ARP or NDP; \
+             use addresses outside that subnet, or {alternative}"
+        );
+        Some(service_warning(ROUTED_IN_SUBNET, service.name, &message))
     }
 
     fn check_preferred_nodes(&self, name: &ObjectName) -> Option<Finding> {

@@ -2,10 +2,11 @@
 
 use std::net::IpAddr;
 
-use super::pooled::{PoolRequest, RequestedAddresses};
+use super::pooled::{PoolRequest, RequestedAddresses, annotation};
 use super::{AddressSource, ServiceObject, ServiceRequest};
-use crate::base::annotations::{ADDRESSES, Kind, REQUESTED_ADDRESSES, TABLE};
+use crate::base::annotations::{ADDRESSES, Kind, REQUESTED_ADDRESSES, REQUESTED_POOL, TABLE};
 use crate::controller::ipam::record::Record;
+use crate::settings::listed;
 
 /// A message for each ignored input. `pool_request` is set if the pools are MetalLB's objects.
 pub(in crate::controller) fn ignored_input(
@@ -26,6 +27,11 @@ pub(in crate::controller) fn ignored_input(
         }
     }
 
+    // If MetalLB allocates the address that vipcast announces, it has read these.
+    if pool_request.is_none() && request.address_source != AddressSource::Status {
+        messages.extend(ignored_for_metallb(object, request));
+    }
+
     // An owner who also requests an address knows that the two differ.
     if !requests_address(object, request, pool_request)
         && let Some(address) = external_ips.iter().find(|address| !request.addresses.contains(address))
@@ -34,6 +40,18 @@ pub(in crate::controller) fn ignored_input(
         messages.push(format!("{address} in spec.externalIPs is not announced; request it in the annotation {key}"));
     }
     messages
+}
+
+/// Describes the annotation by which a Service would choose its addresses under MetalLB.
+fn ignored_for_metallb(object: &ServiceObject, request: &ServiceRequest) -> Option<String> {
+    let is_granted = |text: &str| text.parse().is_ok_and(|address| request.addresses.contains(&address));
+    let key = match annotation(object, REQUESTED_ADDRESSES) {
+        Some(text) if listed(text).all(is_granted) => return None,
+        Some(_) => REQUESTED_ADDRESSES,
+        None if requests_address(object, request, None) => return None,
+        None => annotation(object, REQUESTED_POOL).map(|_| REQUESTED_POOL)?,
+    };
+    Some(format!("{key} has no effect without --metallbNamespace; request the address in the annotation {ADDRESSES}"))
 }
 
 /// Whether the owner of a Service has chosen any address.

@@ -118,7 +118,7 @@ fn usable_addresses(ingress: &[IpAddr], families: &[bool]) -> Vec<IpAddr> {
 }
 
 /// The value of an annotation under either prefix. An empty one hides that of the former prefix.
-fn annotation<'a>(object: &'a ServiceObject, key: &str) -> Option<&'a str> {
+pub(super) fn annotation<'a>(object: &'a ServiceObject, key: &str) -> Option<&'a str> {
     let value = spellings(key).iter().find_map(|key| object.annotations.get(key))?;
     let value = value.trim();
     if value.is_empty() { None } else { Some(value) }

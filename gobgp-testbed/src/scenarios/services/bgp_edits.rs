@@ -129,7 +129,7 @@ fn expect_route_after_first_endpoint(web: &Service, routers: Routers<'_>) -> Res
         || routers.all().iter().try_for_each(|router| wait_nodes(router, WEB_IP, ALL_NODES)),
     )?;
     web.wait_status(&[WEB_IP], TIMEOUT)?;
-    web.wait_event(&format!("Normal Served: {WEB_IP} announced by all nodes"), TIMEOUT)
+    web.wait_event(&format!("Normal Served: {WEB_IP} announced by at least one node"), TIMEOUT)
 }
 
 /// Each EndpointSlice counts on its own, also after the first is recreated.

@@ -5,10 +5,10 @@ use serde_json::{Value, json};
 
 use super::observe::status_document;
 use super::pool::{POOL, POOL_NAME};
-use super::{annotate, create_nodes, lan_spec};
+use super::{annotate, create_nodes, lan_spec, write_foreign_status};
 use crate::cluster::Cluster;
 use crate::json::Lookup as _;
-use crate::lab::NODE_AS;
+use crate::lab::{NODE_AS, management_address};
 use crate::parts::api::{Api, NODES};
 use crate::parts::metallb::{Crds, Installation, object};
 use crate::parts::router::{RouterConfig, RouterKind};
@@ -80,6 +80,13 @@ pub(super) fn with_config_map(cluster: &mut Cluster) -> Result<()> {
     first.wait_status(&["10.77.0.211"], TIMEOUT)?;
     wait_causes(cluster, "pool", &[])?;
     wait_causes(cluster, "service", &[])?;
+
+    // Like k3s's ServiceLB, another controller replaces each status that vipcast restores.
+    for _ in 0..2 {
+        outside.wait_status(&["10.77.0.77"], TIMEOUT)?;
+        write_foreign_status(&api, &outside, &json!({"ip": management_address(1)}))?;
+    }
+    wait_causes(cluster, "service", &["another controller keeps overwriting the status"])?;
     api.delete(&format!("{POOL}/{POOL_NAME}"))
 }
 

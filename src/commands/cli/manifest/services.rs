@@ -7,8 +7,8 @@ use k8s_openapi::api::core::v1::ConfigMap;
 use super::options::Options;
 use super::rbac::{self, Scope, object_meta};
 use super::{Manifest, generate_workload, option_error, yaml};
-use crate::controller::ipam::pool::Pool;
-use crate::controller::model::host_bits_warning;
+use crate::controller::ipam::pool::{Pool, entries};
+use crate::controller::model::range::{RangeError, size_warning};
 use crate::settings::options::{
     ARP, BGP, CONTROL_PLANE, INTERFACE, METALLB_NAMESPACE, SERVICES, SERVICES_INTERFACE, SERVICES_POOL, Spec, TABLE,
 };
@@ -68,8 +68,10 @@ pub(super) fn manifest(
     let mut documents = vec![permissions];
     if !ranges.is_empty() {
         documents.push(yaml::document(&pool(options, ranges.join(","))?));
-        let entries = ranges.iter().flat_map(|text| text.split([',', ' ']));
-        notes.extend(entries.filter_map(host_bits_warning).map(|text| format!("warning: --addressRange: {text}")));
+        let entries = ranges.iter().flat_map(|text| entries(text));
+        notes.extend(
+            entries.filter_map(|entry| size_warning(&entry)).map(|text| format!("warning: --addressRange: {text}")),
+        );
     } else if options.values(&SERVICES_POOL).is_empty() && !options.has_metallb() {
         notes.push("note: without --addressRange, a Service stays pending unless it requests an address".to_owned());
     }
@@ -89,10 +91,15 @@ fn pool(options: &Options<'_>, ranges: String) -> Result<ConfigMap, ConfigErrors
         let text = "takes addresses from IPAddressPools; remove it or --addressRange";
         return Err(option_error(&METALLB_NAMESPACE, text));
     }
-    let is_valid = Pool::default().pool(POOL_KEY, &ranges).is_ok_and(|pool| !pool.ranges.is_empty());
-    if !is_valid {
-        let text = format!("{ranges:?} is not valid; expected a value such as 10.0.0.10-10.0.0.20 or 10.0.0.0/28");
-        return Err(flag_error("--addressRange", text));
+    match Pool::default().pool(POOL_KEY, &ranges) {
+        Ok(pool) if !pool.ranges.is_empty() => {}
+        Err(range) if range.error != RangeError::Malformed => {
+            return Err(flag_error("--addressRange", range.to_string()));
+        }
+        Ok(_) | Err(_) => {
+            let text = format!("{ranges:?} is not valid; expected a value such as 10.0.0.10-10.0.0.20 or 10.0.0.0/28");
+            return Err(flag_error("--addressRange", text));
+        }
     }
 
     let (namespace, name) = PoolName::split(options.first_value(&SERVICES_POOL).unwrap_or(DEFAULT_POOL));

@@ -84,6 +84,19 @@ impl Present {
         }
     }
 
+    pub(super) fn has_speakers(&self) -> bool {
+        !self.speakers.is_empty()
+    }
+
+    pub(super) fn has_speaker(&self, node: &str) -> bool {
+        self.speakers.contains_key(node)
+    }
+
+    /// Whether a node reports announcing any Service.
+    pub(super) fn announces_from(&self, node: &str) -> bool {
+        self.reported.values().flat_map(BTreeMap::values).any(|nodes| nodes.contains(node))
+    }
+
     fn reported_nodes(&self, protocol: Protocol, forecast: &Forecast) -> Option<&BTreeSet<String>> {
         self.reported.get(&protocol)?.get(&forecast.service)
     }

@@ -117,6 +117,31 @@ fn a_nodes_address_needs_its_ports_in_the_pool() {
 }
 
 #[test]
+fn a_speakers_node_needs_a_toleration_in_one_of_vipcasts_daemon_sets() {
+    let mut cluster = Cluster::new(Protocol::L2);
+    cluster.run_speakers(&["n1"], &[]);
+    let taints = json!([
+        {"key": "edge", "value": "yes", "effect": "NoSchedule"},
+        {"key": "node.kubernetes.io/unschedulable", "effect": "NoSchedule"},
+        {"key": "slow", "effect": "PreferNoSchedule"},
+    ]);
+    let nodes = ["n1", "n2"].map(|name| parse(json!({"metadata": {"name": name}, "spec": {"taints": taints}})));
+    let verdicts = |present: &Present, tolerations: &[Value]| -> Vec<Verdict> {
+        let daemon_set = |one| parse(json!({"metadata": {}, "spec": {"template": {"spec": {"tolerations": [one]}}}}));
+        let daemon_sets: Vec<Object> = tolerations.iter().map(daemon_set).collect();
+        taints::check(&nodes, &daemon_sets, present).iter().map(|check| check.verdict).collect()
+    };
+    let other = json!({"key": "edge", "value": "no"});
+    assert_eq!(verdicts(&cluster.present, &[]), [Verdict::Good]);
+    for toleration in [json!({"operator": "Exists", "effect": "NoSchedule"}), json!({"key": "edge", "value": "yes"})] {
+        assert_eq!(verdicts(&cluster.present, &[other.clone(), toleration]), []);
+    }
+    assert_eq!(verdicts(&cluster.present, &[json!({"operator": "Exists", "effect": "NoExecute"})]), [Verdict::Warning]);
+    cluster.report("web", "n1");
+    assert_eq!(verdicts(&cluster.present, &[other]), [Verdict::Wrong]);
+}
+
+#[test]
 fn a_local_service_needs_the_node_of_its_endpoint() {
     let mut cluster = Cluster::new(Protocol::L2);
     cluster.service["spec"]["externalTrafficPolicy"] = "Local".into();

@@ -1,13 +1,13 @@
 //! Names the entries of the pool ConfigMap that were probably meant for vipcast, but do not work as intended.
 
 use super::{
-    ALLOW_SHARE, CIDR, GLOBAL, INTERFACE, InvalidRange, NODE_PORTS, Pool, PoolError, RANGE, RENUMBER, SEARCH_ORDER,
-    SKIP_ENDS, STRICT, entries, is_pool_key,
+    ALLOW_SHARE, CIDR, GLOBAL, INTERFACE, NODE_PORTS, Pool, PoolError, RANGE, RENUMBER, SEARCH_ORDER, SKIP_ENDS,
+    STRICT, entries, is_pool_key,
 };
 use crate::base::findings::{Finding, Kind, Severity};
 use crate::controller::findings::{INVALID_OBJECT, POOL_MISSING, from_message, similar};
 use crate::controller::ipam::node_addresses::ports_warning;
-use crate::controller::model::host_bits_warning;
+use crate::controller::model::range::size_warning;
 use crate::controller::request::spelling::MAX_TYPO_DISTANCE;
 use crate::settings::{PoolName, distance, shortened};
 
@@ -34,8 +34,8 @@ impl Pool {
         let object = Kind::Pool.named(format!("{namespace}/{name}"));
         let mut findings = Vec::new();
         for (key, text) in self.0.iter().filter(|(key, _)| is_pool_key(key)) {
-            if let Err(InvalidRange(entry)) = self.pool(key, text) {
-                let message = PoolError::Invalid { key: key.clone(), entry }.to_string();
+            if let Err(range) = self.pool(key, text) {
+                let message = PoolError::Invalid { key: key.clone(), range }.to_string();
                 findings.push(from_message(Severity::Error, INVALID_OBJECT, object.clone(), &message));
             }
         }
@@ -73,7 +73,7 @@ impl Pool {
                 "pool key {key} has no effect, because {winner} takes precedence; move its addresses to {CIDR}-{scope}"
             ));
         }
-        let warning = entries(value).iter().find_map(|entry| host_bits_warning(entry))?;
+        let warning = entries(value).iter().find_map(|entry| size_warning(entry))?;
         Some(format!("pool key {key}: {warning}"))
     }
 
@@ -216,7 +216,9 @@ mod tests {
             ("cidr-a", "10.77.0.200/24", "10.77.0.200/24 covers 10.77.0.0-10.77.0.255"),
             ("cidr-a", "10.1.0.0/24,\nfd00::10/120", "fd00::10/120 covers fd00::-fd00::ff"),
             ("cidr-a", "# lan\r10.77.0.200/24\r", "10.77.0.200/24 covers"),
-            ("cidr-a", "10.1.0.200-220", "is not a valid range"),
+            ("cidr-a", "10.1.0.200-320", "is not a valid range"),
+            ("cidr-a", "10.1.0.220-200", "ends before it starts"),
+            ("cidr-a", "192.168.0.200 - 192.186.0.220", "spans several networks"),
             ("range-a", "10.1.0.1-10.1.0.9", "cidr-global takes precedence"),
             ("node-address-ports-global", "80,https", "\"https\" is no port number"),
             ("node-address-ports-a", "1-1024", "\"1-1024\" is no port number"),
