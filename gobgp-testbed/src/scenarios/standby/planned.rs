@@ -138,6 +138,7 @@ fn expect_status(fixture: &Fixture<'_>, started: Duration, view: NodeView<'_>) -
         anycast(&format!("n{node}")),
         json!({
             "mode": "lease",
+            "ignores_services": true,
             "leadership": leadership,
             "fitness": {"state": "fit", "since": MASKED, "reason": null, "last_error": null},
             "vips": [vip(&VIP.to_string(), &[kind])],
