@@ -122,7 +122,10 @@ fn check_health(node: &str, snapshot: &Snapshot) -> Option<Finding> {
             let remedy = "start the server, or correct --port (port) or --controlPlaneHealthCheckAddress";
             return Some(Finding::error(NODE_UNHEALTHY, Kind::Node.named(node), cause, remedy));
         }
-        NodeHealth::Unhealthy => ("unhealthy", "repair the server, or correct --controlPlaneHealthCheckAddress"),
+        NodeHealth::Unhealthy => (
+            "unhealthy",
+            "repair the server, or correct --controlPlaneHealthCheckAddress or --controlPlaneHealthCheckCommand",
+        ),
         NodeHealth::Disconnected => ("degraded", "restore this node's links and BGP sessions"),
     };
     Some(Finding::error(NODE_UNHEALTHY, Kind::Node.named(node), format!("is {state}: {}", condition.reason), remedy))
