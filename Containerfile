@@ -13,7 +13,7 @@ COPY benches benches
 COPY tests tests
 COPY gobgp-testbed gobgp-testbed
 # Embedded for `vipcast reference`.
-COPY docs/configuration.md docs/compatibility.md docs/
+COPY docs/configuration.md docs/compatibility.md docs/troubleshooting.md docs/
 # glibc rather than musl, to match the tested target. An explicit target keeps the flags from applying to build scripts.
 ARG VIPCAST_COMMIT
 # The repository that generated manifests name, such as ghcr.io/OWNER/vipcast.
