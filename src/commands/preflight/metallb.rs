@@ -338,7 +338,7 @@ async fn check_taints(endpoint: &Endpoint, present: &Present) -> Vec<Check> {
     if !present.has_speakers() {
         return Vec::new();
     }
-    match futures::try_join!(list(endpoint, "/api/v1/nodes"), list(endpoint, taints::DAEMON_SETS)) {
+    match futures::future::try_join(list(endpoint, "/api/v1/nodes"), list(endpoint, taints::DAEMON_SETS)).await {
         Ok((nodes, daemon_sets)) => taints::check(&nodes, &daemon_sets, present),
         Err(ReadError::Failed(CallError::Denied(_))) => {
             vec![Check::pass("taints", "they are not compared, because the account cannot list DaemonSets")]

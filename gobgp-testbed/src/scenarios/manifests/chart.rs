@@ -163,6 +163,12 @@ fn check_ranges(host: &Host, chart: &Path) -> Result<()> {
     let pool = objects.iter().find_map(|object| object.pointer("/data/range-global"));
     ensure!(pool == Some(&json!(valid)), "the pool is {pool:?}");
 
+    let short = "192.0.2.200\u{2013}220,fd00::10-ff";
+    generate(short)?;
+    let objects = render_range(short)?;
+    let pool = objects.iter().find_map(|object| object.pointer("/data/range-global"));
+    ensure!(pool == Some(&json!("192.0.2.200-192.0.2.220,fd00::10-fd00::ff")), "the pool is {pool:?}");
+
     for range in [
         "192.0.2.10-192.0.2.9",
         "192.0.2.200-256",
