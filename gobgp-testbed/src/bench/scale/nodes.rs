@@ -26,6 +26,8 @@ use crate::{clock, wait};
 
 /// How long new processes get to form their cells and finish their first requests.
 const SETTLE_TIME: Duration = Duration::from_secs(8);
+/// How much longer they get for the requests that they make only once, such as the review of their permissions.
+const STARTUP_TIME: Duration = Duration::from_secs(30);
 /// The numbers of Services on three nodes, in ascending order.
 const LOCAL_SERVICE_COUNTS: [usize; 2] = [10, 100];
 /// The number of Services in the large cluster.
@@ -177,11 +179,13 @@ pub(super) fn measure_elected(cluster: &mut Cluster, _: &Options) -> Result<()> 
     wait_owners(&services)?;
     sleep(SETTLE_TIME);
 
+    let first_calls = measure_idle(cluster)?.above(&baseline).calls;
+    sleep(STARTUP_TIME);
     let ApiLoad { calls, events } = measure_idle(cluster)?.above(&baseline);
     let nodes_with_successor =
         processes.iter().filter(|process| heartbeats::has_successor(process, Role::ServiceOwner)).count();
     println!(
-        "{} nodes that all serve: API calls/s {calls}, {events:.0} watch events/s, \
+        "{} nodes that all serve: API calls/s {first_calls}, then {calls}, {events:.0} watch events/s, \
          {nodes_with_successor} with a successor",
         hosts.len()
     );
