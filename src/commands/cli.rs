@@ -143,7 +143,7 @@ fn run_daemon(args: DaemonArgs) -> Result<ExitCode, ConfigErrors> {
         tracing::warn!(option = subject, event = "config_warning", "{text}");
     }
     for Finding { subject, text } in notes {
-        tracing::info!(option = subject, event = "config_note", "{text}");
+        tracing::debug!(option = subject, event = "config_note", "{text}");
     }
 
     // Each reload builds the configuration again from the same flags and variables.

@@ -1,7 +1,7 @@
 //! Parses option values and collects the findings about them.
 //!
-//! An error prevents startup. A warning is logged at startup. A note reports a setting without effect. It is logged
-//! at the level INFO, and changes no exit code.
+//! An error prevents startup. A warning is logged at startup. A note, which reports a setting without effect, appears
+//! only in `vipcast check`, in `vipcast manifest` and in the debug log.
 
 use std::fmt::Display;
 
