@@ -92,6 +92,7 @@ pub(crate) async fn check_certificate(config: &Config) -> Option<Finding> {
     let vips = publish::constant(config.vip_addresses());
     let address = local::api_address(config.api_port, local::kubernetes_addr(config).as_ref(), &vips).await;
     let certificate = certificate_at(address).await.filter(|certificate| covers(certificate, API_NAME))?;
+    tracing::debug!(event = "certificate_read", "read the API server's certificate at {address}");
 
     let mut host_names = config.names.iter().flat_map(|names| &names.names);
     if host_names.any(|name| covers(&certificate, name)) {

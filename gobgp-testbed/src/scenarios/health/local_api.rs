@@ -4,13 +4,14 @@ use anyhow::{Result, ensure};
 
 use super::spec_with_default_check;
 use crate::cluster::Cluster;
+use crate::events::event;
 use crate::host::Host;
 use crate::parts::apiserver::PORT;
 use crate::parts::router::RouterKind;
 use crate::scenarios::TIMEOUT;
 use crate::scenarios::expect::{
-    LO, NetworkChange, SessionWatch, VIP_ADDRESS, counted_packets, print_timing, start_multipath_router, timed,
-    wait_equal,
+    DEBUG_LEVEL, LO, NetworkChange, SessionWatch, VIP_ADDRESS, counted_packets, print_timing, start_multipath_router,
+    timed, wait_equal,
 };
 use crate::{clock, wait};
 
@@ -26,13 +27,17 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
     let bird = start_multipath_router(&mut cluster.site, RouterKind::Bird)?;
     let mut vipcasts = Vec::new();
     for number in BOTH_NODES {
-        let spec = spec_with_default_check(cluster, number, &[&bird])?;
+        let spec = spec_with_default_check(cluster, number, &[&bird])?.flag("log", DEBUG_LEVEL);
         vipcasts.push(cluster.site.vipcast(number, &spec)?);
     }
     wait_equal(&bird, &BOTH_NODES)?;
 
     let sessions: Vec<SessionWatch<'_>> =
         vipcasts.iter().map(|vipcast| SessionWatch::new(vipcast, bird.kind().address())).collect();
+    // The certificate is read once, on a connection of its own.
+    for vipcast in &vipcasts {
+        vipcast.wait_log(&event("certificate_read"), TIMEOUT)?;
+    }
     expect_connection_reuse(cluster.site.node(KILLED_NODE)?)?;
 
     // A killed server refuses the checks.
