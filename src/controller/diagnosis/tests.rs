@@ -125,11 +125,17 @@ fn config_map(data: &[(&str, &str)]) -> Pools {
     )))
 }
 
+/// The start of the pool for an advertisement of this kind. A routed one is outside the nodes' subnets.
+fn first_address(kind: Kind) -> &'static str {
+    if kind == Kind::BgpAdvertisement { "10.9.0.1" } else { "10.0.0.1" }
+}
+
 /// The pools `lan` and `broken`, and an advertisement `main`. n2 has the exclusion label.
 fn objects(kind: Kind, spec: Value) -> Pools {
     let mut store = Store::default();
+    let range = format!("{}-5", first_address(kind));
     for (kind, name, spec) in [
-        (Kind::Pool, "lan", json!({"addresses": ["10.0.0.1-10.0.0.5"]})),
+        (Kind::Pool, "lan", json!({"addresses": [range]})),
         (Kind::Pool, "broken", json!({"addresses": ["10.0.0.300"]})),
         (kind, "main", spec),
     ] {
@@ -307,7 +313,8 @@ fn an_advertisement_that_almost_applies_is_named() {
         (Kind::BgpAdvertisement, json!({"peers": ["tor"]}), "Cluster", "\"tor\", which is no valid BGPPeer"),
     ] {
         let mut service = object("web", 1, 1, 80, policy);
-        service.status.load_balancer.ingress = vec![Ingress { ip: Some("10.0.0.1".to_owned()) }];
+        service.spec.load_balancer_ip = Some(first_address(kind).to_owned());
+        service.status.load_balancer.ingress = vec![Ingress { ip: Some(first_address(kind).to_owned()) }];
         Node::on_lan(&service, objects(kind, spec)).expect_lasting(expected);
     }
 }

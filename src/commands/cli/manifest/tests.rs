@@ -555,7 +555,7 @@ fn a_range_with_host_bits_causes_a_warning() {
 fn the_services_bundle_rejects_what_could_not_work() {
     for (flags, subject) in [
         ("--addressRange=", "--addressRange"),
-        ("--addressRange 10.0.0.200-220", "--addressRange"),
+        ("--addressRange 10.0.0.200-256", "--addressRange"),
         ("--addressRange 10.0.0.9-10.0.0.1", "--addressRange"),
         ("--addressRange 10.0.0.1-fd00::1", "--addressRange"),
         ("--addressRange 10.0.0.8/29`", "--addressRange"),
