@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Context, Result};
+use serde_json::Value;
 
 use super::{PING_INTERVAL, PREFERRED, SECRET, wait_other_responder};
 use crate::clock;
@@ -13,7 +14,6 @@ use crate::lan::vip;
 use crate::parts::kubelet::Kubelet;
 use crate::parts::probe::Probe;
 use crate::parts::vipcast::member_peer;
-use crate::process::Process;
 use crate::scenarios::TIMEOUT;
 use crate::scenarios::expect::{NEIGHBOR, neighbor_host};
 use crate::scenarios::manifests::{first_document, run};
@@ -28,10 +28,16 @@ const MANIFEST_NODE: u8 = 1;
 pub(super) fn generated_manifests(site: &mut Site) -> Result<()> {
     let neighbor = neighbor_host(site)?;
     let probe = Probe::start(&neighbor, vip(), PING_INTERVAL)?;
+    let mut prepared = Vec::new();
+    for number in node_numbers() {
+        prepared.push((number, prepare_pod(site.node(number)?, number)?));
+    }
+
+    // The preference applies only if all members start within a lease duration.
     let started = clock::now();
     let mut pods = BTreeMap::new();
-    for number in node_numbers() {
-        pods.insert(number, start_pod(site.node(number)?, number)?);
+    for (number, (kubelet, pod)) in &prepared {
+        pods.insert(*number, kubelet.start(pod)?);
     }
 
     // The preferred member leads, and another takes over when it is killed.
@@ -43,9 +49,9 @@ pub(super) fn generated_manifests(site: &mut Site) -> Result<()> {
     wait_other_responder(&probe, PREFERRED, killed_at).map(drop)
 }
 
-/// Starts a member's pod. Except on [`MANIFEST_NODE`], its settings come from a generated file, which also configures a
+/// Generates a member's pod. Except on [`MANIFEST_NODE`], its settings come from a generated file, which also configures a
 /// load balancer.
-fn start_pod(node: &Host, number: u8) -> Result<Process> {
+fn prepare_pod(node: &Host, number: u8) -> Result<(Kubelet, Value)> {
     let args = member_args(number);
     let kubelet = Kubelet::new(node)?;
     kubelet.write(KEY_FILE, SECRET)?;
@@ -58,7 +64,7 @@ fn start_pod(node: &Host, number: u8) -> Result<Process> {
         kubelet.write("/etc/kube-vip/config.yaml", &file)?;
         stdout_of(node, "sample manifest")?
     };
-    kubelet.start(&first_document(&manifest)?)
+    Ok((kubelet, first_document(&manifest)?))
 }
 
 /// The flags that make node `number` a member in ARP mode.
