@@ -122,6 +122,11 @@ pub(super) fn measure_burst(cluster: &mut Cluster, _: &Options) -> Result<()> {
     let baseline = measure_idle(cluster)?;
     let baseline_watches = open_watches(cluster)?;
     let router = cluster.site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
+    // The Nodes determine which process writes.
+    let api = cluster.api(API_NODE)?;
+    for number in node_numbers() {
+        api.create(NODES, &json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": format!("n{number}")}}))?;
+    }
     for number in node_numbers() {
         // kube-vip's ClusterRole allows no Events.
         let kubeconfig = cluster.admin_kubeconfig(number)?;
