@@ -4,6 +4,7 @@ use super::api::vips;
 use super::host::is_root;
 use super::{Check, Verdict};
 use crate::daemon::checks::host::api_port_closed;
+use crate::daemon::checks::state::without_client_layers;
 use crate::integrations::command;
 use crate::integrations::kube::validity;
 use crate::ownership::health::checker::Checker;
@@ -26,17 +27,15 @@ pub(super) async fn run_check(config: &Config) -> Option<Check> {
     let mut checker = Checker::new(health, config, vips(config));
     let result = tokio::time::timeout(health.timeout, checker.run()).await;
     let result = result.unwrap_or_else(|_| CheckResult::Failed(format!("timed out after {:?}", health.timeout)));
+    let describe = |reason: &str| format!("{target}: {}", without_client_layers(reason));
     let check = match result {
         CheckResult::Good => check_vip_port(config, target).await,
         // The probe itself is misconfigured, which no change in the server can fix.
-        CheckResult::Fault(reason) => {
-            Check::new(NAME, misconfiguration_verdict(config, target), format!("{target}: {reason}"))
-        }
+        CheckResult::Fault(reason) => Check::new(NAME, misconfiguration_verdict(config, target), describe(&reason)),
         // A failure is only a warning, because the daemon keeps probing and the server may not have started yet.
         CheckResult::Failed(reason) | CheckResult::Refused(reason) => {
             let (subject, success) = passing_result(target);
-            Check::warning(NAME, format!("{target}: {reason}"))
-                .remedy(format!("this node is unhealthy until {subject} {success}"))
+            Check::warning(NAME, describe(&reason)).remedy(format!("this node is unhealthy until {subject} {success}"))
         }
     };
     Some(check)
