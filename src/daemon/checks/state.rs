@@ -45,6 +45,7 @@ const HOOK_FAILING: Code = Code::new("hook_failing");
 pub(crate) const OTHER_RACK: &str = "ignore this if the router serves another rack";
 /// The end of the error of a health check that was refused. Its start names only parts of the HTTP client.
 const CONNECTION_REFUSED: &str = "(os error 111)";
+const CHECK_LINK: &str = "check the link to the router, and the router's log";
 const CHECK_STORE: &str = "run `vipcast check` on this node to test the lease store";
 
 /// Whether the finding is a state whose changes have their own log lines and Events, such as `SessionDown`.
@@ -177,7 +178,10 @@ fn check_sessions(peers: &BTreeMap<PeerKey, PeerStatus>) -> Vec<Finding> {
         let specific = peer.obstacle.map_or(default, |obstacle| obstacle.remedy(peer.has_password));
         let (error, remedy) = match error.strip_suffix(CONFLICT_REMEDY) {
             Some(conflict) => (conflict.trim_end_matches([';', ':', ' ']), CONFLICT_REMEDY.to_owned()),
-            None if code == SESSION_DOWN => (error, "check the link to the router, and the router's log".to_owned()),
+            None if code == SESSION_DOWN && peer.obstacle.is_some() => {
+                (error, format!("{CHECK_LINK}; if this lasts, {specific}"))
+            }
+            None if code == SESSION_DOWN => (error, CHECK_LINK.to_owned()),
             None if has_session => (error, format!("{OTHER_RACK}; otherwise {specific}")),
             None => (error, specific.to_owned()),
         };
@@ -386,7 +390,7 @@ mod tests {
     use crate::ownership::health::{Failure, Health};
     use crate::ownership::paxos::voting::{Greeting, VotingState};
     use crate::protocols::bgp::fsm::StateName;
-    use crate::protocols::bgp::{Mismatch, PeerHost};
+    use crate::protocols::bgp::{Mismatch, Obstacle, PeerHost};
 
     const NOW: Instant = Instant::from_boot(Duration::ZERO);
 
@@ -412,6 +416,16 @@ mod tests {
         assert_eq!(codes(check_sessions(&peers([down()]))), [(Severity::Error, PEER_UNREACHABLE)]);
         let lost = PeerStatus { established_count: 1, ..down() };
         assert_eq!(codes(check_sessions(&peers([up(), lost]))), [(Severity::Warning, SESSION_DOWN)]);
+    }
+
+    #[test]
+    fn a_lost_session_gets_the_remedy_for_its_failing_attempts() {
+        let remedy = |obstacle| {
+            let lost = PeerStatus { established_count: 1, obstacle, ..down() };
+            check_sessions(&peers([lost])).remove(0).remedy
+        };
+        assert_eq!(remedy(None), CHECK_LINK);
+        assert!(remedy(Some(Obstacle::Closed)).ends_with(Obstacle::Closed.remedy(false)));
     }
 
     #[test]
