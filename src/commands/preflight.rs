@@ -190,7 +190,7 @@ async fn run_all_checks(config: &Config) -> Vec<Check> {
     let mut checks = host::run_checks(config, &links, running);
     checks.extend(vips::run_checks(config, &links, running).await);
     // The LAN check needs the state of the lease, but the API results are listed last.
-    let api = api::run_checks(config).await;
+    let api = api::run_checks(config, running).await;
     checks.extend(lan::run_checks(config, &links, api.lease_state).await);
     checks.extend(metal::run_checks(config).await);
     checks.extend(peers::run_checks(config, running).await);

@@ -6,6 +6,7 @@ use super::{Check, LeaseState, health, service_features, store};
 use crate::base::publish;
 use crate::daemon::checks::permissions::{self, REQUEST_TIMEOUT, first_ready};
 use crate::daemon::checks::{api_server, host};
+use crate::daemon::status::document::NodeStatus;
 use crate::integrations::kube::{Endpoint, EndpointSettings, Vips, initial_endpoints, validity};
 use crate::settings::{Config, Election, LeaseStoreKind};
 
@@ -16,8 +17,8 @@ pub(super) struct ApiChecks {
     pub(super) lease_state: LeaseState,
 }
 
-pub(super) async fn run_checks(config: &Config) -> ApiChecks {
-    let mut checks = Vec::from_iter(health::run_check(config).await);
+pub(super) async fn run_checks(config: &Config, running: Option<&NodeStatus>) -> ApiChecks {
+    let mut checks = Vec::from_iter(health::run_check(config, running).await);
     checks.extend(api_server::check_port(config, [].into()).await.map(Check::from_finding));
     checks.extend(api_server::check_certificate(config).await.map(Check::from_finding));
     match &config.lease_store {

@@ -5,6 +5,7 @@ use super::host::is_root;
 use super::{Check, Verdict};
 use crate::daemon::checks::host::api_port_closed;
 use crate::daemon::checks::state::without_client_layers;
+use crate::daemon::status::document::{NodeStatus, health_state};
 use crate::integrations::command;
 use crate::integrations::kube::validity;
 use crate::ownership::health::checker::Checker;
@@ -15,7 +16,7 @@ use crate::settings::{Config, HealthTarget};
 const NAME: &str = "health check";
 
 /// Runs the check once. `None` if it is off.
-pub(super) async fn run_check(config: &Config) -> Option<Check> {
+pub(super) async fn run_check(config: &Config, running: Option<&NodeStatus>) -> Option<Check> {
     let health = config.health.as_ref()?;
     let target = &health.target;
     if let HealthTarget::Command(program) = target
@@ -29,16 +30,27 @@ pub(super) async fn run_check(config: &Config) -> Option<Check> {
     let result = result.unwrap_or_else(|_| CheckResult::Failed(format!("timed out after {:?}", health.timeout)));
     let describe = |reason: &str| format!("{target}: {}", without_client_layers(reason));
     let check = match result {
-        CheckResult::Good => check_vip_port(config, target).await,
+        CheckResult::Good => check_vip_port(config, target, running).await,
         // The probe itself is misconfigured, which no change in the server can fix.
         CheckResult::Fault(reason) => Check::new(NAME, misconfiguration_verdict(config, target), describe(&reason)),
         // A failure is only a warning, because the daemon keeps probing and the server may not have started yet.
-        CheckResult::Failed(reason) | CheckResult::Refused(reason) => {
-            let (subject, success) = passing_result(target);
-            Check::warning(NAME, describe(&reason)).remedy(format!("this node is unhealthy until {subject} {success}"))
-        }
+        CheckResult::Failed(reason) => failure(target, describe(&reason)),
+        CheckResult::Refused(reason) => unless_worker(failure(target, describe(&reason)), running),
     };
     Some(check)
+}
+
+fn failure(target: &HealthTarget, finding: String) -> Check {
+    let (subject, success) = passing_result(target);
+    Check::warning(NAME, finding).remedy(format!("this node is unhealthy until {subject} {success}"))
+}
+
+/// A missing API server is no fault on a node that the running daemon treats as a worker.
+fn unless_worker(warning: Check, running: Option<&NodeStatus>) -> Check {
+    if running.is_some_and(|status| status.health.state == health_state::SERVICES_ONLY) {
+        return Check::pass(NAME, format!("this node serves only Services, as a worker does: {}", warning.finding));
+    }
+    warning
 }
 
 /// What the target is called, and what it does when the check passes.
@@ -69,7 +81,7 @@ fn misconfiguration_verdict(config: &Config, target: &HealthTarget) -> Verdict {
 }
 
 /// The result of a health check that has passed, which also depends on whether clients could connect to the VIPs.
-async fn check_vip_port(config: &Config, target: &HealthTarget) -> Check {
+async fn check_vip_port(config: &Config, target: &HealthTarget, running: Option<&NodeStatus>) -> Check {
     let reachability = match VipPort::new(config, vips(config)) {
         Some(vip_port) => vip_port.reachability().await,
         // The configuration has no port to test.
@@ -79,7 +91,28 @@ async fn check_vip_port(config: &Config, target: &HealthTarget) -> Check {
     match reachability {
         Reachability::Reachable => Check::pass(NAME, format!("{target} {success}")),
         Reachability::NeedsForwarding(vip) => Check::from_finding(api_port_closed(&target.to_string(), vip)),
-        Reachability::LoopbackOnly(vip) => Check::warning(NAME, loopback_only(vip))
-            .remedy("this node is unhealthy for the control-plane VIP, as a worker should be"),
+        Reachability::LoopbackOnly(vip) => {
+            let warning = Check::warning(NAME, loopback_only(vip))
+                .remedy("this node is unhealthy for the control-plane VIP, as a worker should be");
+            unless_worker(warning, running)
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_running_worker_may_lack_an_api_server() {
+        let warning = Check::warning(NAME, "refused");
+        assert_eq!(unless_worker(warning.clone(), None), warning);
+        for (state, expected) in
+            [(health_state::SERVICES_ONLY, Verdict::Good), (health_state::UNHEALTHY, Verdict::Warning)]
+        {
+            let mut status = NodeStatus::default();
+            status.health.state = state.to_owned();
+            assert_eq!(unless_worker(warning.clone(), Some(&status)).verdict, expected);
+        }
     }
 }
