@@ -7,6 +7,7 @@ use serde_json::Value;
 use super::migration::Present;
 use crate::commands::preflight::Check;
 use crate::controller::metallb::Object;
+use crate::settings::options::{CONFIG_FILE, METALLB_NAMESPACE};
 
 /// Selects the DaemonSets of the generated manifests and of the chart.
 pub(super) const DAEMON_SETS: &str =
@@ -15,8 +16,23 @@ pub(super) const DAEMON_SETS: &str =
 /// Kubernetes adds the tolerations for these taints to the pods of every DaemonSet.
 const BUILT_IN_PREFIX: &str = "node.kubernetes.io/";
 
+/// Whether the pods may read MetalLB's objects. A DaemonSet for the control plane has the same name and label.
+fn may_replace_speakers(daemon_set: &Object) -> bool {
+    let containers: Vec<Value> = list_at(&daemon_set.spec, "/template/spec/containers");
+    containers.iter().any(|container| {
+        let arguments: Vec<String> = list_at(container, "/args");
+        let variables: Vec<Value> = list_at(container, "/env");
+        [&METALLB_NAMESPACE, &CONFIG_FILE].into_iter().any(|spec| {
+            let flag = format!("--{}", spec.flag);
+            let mut names = variables.iter().filter_map(|variable| variable.get("name")?.as_str());
+            names.any(|name| spec.variables.contains(&name)) || arguments.iter().any(|text| text.starts_with(&flag))
+        })
+    })
+}
+
 /// A check for each node that has a speaker and a taint, unless one of vipcast's `daemon_sets` tolerates its taints.
 pub(super) fn check(nodes: &[Object], daemon_sets: &[Object], present: &Present) -> Vec<Check> {
+    let daemon_sets: Vec<&Object> = daemon_sets.iter().filter(|set| may_replace_speakers(set)).collect();
     let mut checks = Vec::new();
     for node in nodes.iter().filter(|node| present.has_speaker(node.name())) {
         let mut taints: Vec<Taint> = list_at(&node.spec, "/taints");

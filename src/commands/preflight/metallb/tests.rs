@@ -127,8 +127,14 @@ fn a_speakers_node_needs_a_toleration_in_one_of_vipcasts_daemon_sets() {
     ]);
     let nodes = ["n1", "n2"].map(|name| parse(json!({"metadata": {"name": name}, "spec": {"taints": taints}})));
     let verdicts = |present: &Present, tolerations: &[Value]| -> Vec<Verdict> {
-        let daemon_set = |one| parse(json!({"metadata": {}, "spec": {"template": {"spec": {"tolerations": [one]}}}}));
-        let daemon_sets: Vec<Object> = tolerations.iter().map(daemon_set).collect();
+        let daemon_set = |variable: &str, toleration: &Value| -> Object {
+            let pod = json!({"containers": [{"env": [{"name": variable}]}], "tolerations": [toleration]});
+            parse(json!({"metadata": {}, "spec": {"template": {"spec": pod}}}))
+        };
+        let mut daemon_sets: Vec<Object> = tolerations.iter().map(|one| daemon_set("metallb_namespace", one)).collect();
+        // Those for the control plane neither cause an error nor hide one.
+        daemon_sets.push(daemon_set("cp_enable", &json!({"key": "control-plane"})));
+        daemon_sets.push(daemon_set("cp_enable", &json!({"operator": "Exists"})));
         taints::check(&nodes, &daemon_sets, present).iter().map(|check| check.verdict).collect()
     };
     let other = json!({"key": "edge", "value": "no"});
