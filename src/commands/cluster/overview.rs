@@ -220,11 +220,19 @@ fn merge_findings(responses: &[NodeResponse]) -> Vec<SharedFinding> {
 
 /// The Services that wait for a load balancer, if no process serves Services and nothing shows that another program does.
 fn pending_services(cluster: &ClusterData) -> BTreeSet<String> {
-    let is_ignored = statuses(&cluster.responses).all(|status| status.ignores_services);
+    let is_ignored = statuses(&cluster.responses).all(serves_only_control_plane);
     let has_other_balancer = cluster.services.iter().any(|service| service.is_unclassified() && service.has_ingress());
     let is_waiting = |service: &&Service| service.is_ours() || (service.is_unclassified() && !has_other_balancer);
     let pending = cluster.services.iter().filter(|service| is_ignored && !service.has_ingress());
     pending.filter(is_waiting).map(Service::name).collect()
+}
+
+fn serves_only_control_plane(status: &NodeStatus) -> bool {
+    // With anycast a process needs no API, so it cannot tell that it runs in a cluster. If it read Services, it would
+    // list the pending ones.
+    let is_anycast = status.mode == document::Mode::Anycast && !status.vips.is_empty();
+    let knows_services = !status.services.is_empty() || status.vips.iter().any(|vip| !vip.services.is_empty());
+    status.ignores_services || (is_anycast && !knows_services)
 }
 
 fn services_not_served(pending: &BTreeSet<String>) -> Finding {

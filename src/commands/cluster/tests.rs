@@ -330,4 +330,11 @@ fn a_service_is_pending_for_lack_of_a_process_only_if_nothing_else_may_serve_it(
     assert_eq!(summary(None, json!([web, served])), None);
     assert_eq!(summary(Some(reachable("n2", json!({}))), json!([web])), None);
     assert_eq!(summary(Some(unreachable("n2", 1)), json!([web])), None);
+
+    let anycast = |services: &[&str]| {
+        let vips = [vip("10.0.0.9", services, true, None)];
+        summary(Some(reachable("n2", json!({"mode": "anycast", "vips": vips}))), json!([web]))
+    };
+    assert!(anycast(&[]).is_some());
+    assert_eq!(anycast(&["a/db"]), None);
 }
