@@ -80,7 +80,11 @@ fn describe(node: &str, Comparison { own, others }: &Comparison, setting: Settin
         groups.push(format!("{shown} (on {})", summarize(holders)));
     }
     let cause = format!("differs between the nodes: {}", summarize(groups));
-    let remedy = "set the same value in the manifest or file of every node; until then, a failover can lose addresses";
+    let remedy = if matches!(setting, Setting::Class | Setting::Namespace) {
+        "set the same value on every node; if these are separate installations, give each its own --servicesLeaseName"
+    } else {
+        "set the same value in the manifest or file of every node; until then, a failover can lose addresses"
+    };
     Finding::warning(SETTINGS_DIFFER, Kind::Setting.named(setting.options()), cause, remedy)
 }
 
@@ -168,6 +172,12 @@ mod tests {
         assert_eq!(causes(&[vips(&["a"]), vips(&["b"]), vips(&["a"])]), ["a (on n1, n3), b (on n2)"]);
         assert_eq!(causes(&[vips(&["a", "b"]), vips(&["a"])]), ["only a (on n2), also b (on n1)"]);
         assert_eq!(causes(&[json!({"pool": []}), json!({"pool": ["x/y"]})]), ["unset (on n1), x/y (on n2)"]);
+    }
+
+    #[test]
+    fn installations_for_different_classes_are_advised_to_separate_their_leases() {
+        let view = comparison(&[json!({"class": ["internal"]}), json!({"class": ["public"]})]);
+        assert!(describe("n1", &view, Setting::Class).remedy.ends_with("--servicesLeaseName"));
     }
 
     #[test]
