@@ -520,7 +520,13 @@ impl ServiceCache {
 
         let no_nodes = Set::new();
         let nodes = host.nodes.as_ref().unwrap_or(&no_nodes);
-        dirty.addresses.extend(nodes.changed_keys(before.nodes.as_ref().unwrap_or(&no_nodes)));
+        for address in nodes.changed_keys(before.nodes.as_ref().unwrap_or(&no_nodes)) {
+            dirty.addresses.insert(*address);
+            // This Node's address decides between interfaces in one subnet.
+            if self.attachments.keys().any(|subnet| subnet.ip() == *address) {
+                dirty.is_all = true;
+            }
+        }
         dirty.addresses.extend(host.addresses.changed_keys(&before.addresses));
         dirty.addresses.extend(host.floating.changed_keys(&before.floating));
         dirty.addresses.extend(host.bound.changed_keys(&before.bound).map(|vip| vip.address()));

@@ -273,9 +273,12 @@ impl ServiceCache {
     /// The allowed interface with the most specific subnet that contains an address.
     pub(super) fn attached_interface(&self, address: IpAddr, is_allowed: impl Fn(&str) -> bool) -> Option<&Arc<str>> {
         let attached = self.attachments.iter().filter(|(subnet, name)| subnet.contains(address) && is_allowed(name));
-        // If a macvlan and its parent are in one subnet, the route usually belongs to the parent.
+        // If several interfaces are in one subnet, the route usually belongs to the one with the Node's address, or else
+        // to a macvlan's parent.
+        let is_node = |own: IpAddr| self.host.nodes.as_ref().is_some_and(|nodes| nodes.contains(&own));
         let is_stacked = |name: &str| self.pooled.as_ref().is_some_and(|pooled| pooled.is_stacked(name));
-        attached.max_by_key(|(subnet, name)| (subnet.prefix(), !is_stacked(name))).map(|(_, name)| name)
+        let best = attached.max_by_key(|(subnet, name)| (subnet.prefix(), is_node(subnet.ip()), !is_stacked(name)));
+        best.map(|(_, name)| name)
     }
 
     /// The primary interface for an address: that of its subnet if possible. [`Interface::None`] if the node has none

@@ -155,6 +155,17 @@ fn of_a_device_and_its_macvlans_only_one_answers() {
     }
 }
 
+#[test]
+fn of_two_interfaces_in_one_subnet_that_with_the_nodes_address_is_primary() {
+    let (mut cache, mut host) = with_interfaces(&["eth0", "eth1"], None);
+    let attachments = [("10.0.0.11/24", "eth0"), ("10.0.0.21/24", "eth1")];
+    cache.set_attachments(attachments.map(|(subnet, name)| (subnet.parse().unwrap(), name.into())).into());
+    for (last_octet, expected) in [(11, "L2 on eth0 and eth1"), (21, "L2 on eth1 and eth0")] {
+        host.nodes = Some([IpAddr::from([10, 0, 0, last_octet])].into());
+        assert_eq!(announced(&mut cache, &host), [expected]);
+    }
+}
+
 /// Serves `web` with this annotation, on a node whose eth3 has no carrier.
 fn with_interfaces(listed: &[&str], annotation: Option<(&str, &str)>) -> (ServiceCache, HostState) {
     let interfaces = listed.iter().map(ToString::to_string).collect();
