@@ -70,7 +70,7 @@ fn span_warning(entry: &str) -> Option<String> {
     let host_bits = if first.is_ipv6() { 64 } else { 16 };
     let [start, end] = [first, last].map(super::number);
     // A range that fills its networks is as large as it looks.
-    let is_aligned = start % 256 <= 1 && end % 256 >= 254;
+    let is_aligned = start % 0x1_0000 <= 1 && end % 0x1_0000 >= 0xfffe;
     if (end - start) >> host_bits == 0 || is_aligned {
         return None;
     }
@@ -99,7 +99,12 @@ mod tests {
     #[test]
     #[cfg(feature = "daemon")]
     fn only_a_range_with_a_mistyped_network_gets_a_warning() {
-        for text in ["192.168.0.200-192.186.0.220", "10.0.0.200-100.0.0.220", "fd00:1::10-fd00:11::20"] {
+        for text in [
+            "192.168.0.200-192.186.0.220",
+            "192.168.0.1-192.186.0.254",
+            "10.0.0.200-100.0.0.220",
+            "fd00:1::10-fd00:11::20",
+        ] {
             assert!(size_warning(text).is_some_and(|warning| warning.contains("spans several networks")), "{text}");
         }
         for text in ["10.0.255.200-10.1.0.20", "10.0.0.1-10.3.255.254", "10.0.0.10-10.0.3.250", "fd00::10-fd00::1:0"] {
