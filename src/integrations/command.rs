@@ -20,6 +20,8 @@ const EXECUTE_BITS: u32 = 0o111;
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// The capacity of a pipe. Reading no more per poll keeps a chatty command from occupying the runtime.
 const PIPE_BYTES: u64 = 1 << 16;
+/// The variables of sd_notify(3). systemd logs a warning for each message that is not from vipcast itself.
+const SYSTEMD_VARIABLES: [&str; 3] = ["NOTIFY_SOCKET", "WATCHDOG_PID", "WATCHDOG_USEC"];
 
 /// Why a program cannot be started.
 #[derive(Debug, thiserror::Error)]
@@ -92,7 +94,10 @@ fn build_command(program: &Program, values: &[(Placeholder, String)]) -> Command
         command.arg(argument.expand(|placeholder| value_of(placeholder).unwrap_or_default()));
     }
 
-    // Only vipcast's own secrets are removed. The rest is inherited, because provider tools read their tokens from it.
+    for name in SYSTEMD_VARIABLES {
+        command.env_remove(name);
+    }
+    // Of secrets, only vipcast's own are removed, because provider tools read their tokens from the environment.
     let secret_options = OPTIONS.iter().filter(|spec| spec.kind.is_secret());
     for name in secret_options.flat_map(|spec| spec.variables) {
         command.env_remove(name);
@@ -178,6 +183,12 @@ mod tests {
     async fn an_echoed_secret_is_hidden() {
         let failure = shell("echo bad $1; exit 1", "--token=hunter2hunter2").await.unwrap_err();
         assert_eq!(failure.output, "bad --token=***");
+    }
+
+    #[test]
+    fn the_command_does_not_inherit_the_socket_of_systemd() {
+        let command = build_command(&Program::parse("/usr/bin/systemctl is-active haproxy").unwrap(), &[]);
+        assert!(command.get_envs().any(|(name, value)| name == "NOTIFY_SOCKET" && value.is_none()));
     }
 
     /// Whether the process exists and is not a zombie.
