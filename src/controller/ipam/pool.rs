@@ -110,12 +110,17 @@ impl Pool {
 
     /// The ports that a namespace may use at a node's address, if its pool contains that.
     pub(crate) fn node_ports(&self, namespace: &str, address: IpAddr) -> Option<NodePorts> {
-        let pool = self.for_namespace(namespace).ok().filter(|pool| pool.spans(address))?;
-        let key = match self.pool_setting(namespace, &pool.name, NODE_PORTS) {
-            Some((key, _)) => key.to_owned(),
-            None => format!("{NODE_PORTS}-{}", scope_of(&pool.name)),
+        let (pool_key, text) = self.pool_entry(namespace)?;
+        // Each range counts alone, so that an error in another one does not revoke the address.
+        let mut ranges = entries(text).into_iter().filter_map(|entry| self.pool(pool_key, &entry).ok());
+        if !ranges.any(|range| range.spans(address)) {
+            return None;
+        }
+        let (key, ports) = match self.pool_setting(namespace, pool_key, NODE_PORTS) {
+            Some((key, list)) => (key.to_owned(), parse_ports(list)),
+            None => (format!("{NODE_PORTS}-{}", scope_of(pool_key)), BTreeSet::new()),
         };
-        Some(NodePorts { ports: pool.node_ports, setting: format!("the pool key {key}") })
+        Some(NodePorts { ports, setting: format!("the pool key {key}") })
     }
 
     /// The address of a Service that has to follow the prefix of its pool.
@@ -151,15 +156,17 @@ impl Pool {
         self.get(key).is_some_and(|(_, text)| text.eq_ignore_ascii_case(value))
     }
 
-    /// The pool that applies to a namespace.
+    /// The key and value of the pool that applies to a namespace.
+    fn pool_entry(&self, namespace: &str) -> Option<(&str, &str)> {
+        self.setting(namespace, CIDR).or_else(|| self.setting(namespace, RANGE))
+    }
+
+    /// The pool that applies to a namespace. [`Self::node_ports`] has its ports.
     fn for_namespace(&self, namespace: &str) -> Result<AddressPool, PoolError> {
-        let Some((key, text)) = self.setting(namespace, CIDR).or_else(|| self.setting(namespace, RANGE)) else {
+        let Some((key, text)) = self.pool_entry(namespace) else {
             return Err(PoolError::Missing { namespace: namespace.to_owned() });
         };
         let mut pool = self.pool(key, text).map_err(|range| PoolError::Invalid { key: key.to_owned(), range })?;
-        if let Some((_, ports)) = self.pool_setting(namespace, key, NODE_PORTS) {
-            pool.node_ports = parse_ports(ports);
-        }
         if let Some((_, switch)) = self.pool_setting(namespace, key, RENUMBER) {
             pool.renumbers = switch.eq_ignore_ascii_case("true");
         }

@@ -70,6 +70,14 @@ fn only_the_pool_of_the_namespace_opens_its_listed_ports() {
 }
 
 #[test]
+fn an_error_in_another_range_revokes_nothing() {
+    let data = [("range-global", "10.0.0.1, 10.0.0.200-10.0.0.320"), ("node-address-ports-global", "80")];
+    let kept = verdict(with_pool(&data, running(web(80))), &host());
+    assert_eq!((kept.new_ingress(), kept.addresses), (None, vec![ip(1)]));
+    assert_eq!(verdict(with_pool(&data, running(web(22))), &host()).new_ingress(), Some(Vec::new()));
+}
+
+#[test]
 fn routers_vips_and_ipvs_override_the_pool() {
     let on_this_node = |reason| HostState { reserved: [(ip(1), reason)].into(), ..host() };
     let on_another_node = |reason| {
