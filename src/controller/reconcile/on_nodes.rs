@@ -65,6 +65,15 @@ impl ServiceCache {
         })
     }
 
+    /// Whether an address is a node's and in no pool of the ConfigMap, so that its allocation has to be replaced.
+    pub(super) fn is_removed_node_address(&self, name: &ObjectName, request: &ServiceRequest, address: IpAddr) -> bool {
+        // Without the mark, an address in the status may be a VIP that a kubelet reports.
+        if request.ingress.contains(&address) && !request.marks.contains(&Mark::OnNode(address)) {
+            return false;
+        }
+        self.check_node_address(name, request, address).is_some() && self.admission.pool.lacks(address)
+    }
+
     /// The request of a Service at a node's address, without the features that would act on the node's own connections.
     /// Adds a warning if it asks for any.
     pub(super) fn confine_to_ports(

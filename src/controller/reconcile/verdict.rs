@@ -210,8 +210,10 @@ impl ServiceCache {
     /// Whether the allocation of a Service from the ConfigMap is missing or outdated.
     fn needs_allocation(&self, name: &ObjectName, request: &ServiceRequest, accepted: &[IpAddr]) -> bool {
         // Without status updates, nothing records whether an address was ever announced.
-        let is_occupied =
-            |address: &IpAddr| self.config.writes_status && self.host.answered_elsewhere.contains_key(address);
+        let is_occupied = |address: &IpAddr| {
+            let has_conflict = self.host.answered_elsewhere.contains_key(address);
+            self.config.writes_status && (has_conflict || self.is_removed_node_address(name, request, *address))
+        };
         match request.address_source {
             AddressSource::None => true,
             AddressSource::Explicit => {

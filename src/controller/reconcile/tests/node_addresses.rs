@@ -2,7 +2,7 @@
 
 use super::assignments::{assigned, pool};
 use super::*;
-use crate::base::annotations::{EGRESS, FLUSH, KEEP_CONNECTIONS};
+use crate::base::annotations::{ALLOCATED, EGRESS, FLUSH, KEEP_CONNECTIONS};
 use crate::controller::StatusCondition;
 use crate::controller::evidence::Mark;
 use crate::controller::model::{self, AddressPool, Model, PoolScope};
@@ -75,6 +75,24 @@ fn an_error_in_another_range_revokes_nothing() {
     let kept = verdict(with_pool(&data, running(web(80))), &host());
     assert_eq!((kept.new_ingress(), kept.addresses), (None, vec![ip(1)]));
     assert_eq!(verdict(with_pool(&data, running(web(22))), &host()).new_ingress(), Some(Vec::new()));
+}
+
+#[test]
+fn an_allocated_address_is_replaced_once_no_pool_has_it() {
+    let mut allocated = web(80);
+    allocated.annotations = [ADDRESSES, ALLOCATED].map(|key| (key.to_owned(), ip(1).to_string())).into();
+    for (range, service, expected) in [
+        ("10.0.0.7", running(allocated.clone()), true),
+        ("10.0.0.7", allocated.clone(), true),
+        // The Service requests the address.
+        ("10.0.0.7", running(web(80)), false),
+        // These are errors that the administrator can still correct.
+        ("10.0.0.1", allocated.clone(), false),
+        ("10.0.0.1x", allocated, false),
+    ] {
+        let cache = with_pool(&[("range-global", range)], service);
+        assert_eq!(verdict(cache, &host()).needs_address, expected, "{range}");
+    }
 }
 
 #[test]
