@@ -9,6 +9,7 @@ use kube::ResourceExt as _;
 use super::object::Object;
 use super::schema::{self, Invalid, invalid};
 use super::specs::{AllocationSpec, PoolSpec, any_of};
+use crate::controller::findings::similar;
 use crate::controller::ipam::node_addresses::{PORTS_ANNOTATION, parse_ports, ports_warning};
 use crate::controller::ipam::renumbering::RENUMBER_ANNOTATION;
 use crate::controller::model::range::{DASHES, RangeError, parse_range, size_warning};
@@ -16,7 +17,7 @@ use crate::controller::model::{AddressPool, AnyOf, PoolId, PoolScope, Range};
 use crate::settings::shortened;
 
 /// The annotations of an IPAddressPool that vipcast reads.
-pub(super) const POOL_ANNOTATIONS: [&str; 2] = [PORTS_ANNOTATION, RENUMBER_ANNOTATION];
+const POOL_ANNOTATIONS: [&str; 2] = [PORTS_ANNOTATION, RENUMBER_ANNOTATION];
 
 /// A valid IPAddressPool.
 pub(super) struct ParsedPool {
@@ -57,6 +58,7 @@ impl ParsedPool {
             return Err(invalid!("addresses is empty; expected at least one CIDR or range"));
         }
 
+        warnings.extend(object.annotations().keys().map(String::as_str).filter_map(spelling_warning));
         let mut pool = AddressPool {
             name: object.name().into(),
             ranges,
@@ -113,6 +115,18 @@ impl ParsedPool {
         }
         pool
     }
+}
+
+/// The annotation of a pool that a key is or resembles. The keys of the ConfigMap suggest a suffix such as `-global`.
+pub(super) fn intended_annotation(key: &str) -> Option<&'static str> {
+    let key = key.replace("metallb.io/", "vipcast.io/").replace("kube-vip.io/", "vipcast.io/");
+    let extended = POOL_ANNOTATIONS.into_iter().find(|known| key.starts_with(*known));
+    extended.or_else(|| similar(&key, POOL_ANNOTATIONS.into_iter()))
+}
+
+fn spelling_warning(key: &str) -> Option<String> {
+    let intended = intended_annotation(key).filter(|intended| *intended != key)?;
+    Some(format!("annotation {} is unknown and has no effect; did you mean {intended}?", shortened(key)))
 }
 
 fn read_node_ports(object: &Object, warnings: &mut Vec<String>) -> BTreeSet<u16> {
@@ -187,4 +201,26 @@ pub(super) fn has_block_of((first, last): &Range, length: u8) -> bool {
     let Some(network_start) = network_start else { return false };
     let network_end = network_start | host_mask;
     network_end <= last
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_misspelled_annotation_gets_a_warning() {
+        for (key, expected) in [
+            ("vipcast.io/renumber", 0),
+            ("meta.helm.sh/release-name", 0),
+            ("vipcast.io/renumber-global", 1),
+            ("metallb.io/renumber", 1),
+            ("vipcast.io/node-address-port", 1),
+        ] {
+            let mut object = Object { spec: serde_json::json!({"addresses": ["fd00::/120"]}), ..Object::default() };
+            object.metadata.annotations = Some([(key.to_owned(), "true".to_owned())].into());
+            let mut warnings = Vec::new();
+            assert!(ParsedPool::parse(&object, &mut warnings).is_ok());
+            assert_eq!(warnings.len(), expected, "{key}: {warnings:?}");
+        }
+    }
 }

@@ -10,7 +10,7 @@ use std::time::Duration;
 use serde_json::Value;
 
 use super::object::{Kind, Object};
-use super::pools::POOL_ANNOTATIONS;
+use super::pools::intended_annotation;
 use crate::base::time::Instant;
 use crate::integrations::kube::WatchUpdate;
 
@@ -69,11 +69,7 @@ impl Store {
             // Translation reads none of these, so they must not count as a change.
             object.status = Value::Null;
             object.metadata.resource_version = None;
-            object
-                .metadata
-                .annotations
-                .get_or_insert_default()
-                .retain(|key, _| POOL_ANNOTATIONS.contains(&key.as_str()));
+            object.metadata.annotations.get_or_insert_default().retain(|key, _| intended_annotation(key).is_some());
             collection.orphans.remove(object.name());
             if collection.live.get(object.name()) != Some(&object) {
                 effect.is_changed = true;
