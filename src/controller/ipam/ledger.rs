@@ -490,6 +490,30 @@ mod tests {
     }
 
     #[test]
+    fn a_dual_stack_request_moves_to_a_new_prefix_only_when_it_is_edited() {
+        let (mut cache, _) = with_pool_object();
+        let mut lan = pool("lan", &["192.168.10.1-192.168.10.9", "fd02::10:0-fd02::10:ff"]);
+        lan.renumbers = true;
+        let pools = Pools::Objects(Arc::new(Model { pools: vec![lan], ..Model::default() }));
+        cache.set_pools(&pools);
+        let old = ["192.168.10.2", "fd01::10:2"];
+        let mut smtp = pending("smtp", 1);
+        smtp.spec.ip_families = vec!["IPv4".to_owned(), "IPv6".to_owned()];
+        smtp.spec.ip_family_policy = Some("PreferDualStack".to_owned());
+        smtp.status.load_balancer.ingress = old.map(|text| Ingress { ip: Some(text.to_owned()) }).into();
+
+        for requested in [old, ["192.168.10.2", "fd02::10:2"]] {
+            smtp.annotations.insert("metallb.universe.tf/loadBalancerIPs".to_owned(), requested.join(","));
+            cache.apply(&smtp);
+            let mut ledger = Ledger::default();
+            ledger.update(START, &cache.reconcile(&host()).desired);
+            // The pool is not recorded yet, so there is a write in both cases.
+            let allocation = ledger.next_write(&pools, &ledger.due()[0]).unwrap().unwrap();
+            assert_eq!(allocation.addresses, requested.map(|text| text.parse::<IpAddr>().unwrap()));
+        }
+    }
+
+    #[test]
     fn the_watch_replaces_a_reservation() {
         let mut cache = pooled(&[pending("web", 1)]);
         let mut ledger = Ledger::default();
