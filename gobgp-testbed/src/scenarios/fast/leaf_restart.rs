@@ -47,6 +47,10 @@ type Outages = BTreeMap<String, Duration>;
 pub(super) fn run(cluster: &mut Cluster, kind: RouterKind) -> Result<()> {
     let layout = Layout { kind, restarts_gracefully: true, ..Layout::THREE_RACKS };
     let reference = with_kube_vip(cluster, layout)?;
+    // Only FRR interrupts kube-vip. A long reference would otherwise excuse any outage.
+    if kind == RouterKind::Bird {
+        timing!(reference.values().all(|outage| *outage <= TOLERANCE), "kube-vip's outages are {reference:?}");
+    }
     cluster.reset().context(SetupFailed)?;
 
     for fence in ["med", "origin", "none"] {
