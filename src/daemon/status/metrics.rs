@@ -569,6 +569,14 @@ mod tests {
         assert_eq!(series, [r#"vipcast_findings{code="test",severity="error"} 2"#]);
     }
 
+    #[test]
+    fn advice_has_no_series_that_could_fire_an_alert() {
+        let severity = crate::base::findings::Severity::Advice;
+        let advice = Finding::new(severity, Code::new("test"), Kind::Service.named("a/b"), "cause", "remedy");
+        let text = render(&NodeStatus { advice: vec![advice], ..NodeStatus::default() });
+        assert!(!text.contains(r#"code="test""#), "{text}");
+    }
+
     fn served_series(status: &NodeStatus) -> Vec<String> {
         let text = render(status);
         text.lines().filter_map(|line| line.strip_prefix("vipcast_virtual_ip_served")).map(str::to_owned).collect()
