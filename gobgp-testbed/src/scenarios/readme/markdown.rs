@@ -28,5 +28,5 @@ pub(in crate::scenarios) fn blocks(page: &str, section: &str, language: &str) ->
 /// Splits the command at the start of `text` into arguments, stopping at a pipe or redirection.
 pub(super) fn leading_arguments(text: &str) -> Vec<String> {
     let command = text.split(['|', '>']).next().unwrap_or_default().replace("\\\n", " ");
-    command.split_whitespace().map(str::to_owned).collect()
+    command.split_whitespace().map(|word| word.trim_matches('\'').to_owned()).collect()
 }
