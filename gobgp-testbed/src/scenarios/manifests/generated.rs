@@ -147,9 +147,13 @@ fn check_inside_pod(pod: &Pod) -> Result<()> {
     let args = ["--bgp", "--leaderElection", "--interface=lo", "--address=10.88.0.40", "--bgppeers=10.77.0.1:65001"];
     let command = [&["/vipcast", "check"][..], &args].concat();
 
-    // A warning makes the command fail, and the error carries its output.
-    let result = pod.kubelet.exec(&pod.process, &command);
-    let output = result.err().context("the check did not warn about the running vipcast")?.to_string();
+    // The daemon warns about its default hold time. That makes the command fail, and the error carries its output.
+    let output = wait::until("the check to quote the daemon's finding", TIMEOUT, || {
+        let result = pod.kubelet.exec(&pod.process, &command);
+        let output = result.err().context("the check has passed")?.to_string();
+        ensure!(output.contains("and reports --bgpHoldTimer"), "the output is {output}");
+        Ok(output)
+    })?;
     ensure!(output.contains("has a session with the running vipcast"), "the output is {output}");
     Ok(())
 }
