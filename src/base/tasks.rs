@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use tokio::task::{AbortHandle, JoinSet};
 
-/// How long to wait for aborted tasks to exit.
-const ABORT_TIMEOUT: Duration = Duration::from_millis(200);
+/// How long to wait for aborted tasks to exit. Some change the kernel's state as they do, which is slow on a busy node.
+const ABORT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Why a task exited.
 #[derive(Debug, thiserror::Error)]
@@ -80,5 +80,34 @@ impl Tasks {
                 return;
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc::{SyncSender, sync_channel};
+
+    use super::*;
+
+    struct SlowCleanup(SyncSender<()>);
+
+    impl Drop for SlowCleanup {
+        fn drop(&mut self) {
+            std::thread::sleep(Duration::from_millis(400));
+            let _ = self.0.send(());
+        }
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn the_exit_waits_for_a_slow_cleanup() {
+        let (done_tx, done) = sync_channel(1);
+        let cleanup = SlowCleanup(done_tx);
+        let mut tasks = Tasks::default();
+        tasks.spawn("slow", async move {
+            let _cleanup = cleanup;
+            std::future::pending::<()>().await;
+        });
+        tasks.abort_all().await;
+        assert_eq!(done.try_recv(), Ok(()));
     }
 }

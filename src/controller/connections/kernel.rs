@@ -5,7 +5,7 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use tokio::task::spawn_blocking;
+use tokio::task::{block_in_place, spawn_blocking};
 
 use super::ledger::Routing;
 use crate::base::clock::now;
@@ -110,7 +110,8 @@ impl Kernel {
         let bereft = self.take_losses(routing);
         let is_due = !routing.plan.received.is_empty() && now() >= self.refresh_at;
         if is_due || !bereft.is_empty() || self.plan.as_ref() != Some(&routing.plan) {
-            self.change(&routing.plan, bereft).await?;
+            // The relay must stay in this task, whose end the exit awaits. It leaves its rules when it is dropped.
+            block_in_place(|| self.change(&routing.plan, &bereft));
         }
         if let Some(relay) = &mut self.relay {
             relay.retention = retention;
@@ -146,21 +147,16 @@ impl Kernel {
         previous.into_keys().collect()
     }
 
-    async fn change(&mut self, plan: &Plan, bereft: BTreeSet<IpAddr>) -> io::Result<()> {
+    /// Blocks.
+    fn change(&mut self, plan: &Plan, bereft: &BTreeSet<IpAddr>) {
         let relay = self.relay.take();
         if relay.is_none() && self.error.is_none() {
             self.created_at = now();
         }
-        let port = self.port;
-        let new_plan = plan.clone();
-        let work = spawn_blocking(move || {
-            let listed = relay.as_ref().filter(|_| !bereft.is_empty()).map(Relay::connections);
-            let mut connections = listed.and_then(Result::ok).unwrap_or_default();
-            connections.retain(|connection| bereft.contains(&connection.service.ip()));
-            (connections, replace(relay, port, &new_plan))
-        });
-        let (connections, result) = work.await?;
-        match result {
+        let listed = relay.as_ref().filter(|_| !bereft.is_empty()).map(Relay::connections);
+        let mut connections = listed.and_then(Result::ok).unwrap_or_default();
+        connections.retain(|connection| bereft.contains(&connection.service.ip()));
+        match replace(relay, self.port, plan) {
             Ok(None) => {}
             Ok(relay) => {
                 self.relay = relay;
@@ -174,7 +170,6 @@ impl Kernel {
         if !connections.is_empty() {
             self.prompts.extend(PROMPT_DELAYS.map(|delay| (now() + delay, connections.clone())));
         }
-        Ok(())
     }
 }
 

@@ -208,7 +208,7 @@ impl Task {
         let mut tick = None;
         loop {
             let is_active = self.step().await?;
-            // The relay leaves its rules when this task is dropped. A change in progress would prevent that.
+            // The relay leaves its rules when this task is dropped. They are final now.
             if self.is_exiting && *self.applied.get() == self.moves.get().serial {
                 return std::future::pending().await;
             }
