@@ -273,7 +273,9 @@ fn ecmp(cluster: &mut Cluster) -> Result<()> {
     // A download ends only when the server's next segment is refused.
     drop(spread);
     let survivors = || cluster.site.lab.nodes.iter().skip(1);
-    wait::until("the connections to be closed", TIMEOUT, || survivors().try_for_each(expect_no_open_connection))?;
+    wait::until("the connections to be closed", TIMEOUT, || {
+        survivors().try_for_each(|node| expect_no_open_connection(node, fixture.port))
+    })?;
     fixture.stop_all()?;
     survivors().try_for_each(expect_no_tunnel)
 }
@@ -482,10 +484,11 @@ fn expect_no_tunnel(node: &Host) -> Result<()> {
     Ok(())
 }
 
-fn expect_no_open_connection(node: &Host) -> Result<()> {
+/// The node can still have entries of earlier scenarios, whose Services had other ports.
+fn expect_no_open_connection(node: &Host, service_port: u16) -> Result<()> {
     const OPEN_STATES: [&str; 4] = ["SYN_RECV", "ESTABLISHED", "FIN_WAIT", "CLOSE_WAIT"];
     let table = node.exec("cat", &["/proc/thread-self/net/nf_conntrack"])?;
-    let port = format!("port={} ", streams::PORT);
+    let port = format!("dport={service_port} src=");
     let answered = table.lines().filter(|entry| entry.contains(&port) && !entry.contains("[UNREPLIED]"));
     let open: Vec<_> = answered.filter(|entry| OPEN_STATES.iter().any(|state| entry.contains(state))).collect();
     ensure!(open.is_empty(), "{} has open connections: {open:?}", node.name());
