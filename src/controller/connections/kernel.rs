@@ -8,11 +8,11 @@ use std::time::Duration;
 use tokio::task::{block_in_place, spawn_blocking};
 
 use super::ledger::Routing;
-use crate::base::clock::now;
+use crate::base::clock::{now, timeout_at};
 use crate::base::time::Instant;
-use crate::host::net::StepError;
 use crate::host::net::relay::{Connection, Plan, Probe, Relay, prompt};
 use crate::host::net::vxlan::Hop;
+use crate::host::net::{StepError, conntrack};
 use crate::ownership::placement::plan::Node;
 
 pub(super) const PROBE_INTERVAL: Duration = Duration::from_millis(200);
@@ -24,6 +24,10 @@ const MAX_FIRST_MISSES: u8 = 7;
 const REFRESH_INTERVAL: Duration = Duration::from_secs(15);
 /// A prompt is repeated, because another carrier may notice later. Linux ignores a second one within 0.5 s.
 const PROMPT_DELAYS: [Duration; 3] = [Duration::ZERO, Duration::from_millis(550), Duration::from_secs(2)];
+/// How long a move waits for [`forget_closed_connections`], which takes longer with a large conntrack table.
+const FORGETTING_TIME: Duration = Duration::from_millis(250);
+
+type Carriers = BTreeMap<IpAddr, Vec<Node>>;
 
 #[derive(Debug)]
 struct Peer {
@@ -44,16 +48,17 @@ pub(super) struct Kernel {
     /// Why the last plan with rules has failed.
     error: Option<StepError>,
     peers: BTreeMap<Hop, Peer>,
-    carriers: BTreeMap<IpAddr, Vec<Node>>,
+    carriers: Carriers,
     prompts: BTreeMap<Instant, Vec<Connection>>,
 }
 
 impl Kernel {
-    pub(super) fn new(port: u16) -> Self {
+    /// `has_tunnel` is set if an earlier process has left one.
+    pub(super) fn new(port: u16, has_tunnel: bool) -> Self {
         Self {
             port,
             relay: None,
-            plan: None,
+            plan: if has_tunnel { None } else { Some(Plan::default()) },
             refresh_at: now(),
             created_at: now(),
             error: None,
@@ -107,7 +112,8 @@ impl Kernel {
             self.peers.entry(*hop).or_insert(Peer { probe: None, credit: MAX_FIRST_MISSES });
         }
 
-        let bereft = self.take_losses(routing);
+        let previous = self.replace_carriers(routing);
+        let bereft = with_other_carriers(&previous, &self.carriers);
         let is_due = !routing.plan.received.is_empty() && now() >= self.refresh_at;
         if is_due || !bereft.is_empty() || self.plan.as_ref() != Some(&routing.plan) {
             // The relay must stay in this task, whose end the exit awaits. It leaves its rules when it is dropped.
@@ -115,6 +121,7 @@ impl Kernel {
         }
         if let Some(relay) = &mut self.relay {
             relay.retention = retention;
+            forget_closed_connections(&routing.plan, &with_other_carriers(&self.carriers, &previous)).await;
         }
 
         while let Some(due) = self.prompts.first_entry().filter(|entry| *entry.key() <= now()) {
@@ -127,10 +134,10 @@ impl Kernel {
         Ok(())
     }
 
-    /// The addresses that have lost a carrier since the last call.
-    fn take_losses(&mut self, routing: &Routing) -> BTreeSet<IpAddr> {
-        let mut previous = std::mem::replace(&mut self.carriers, routing.carriers.clone());
-        let nodes_of = |carriers: &BTreeMap<_, Vec<Node>>| BTreeSet::from_iter(carriers.values().flatten().cloned());
+    /// Returns the previous carriers.
+    fn replace_carriers(&mut self, routing: &Routing) -> Carriers {
+        let previous = std::mem::replace(&mut self.carriers, routing.carriers.clone());
+        let nodes_of = |carriers: &Carriers| BTreeSet::from_iter(carriers.values().flatten().cloned());
         let nodes = nodes_of(&self.carriers);
         if nodes != nodes_of(&previous) {
             let nodes = Vec::from_iter(nodes).join(",");
@@ -140,11 +147,7 @@ impl Kernel {
                 "the nodes that open connections go to have changed"
             );
         }
-        previous.retain(|address, nodes| {
-            let remaining = self.carriers.get(address).map(Vec::as_slice).unwrap_or_default();
-            nodes.iter().any(|node| !remaining.contains(node))
-        });
-        previous.into_keys().collect()
+        previous
     }
 
     /// Blocks.
@@ -171,6 +174,32 @@ impl Kernel {
             self.prompts.extend(PROMPT_DELAYS.map(|delay| (now() + delay, connections.clone())));
         }
     }
+}
+
+/// The addresses that have a carrier in `carriers` which `reference` lacks.
+fn with_other_carriers(carriers: &Carriers, reference: &Carriers) -> BTreeSet<IpAddr> {
+    let differing = carriers.iter().filter(|(address, nodes)| {
+        let known = reference.get(*address).map(Vec::as_slice).unwrap_or_default();
+        nodes.iter().any(|node| !known.contains(node))
+    });
+    differing.map(|(address, _)| *address).collect()
+}
+
+/// Conntrack remembers a closed connection for two minutes. Its client may have reused the port on the new carrier of
+/// one of these `addresses`, and this node would not pass those segments on.
+async fn forget_closed_connections(plan: &Plan, addresses: &BTreeSet<IpAddr>) {
+    if addresses.is_empty() {
+        return;
+    }
+    let mut services = plan.received.clone();
+    services.retain(|service| addresses.contains(&service.ip()));
+    let deletion = spawn_blocking(move || {
+        if let Err(error) = conntrack::delete_closed(|flow| services.contains(&flow.destination)) {
+            let impact = "connections that reuse the port of a closed one are not kept";
+            tracing::warn!(event = "closed_connections_remain", "failed to {error}; {impact}");
+        }
+    });
+    timeout_at(now() + FORGETTING_TIME, deletion).await;
 }
 
 /// Applies a plan. After an error nothing remains, so that connections are reset instead of hanging.

@@ -98,7 +98,7 @@ struct Task {
     /// The Services as last seen, and those of them that keep connections under ECMP.
     services: Arc<Reconciled>,
     ecmp_services: BTreeSet<ObjectName>,
-    /// The Services of each address.
+    /// The Services of each address that keep connections.
     by_address: BTreeSet<(IpAddr, ObjectName)>,
     count: Option<JoinHandle<Count>>,
     next_count: Instant,
@@ -145,7 +145,7 @@ pub(super) fn spawn(tasks: &mut Tasks, mut inputs: Inputs, moves: Receiver<Moves
         let task = Task {
             ledger: Ledger::new(inputs.node.as_str().into(), &records::stored(&records.get(), &inputs.lease)),
             sessions: Sessions::NoneYet,
-            kernel: Kernel::new(inputs.config.port),
+            kernel: Kernel::new(inputs.config.port, has_tunnel),
             inputs,
             moves,
             applied,
@@ -290,7 +290,8 @@ impl Task {
             for address in change.old.iter().flat_map(|verdict| &verdict.addresses) {
                 self.by_address.remove(&(*address, change.key.clone()));
             }
-            let addresses = change.new.iter().flat_map(|verdict| &verdict.addresses);
+            let keeping = change.new.filter(|verdict| !limit(verdict, self.inputs.config.limit).is_zero());
+            let addresses = keeping.iter().flat_map(|verdict| &verdict.addresses);
             self.by_address.extend(addresses.map(|address| (*address, change.key.clone())));
             self.ecmp_services.remove(change.key);
             if change.new.is_some_and(|verdict| is_kept_under_ecmp(verdict)) {
@@ -321,8 +322,7 @@ impl Task {
     fn keeping_services(&self, address: IpAddr) -> impl Iterator<Item = &Arc<ServiceVerdict>> {
         let following = self.by_address.range((address, ObjectName::new("", ""))..);
         let names = following.take_while(move |(other, _)| *other == address);
-        let verdicts = names.filter_map(|(_, name)| self.services.desired.verdicts.get(name));
-        verdicts.filter(|verdict| !limit(verdict, self.inputs.config.limit).is_zero())
+        names.filter_map(|(_, name)| self.services.desired.verdicts.get(name))
     }
 
     /// Only the TCP ports of Services are kept, so the API server's clients are reset even at a shared address.

@@ -19,6 +19,8 @@ const CTA_STATUS: u16 = 3;
 const TCP_STATE: [u16; 3] = [4, 1, 1];
 /// From `SYN_RECV` to `CLOSE_WAIT`: at least one side can still send.
 const OPEN_STATES: std::ops::RangeInclusive<u8> = 2..=5;
+/// `TIME_WAIT` and `CLOSE`.
+const CLOSED_STATES: std::ops::RangeInclusive<u8> = 7..=8;
 const IPS_SEEN_REPLY: u8 = 2;
 const CTA_ID: u16 = 12;
 const CTA_ZONE: u16 = 18;
@@ -41,16 +43,24 @@ pub(crate) struct Flow {
 
 /// Deletes the entries that `is_stale` selects and returns their number. Blocks while it reads the whole table.
 pub(crate) fn delete(is_stale: impl Fn(&Flow) -> bool) -> Result<usize, StepError> {
-    try_delete(is_stale).map_err(StepError::of("delete conntrack entries", "the module nf_conntrack_netlink"))
+    delete_entries(|entry| parse_flow(entry).is_some_and(|flow| is_stale(&flow)))
+}
+
+/// Like [`delete`], for the TCP connections that have ended.
+pub(crate) fn delete_closed(is_stale: impl Fn(&Flow) -> bool) -> Result<usize, StepError> {
+    delete_entries(|entry| {
+        let is_closed = tcp_state(entry).is_some_and(|state| CLOSED_STATES.contains(&state));
+        is_closed && parse_flow(entry).is_some_and(|flow| is_stale(&flow))
+    })
 }
 
 /// The destination of each open TCP connection that `is_wanted` selects. Blocks while it reads the whole table.
 pub(crate) fn open_connections(is_wanted: impl Fn(&Flow) -> bool) -> Result<Vec<IpAddr>, StepError> {
     let select = |entry: &[u8]| {
         let attributes = entry.get(HEADER_LENGTH..)?;
-        let state = nested_attribute(attributes, &TCP_STATE)?.first()?;
+        let state = tcp_state(entry)?;
         let status = nested_attribute(attributes, &[CTA_STATUS])?.last()?;
-        if !OPEN_STATES.contains(state) || status & IPS_SEEN_REPLY == 0 {
+        if !OPEN_STATES.contains(&state) || status & IPS_SEEN_REPLY == 0 {
             return None;
         }
         parse_flow(entry).filter(&is_wanted).map(|flow| flow.destination.ip())
@@ -60,13 +70,18 @@ pub(crate) fn open_connections(is_wanted: impl Fn(&Flow) -> bool) -> Result<Vec<
     result.map_err(StepError::of("list conntrack entries", "the module nf_conntrack_netlink"))
 }
 
-fn try_delete(is_stale: impl Fn(&Flow) -> bool) -> io::Result<usize> {
+fn tcp_state(entry: &[u8]) -> Option<u8> {
+    nested_attribute(entry.get(HEADER_LENGTH..)?, &TCP_STATE)?.first().copied()
+}
+
+fn delete_entries(is_stale: impl Fn(&[u8]) -> bool) -> Result<usize, StepError> {
+    try_delete(is_stale).map_err(StepError::of("delete conntrack entries", "the module nf_conntrack_netlink"))
+}
+
+fn try_delete(is_stale: impl Fn(&[u8]) -> bool) -> io::Result<usize> {
     let mut socket = Socket::open(NETLINK_NETFILTER)?;
     let dump_request = message(NetfilterProtoFamily::Unspec, ConntrackMessage::Get(Vec::new()));
-    let deletions = socket.dump(dump_request, |entry| {
-        let flow = parse_flow(entry)?;
-        if is_stale(&flow) { delete_request(entry) } else { None }
-    })?;
+    let deletions = socket.dump(dump_request, |entry| if is_stale(entry) { delete_request(entry) } else { None })?;
     for batch in deletions.chunks(BATCH_SIZE) {
         for result in socket.requests(batch.to_vec(), 0)? {
             // The entry may have expired since it was listed.
