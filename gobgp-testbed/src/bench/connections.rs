@@ -25,7 +25,7 @@ use crate::parts::metallb::{self, Crds, Installation, object};
 use crate::parts::pods::{Pod, PodNetwork};
 use crate::parts::router::{Router, RouterConfig, RouterKind};
 use crate::parts::service::{ADDRESSES, Endpoint, SERVICES, Service, not_ready_on, ready_on, terminating_on};
-use crate::parts::streams::{self, BLOCK_OCTETS, IdleStream, StreamServer, Streams};
+use crate::parts::streams::{self, ANY_PORT, BLOCK_OCTETS, IdleStream, StreamServer, Streams};
 use crate::parts::vipcast;
 use crate::process::Process;
 use crate::site::{Site, check_tools, step};
@@ -315,7 +315,7 @@ impl<'a> Trial<'a> {
     fn open(&self) -> Result<Streams> {
         let client = &self.fixture.cluster.site.lab.client;
         wait::until("working connections", TIMEOUT, || {
-            let streams = Streams::open(client, &[self.target.ip()], self.target.port(), COUNT)?;
+            let streams = Streams::open(client, &[ANY_PORT; COUNT], &[self.target.ip()], self.target.port())?;
             ensure!(streams.survivors(PATIENCE)? == COUNT, "some have ended");
             Ok(streams)
         })
@@ -336,7 +336,7 @@ impl<'a> Trial<'a> {
 
     /// The node that a new connection reaches.
     fn serving_node(&self) -> Result<u8> {
-        let name = streams::server_name(&self.fixture.cluster.site.lab.client, self.target)?;
+        let name = streams::server_name(&self.fixture.cluster.site.lab.client, ANY_PORT, self.target)?;
         let pod = self.fixture.pods.iter().find(|(_, pod)| pod.host.name() == name);
         pod.map(|(node, _)| *node).with_context(|| format!("{name:?} has answered"))
     }

@@ -1,7 +1,7 @@
 //! Long-lived TCP connections, and their server. Each connection records whether it advances or was reset.
 
 use std::io::{self, ErrorKind, Read as _, Write as _};
-use std::net::{IpAddr, Ipv6Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
@@ -9,13 +9,15 @@ use std::thread::{self, JoinHandle, sleep};
 use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
-use socket2::SockRef;
+use socket2::{Domain, SockRef, Socket, Type};
 
 use crate::host::Host;
 use crate::wait;
 
 /// The server's port.
 pub const PORT: u16 = 8090;
+/// The source port that lets the kernel choose one.
+pub const ANY_PORT: u16 = 0;
 const INTERVAL: Duration = Duration::from_millis(50);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The sizes of successive writes: a full segment of IPv6 and of IPv4, and several segments.
@@ -90,14 +92,25 @@ fn serve(mut stream: TcpStream, host_name: &str) -> io::Result<()> {
 }
 
 pub(crate) fn connect(host: &Host, target: SocketAddr) -> Result<TcpStream> {
-    let socket = host.in_namespace(|| Ok(TcpStream::connect_timeout(&target, CONNECT_TIMEOUT)?))?;
+    connect_from(host, ANY_PORT, target)
+}
+
+fn connect_from(host: &Host, source_port: u16, target: SocketAddr) -> Result<TcpStream> {
+    let socket = host.in_namespace(|| Ok(Socket::new(Domain::for_address(target), Type::STREAM, None)?))?;
+    if source_port != ANY_PORT {
+        let any: IpAddr = if target.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+        socket.set_reuse_address(true)?;
+        socket.bind(&SocketAddr::new(any, source_port).into())?;
+    }
+    socket.connect_timeout(&target.into(), CONNECT_TIMEOUT)?;
+    let socket = TcpStream::from(socket);
     socket.set_nodelay(true)?;
     Ok(socket)
 }
 
 /// The name of the host that serves a new connection from `client`.
-pub(crate) fn server_name(client: &Host, target: SocketAddr) -> Result<String> {
-    let mut socket = connect(client, target)?;
+pub(crate) fn server_name(client: &Host, source_port: u16, target: SocketAddr) -> Result<String> {
+    let mut socket = connect_from(client, source_port, target)?;
     socket.set_read_timeout(Some(CONNECT_TIMEOUT))?;
     socket.write_all(&[HOST_NAME])?;
     Ok(io::read_to_string(socket)?)
@@ -142,14 +155,15 @@ struct Stream {
 pub struct Streams(Vec<Stream>);
 
 impl Streams {
-    /// Opens `count` connections from `host`, to each of the `addresses` in turn.
+    /// Opens a connection from each of `host`'s `source_ports`, to each of the `addresses` in turn.
     ///
     /// # Errors
     /// If one cannot be opened.
-    pub fn open(host: &Host, addresses: &[IpAddr], port: u16, count: usize) -> Result<Self> {
+    pub fn open(host: &Host, source_ports: &[u16], addresses: &[IpAddr], port: u16) -> Result<Self> {
+        let count = source_ports.len();
         let mut streams = Self(Vec::new());
-        for (number, address) in addresses.iter().cycle().take(count).enumerate() {
-            let socket = connect(host, SocketAddr::new(*address, port))?;
+        for (number, (source_port, address)) in source_ports.iter().zip(addresses.iter().cycle()).enumerate() {
+            let socket = connect_from(host, *source_port, SocketAddr::new(*address, port))?;
             let progress = Arc::<AtomicU64>::default();
             let stream = socket.try_clone()?;
             let counter = Arc::clone(&progress);

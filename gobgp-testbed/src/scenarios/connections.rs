@@ -5,6 +5,7 @@
 mod faults;
 mod firewall;
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -82,6 +83,11 @@ pub(super) const CONNECTIONS: &[Scenario] = &[
         run: Run::Cluster(ecmp_fault),
     },
     Scenario {
+        name: "83-connections-forbidden",
+        description: "with port 0, the annotation opens no tunnel, and a move resets connections",
+        run: Run::Cluster(forbidden),
+    },
+    Scenario {
         name: "83-connections-firewall",
         description: "forwarding respects source ranges and an output filter, and a firewall can be saved and reloaded",
         run: Run::Cluster(firewall::run),
@@ -111,6 +117,8 @@ pub(super) const CONNECTIONS: &[Scenario] = &[
 const KEEP: &str = "vipcast.io/keep-connections";
 const NODE_SELECTOR: &str = "vipcast.io/node-selector";
 const COUNT: usize = 30;
+/// Far below the ports that the kernel chooses.
+const FIRST_SOURCE_PORT: u16 = 10_000;
 const LAN_VIPS: [&str; 2] = ["10.77.0.100", "fd77::100"];
 const ROUTED_VIPS: [&str; 2] = ["10.90.0.1", "fd90::1"];
 /// How soon the clients of a dead node must be reset.
@@ -134,8 +142,13 @@ fn arp(cluster: &mut Cluster) -> Result<()> {
 
     let on_n2 = fixture.open()?;
     let idle = fixture.open_idle()?;
+    // When the addresses return, n2 must not mistake n3's connections for its own closed ones.
+    let ports = fixture.unused_ports();
+    fixture.open_and_close(&ports)?;
     fixture.roll_out(3)?;
-    let on_n3 = fixture.open()?;
+    wait::until("kube-proxy on n3", TIMEOUT, || fixture.open_and_close(&fixture.unused_ports()))?;
+    let on_n3 = Streams::open(&fixture.client, &ports, &fixture.vips, fixture.port)?;
+    expect_alive("their start", &[&on_n3])?;
     expect_usable(idle)?;
     fixture.roll_out(2)?;
     expect_alive("a move on and back", &[&on_n1, &on_n2, &on_n3])?;
@@ -405,6 +418,20 @@ fn ecmp_fault(cluster: &mut Cluster) -> Result<()> {
     on_n1.wait_reset(TIMEOUT)
 }
 
+fn forbidden(cluster: &mut Cluster) -> Result<()> {
+    start_multipath_router(&mut cluster.site, RouterKind::Bird)?;
+    let mut fixture = Fixture::new(cluster, &LAN_VIPS, ProxyMode::Nftables)?;
+    fixture.service.patch(&json!({"metadata": {"annotations": {KEEP: "true"}}}))?;
+    fixture.start(cluster, |cluster, number| {
+        Ok(arp_spec(cluster, number)?.without("servicesKeepConnections").flag("servicesKeepConnectionsPort", "0"))
+    })?;
+    let _streams = fixture.open()?;
+    let idle = fixture.open_idle()?;
+    fixture.roll_out(2)?;
+    expect_no_state(cluster)?;
+    expect_reset_on_request("a rollout", idle)
+}
+
 /// As after any failure, only a client that sends can be reset.
 fn expect_reset_on_request(event: &str, idle: Vec<IdleStream>) -> Result<()> {
     for mut stream in idle {
@@ -505,6 +532,7 @@ struct Fixture {
     service: Service,
     vips: Vec<IpAddr>,
     port: u16,
+    next_source_port: Cell<u16>,
     client: Host,
     nodes: Vec<Host>,
     _servers: Vec<StreamServer>,
@@ -532,6 +560,7 @@ impl Fixture {
             service: Service::create(&cluster.api(1)?, "web", &[(ADDRESSES, &vips.join(","))], &spec)?,
             vips: vips.iter().map(|vip| vip.parse()).collect::<Result<_, _>>()?,
             port,
+            next_source_port: Cell::new(FIRST_SOURCE_PORT),
             client,
             nodes: cluster.site.lab.nodes.clone(),
             _servers: pods.iter().map(|pod| StreamServer::start(&pod.host)).collect::<Result<_>>()?,
@@ -589,9 +618,23 @@ impl Fixture {
         expect_alive(&format!("the restart on n{number}"), streams)
     }
 
+    /// The kernel could choose the port of a connection that a move has reset. Its node still tracks that one as open,
+    /// and so does not pass the new one on.
+    fn unused_ports(&self) -> [u16; COUNT] {
+        std::array::from_fn(|_| self.next_source_port.replace(self.next_source_port.get() + 1))
+    }
+
+    /// The server closes these connections first, so the client can reuse their ports at once.
+    fn open_and_close(&self, source_ports: &[u16]) -> Result<()> {
+        for (source_port, vip) in source_ports.iter().zip(self.vips.iter().cycle()) {
+            streams::server_name(&self.client, *source_port, SocketAddr::new(*vip, self.port))?;
+        }
+        Ok(())
+    }
+
     fn open(&self) -> Result<Streams> {
-        let streams =
-            wait::until("connections", TIMEOUT, || Streams::open(&self.client, &self.vips, self.port, COUNT))?;
+        let open = || Streams::open(&self.client, &self.unused_ports(), &self.vips, self.port);
+        let streams = wait::until("connections", TIMEOUT, open)?;
         expect_alive("their start", &[&streams])?;
         Ok(streams)
     }
