@@ -17,7 +17,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
 use crate::base::clock::{Timer, now};
-use crate::base::{memory, publish};
+use crate::base::publish;
 use crate::controller::egress::Pods;
 use crate::controller::ipam::pool::Pool;
 use crate::controller::ipam::source::PoolSource;
@@ -34,10 +34,6 @@ use crate::protocols::dns;
 
 /// Minimum interval between two results of watch updates, so that a series shares BGP updates and writes of the plan.
 const BATCH_INTERVAL: Duration = Duration::from_millis(20);
-/// The time from a list until its memory is released. By then other tasks have processed the result.
-const RELEASE_DELAY: Duration = Duration::from_secs(3);
-/// This many events free about as much memory as a list, for example while all statuses are written.
-const EVENTS_PER_RELEASE: usize = 500;
 /// Capacity of the update queue. The watches block when it is full.
 const QUEUE_DEPTH: usize = 256;
 
@@ -64,12 +60,9 @@ pub(crate) async fn run_reconciler(
     watches.spawn(watch_names(names.subscribe(), queue_tx.clone()));
 
     let mut timer = Timer::new()?;
-    let mut release_timer = Timer::new()?;
     let mut metrics = Metrics::new(prometheus::default_registry()).map_err(io::Error::other)?;
     let mut published_at = now();
     let mut reconcile_at = Some(now());
-    let mut release_at = None;
-    let mut events_since_release = 0;
 
     services.admission.awaits_pool = pools.is_some();
     // Without pools, a source that never changes takes their place in the loop.
@@ -85,10 +78,6 @@ pub(crate) async fn run_reconciler(
                 if let Update::Services(event) = &update {
                     metrics.count_event(event);
                 }
-                events_since_release += 1;
-                if release_at.is_none() && (update.is_list() || events_since_release >= EVENTS_PER_RELEASE) {
-                    release_at = Some(now() + RELEASE_DELAY);
-                }
                 apply_update(&mut services, update);
                 // Later updates do not postpone a reconciliation that is already scheduled.
                 if reconcile_at.is_none() && (is_timed || services.is_dirty()) {
@@ -103,11 +92,6 @@ pub(crate) async fn run_reconciler(
             Ok(()) = links.changed() => {
                 set_links(&mut services, &links.get_and_update());
                 reconcile_at = Some(now());
-            }
-            () = release_timer.until(release_at) => {
-                release_at = None;
-                events_since_release = 0;
-                memory::release();
             }
             () = timer.until(reconcile_at) => {
                 reconcile_at = None;
@@ -220,16 +204,6 @@ enum Update {
     EndpointsDenied,
     /// A round of DNS lookups.
     Names(Vec<(String, Lookup)>),
-}
-
-impl Update {
-    fn is_list(&self) -> bool {
-        match self {
-            Self::Services(update) => matches!(**update, WatchUpdate::All { .. }),
-            Self::Endpoints(update) => matches!(update, WatchUpdate::All { .. }),
-            Self::EndpointsDenied | Self::Names(_) => false,
-        }
-    }
 }
 
 /// Starts the watches of Services and endpoints. A change of `relist` restarts the latter.

@@ -15,7 +15,6 @@ mod wiring;
 use std::net::IpAddr;
 use std::process::ExitCode;
 use std::sync::Arc;
-use std::time::Duration;
 
 use crate::base::tasks::{self, Tasks};
 use crate::base::vip::Facts;
@@ -36,8 +35,6 @@ use wiring::start_components;
 
 /// With two workers, routes can still be withdrawn if one hangs. If both hang, the watchdog thread closes the sessions.
 pub(crate) const WORKER_THREADS: usize = 2;
-/// The time from readiness until the memory that startup needed is released.
-const MEMORY_RELEASE_DELAY: Duration = Duration::from_secs(3);
 
 /// Why the daemon could not start, or had to stop.
 #[derive(Debug, thiserror::Error)]
@@ -115,10 +112,7 @@ async fn run_daemon(config: Config, loader: ConfigLoader) -> Result<(), Error> {
     };
 
     systemd::ready(&mut tasks);
-    tokio::spawn(async {
-        tokio::time::sleep(MEMORY_RELEASE_DELAY).await;
-        memory::release();
-    });
+    tokio::spawn(memory::release_after_changes());
 
     let result = tokio::select! {
         signal = signals.next() => {
