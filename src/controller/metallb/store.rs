@@ -69,7 +69,8 @@ impl Store {
             // Translation reads none of these, so they must not count as a change.
             object.status = Value::Null;
             object.metadata.resource_version = None;
-            object.metadata.annotations.get_or_insert_default().retain(|key, _| intended_annotation(key).is_some());
+            let annotations = object.metadata.annotations.get_or_insert_default();
+            annotations.retain(|key, _| kind == Kind::Pool && intended_annotation(key).is_some());
             collection.orphans.remove(object.name());
             if collection.live.get(object.name()) != Some(&object) {
                 effect.is_changed = true;

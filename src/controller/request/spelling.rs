@@ -64,10 +64,13 @@ fn intended_for_metallb(key: &str) -> Option<String> {
         return None;
     }
 
-    let known_keys = keys_of(Kind::MetalLb).flat_map(pooled::spellings);
-    let (edits, closest) = known_keys.map(|known| (edit_count(key, &known), known)).min()?;
-    let is_typo = edits <= MAX_TYPO_DISTANCE && closest != key;
-    if is_typo { Some(closest) } else { None }
+    // Every Service has a known key, and the distances would take longer than all the rest of its parsing.
+    let known_keys = || keys_of(Kind::MetalLb).flat_map(pooled::spellings);
+    if known_keys().any(|known| known == key) {
+        return None;
+    }
+    let (edits, closest) = known_keys().map(|known| (edit_count(key, &known), known)).min()?;
+    if edits <= MAX_TYPO_DISTANCE { Some(closest) } else { None }
 }
 
 fn without_prefix(key: &str) -> &str {
