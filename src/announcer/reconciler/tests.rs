@@ -527,3 +527,14 @@ fn an_address_that_is_yielded_in_the_initial_holdover_is_probed_before_each_late
         assert!(node.reconciler.state.failures.is_empty());
     }
 }
+
+#[test]
+fn the_first_addresses_of_a_takeover_do_not_wait_for_a_full_batch() {
+    let policy = BindPolicy { expires: true, detects_conflicts: false, binds_services: true };
+    let mut node = Node::with_policy(policy, BTreeSet::new());
+    node.facts.is_incomplete = false;
+    node.facts.services = (0..2000).map(|number| (vip(number), Arc::from([service(number, placed())]))).collect();
+    node.renew_role();
+    let (_, jobs) = node.settle();
+    assert_eq!(jobs[..3], [250, 1000, 750]);
+}

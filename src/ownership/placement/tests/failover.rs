@@ -46,6 +46,29 @@ fn the_addresses_of_an_owner_that_loses_power_move_within_a_second() {
 }
 
 #[test]
+fn a_new_coordinator_completes_the_failover_of_a_large_plan() {
+    for announce_mode in [AnnounceMode::Arp, AnnounceMode::Bgp] {
+        let mut cluster = Cluster::new(2, Strategy::Pack, (0..9).map(demand).collect());
+        cluster.limits = super::shards::TINY;
+        cluster.network = Some((Network::new(2, 0), announce_mode));
+        cluster.start_all();
+        cluster.run(SETTLE * 2);
+        assert_eq!(owners(&cluster), [Some(0); 9]);
+
+        // It gets the Services lease while its revocation is under way.
+        cluster.downtime.clear();
+        cluster.latency = STEP * 5;
+        cluster.power_off(0);
+        cluster.run(SECOND / 2);
+        cluster.stop(0);
+        cluster.run(SETTLE);
+        assert_eq!(owners(&cluster), [Some(1); 9]);
+        assert!(longest_downtime(&cluster) < SECOND * 5 / 4, "{:?}", cluster.downtime);
+        assert!(cluster.agent(1).plan().unwrap().entries.values().all(|entry| entry.phase == Phase::Settled));
+    }
+}
+
+#[test]
 fn watches_that_die_with_the_owner_are_replaced_at_once() {
     let mut cluster = monitored(3, AnnounceMode::Arp, (0..6).map(demand).collect());
     cluster.nodes.iter_mut().for_each(|node| node.has_dead_watch = true);
