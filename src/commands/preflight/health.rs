@@ -4,7 +4,6 @@ use super::api::vips;
 use super::host::is_root;
 use super::{Check, Verdict};
 use crate::daemon::checks::host::api_port_closed;
-use crate::daemon::checks::state::without_client_layers;
 use crate::daemon::status::document::{NodeStatus, health_state};
 use crate::integrations::command;
 use crate::integrations::kube::validity;
@@ -28,7 +27,7 @@ pub(super) async fn run_check(config: &Config, running: Option<&NodeStatus>) -> 
     let mut checker = Checker::new(health, config, vips(config));
     let result = tokio::time::timeout(health.timeout, checker.run()).await;
     let result = result.unwrap_or_else(|_| CheckResult::Failed(format!("timed out after {:?}", health.timeout)));
-    let describe = |reason: &str| format!("{target}: {}", without_client_layers(reason));
+    let describe = |reason: &str| format!("{target}: {reason}");
     let check = match result {
         CheckResult::Good => check_vip_port(config, target, running).await,
         // The probe itself is misconfigured, which no change in the server can fix.

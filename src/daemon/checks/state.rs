@@ -68,15 +68,7 @@ pub(super) fn check_all(config: &Config, snapshot: &Snapshot, now: Instant) -> V
     findings.extend(health.into_iter().chain(peers).chain(addresses));
     findings.extend(check_fence(config, snapshot));
     findings.extend(check_balancers(snapshot));
-    for finding in &mut findings {
-        finding.cause = without_client_layers(&finding.cause);
-    }
     findings
-}
-
-/// Removes the parts of an error that name only layers of the HTTP client.
-pub(crate) fn without_client_layers(error: &str) -> String {
-    error.replace("ServiceError: ", "").replace("client error (Connect): ", "")
 }
 
 /// Splits a message that ends with its remedy.
@@ -500,16 +492,6 @@ mod tests {
         for flag in choices.into_iter().chain([("bgpPeerOptions", "*;bfd")]) {
             assert_eq!(advice(Some("n2"), &[flag]), None, "{flag:?}");
         }
-    }
-
-    #[test]
-    fn a_cause_does_not_quote_the_http_client() {
-        let mut snapshot = Snapshot::empty(NOW);
-        snapshot.condition.health = NodeHealth::Healthy;
-        snapshot.quorum_problem = Some("write failed: ServiceError: client error (Connect): no route".to_owned());
-        let findings = check_all(&crate::settings::tests::config(&[], &[]), &snapshot, NOW);
-        let finding = findings.iter().find(|finding| finding.code == LEASE_FAILING).unwrap();
-        assert_eq!(finding.cause, "write failed: no route");
     }
 
     #[test]

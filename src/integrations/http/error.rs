@@ -9,8 +9,11 @@ use super::connector::ResolvesToVip;
 use super::tls::TlsError;
 use super::url::UrlError;
 
-/// hyper's message for any failure to open a connection. Only the causes that follow it help an operator.
-pub(crate) const CONNECT_FAILED: &str = "client error (Connect)";
+/// Marks any failure to open a connection in an [`error_chain`].
+pub(crate) const CONNECT_FAILED: &str = "no connection";
+/// The texts of kube and hyper that name only a layer of the client, each with its replacement.
+const CLIENT_LAYERS: [(&str, &str); 3] =
+    [("ServiceError: ", ""), ("client error (SendRequest): ", ""), ("client error (Connect)", CONNECT_FAILED)];
 
 /// Why a client could not be created.
 #[derive(Debug, thiserror::Error)]
@@ -67,7 +70,7 @@ impl fmt::Display for RequestError {
 
 impl Error for RequestError {}
 
-/// Formats an error with its causes, omitting repeated text.
+/// Formats an error with its causes, omitting repeated text and the layers of the client.
 pub(crate) fn error_chain(error: &dyn Error) -> String {
     let mut text = error.to_string();
     let mut source = error.source();
@@ -79,11 +82,26 @@ pub(crate) fn error_chain(error: &dyn Error) -> String {
         }
         source = cause.source();
     }
-    text
+    CLIENT_LAYERS.into_iter().fold(text, |text, (layer, replacement)| text.replace(layer, replacement))
 }
 
 /// Whether an [`error_chain`] reports an untrusted server certificate. The error of rustls is wrapped in I/O errors,
 /// which `Error::source` skips, so only its text is certain to arrive.
 pub(crate) fn is_certificate_error(text: &str) -> bool {
     text.contains("peer certificate") || text.contains("UnknownIssuer")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_message_does_not_name_the_layers_of_the_client() {
+        for (cause, expected) in [
+            ("client error (Connect): no route", "no connection: no route"),
+            ("client error (SendRequest): connection reset", "connection reset"),
+        ] {
+            assert_eq!(error_chain(&kube::Error::Service(cause.into())), expected);
+        }
+    }
 }
