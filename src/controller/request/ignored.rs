@@ -37,7 +37,8 @@ pub(in crate::controller) fn ignored_input(
         && let Some(address) = external_ips.iter().find(|address| !request.addresses.contains(address))
     {
         let key = if pool_request.is_some() { REQUESTED_ADDRESSES } else { ADDRESSES };
-        messages.push(format!("{address} in spec.externalIPs is not announced; request it in the annotation {key}"));
+        let remedy = format!("unless it is the address of a node, request it in the annotation {key}");
+        messages.push(format!("{address} in spec.externalIPs is not announced; {remedy}"));
     }
     messages
 }

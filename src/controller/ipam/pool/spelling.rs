@@ -63,7 +63,7 @@ impl Pool {
     /// Warns of a pool that another one hides, or that is larger than it looks.
     fn pool_warning(&self, key: &str, value: &str) -> Option<String> {
         if !is_pool_key(key) {
-            return None;
+            return self.global_option_warning(key);
         }
         let (_, scope) = key.split_once('-')?;
         if let Some((winner, _)) = self.setting(scope, CIDR)
@@ -75,6 +75,16 @@ impl Pool {
         }
         let warning = entries(value).iter().find_map(|entry| size_warning(entry))?;
         Some(format!("pool key {key}: {warning}"))
+    }
+
+    /// Warns of an option of the global pool, if there are only other pools.
+    fn global_option_warning(&self, key: &str) -> Option<String> {
+        let name =
+            [NODE_PORTS, RENUMBER].into_iter().find(|name| key.eq_ignore_ascii_case(&format!("{name}-{GLOBAL}")))?;
+        if !self.has_pools() || self.pool_entry(GLOBAL).is_some() {
+            return None;
+        }
+        Some(format!("pool key {key} has no effect, because there is no global pool; use {name}-NAMESPACE"))
     }
 
     /// Why the ConfigMap `name`, which has this data, has no pool for a namespace.
@@ -227,6 +237,11 @@ mod tests {
         ] {
             let found = causes(&[("cidr-global", "10.0.0.0/24"), (key, value)]);
             assert!(matches!(&found[..], [cause] if cause.contains(expected)), "{found:?}");
+        }
+        for option in [("renumber-global", "true"), ("Node-Address-Ports-Global", "80")] {
+            let found = causes(&[("cidr-a", "10.0.0.0/24"), option]);
+            assert!(matches!(&found[..], [cause] if cause.contains("there is no global pool")), "{found:?}");
+            assert_eq!(causes(&[("range-global", "10.0.1.1"), option]), [""; 0]);
         }
         assert_eq!(causes(&[("range-global", "")]), ["the ConfigMap lists no addresses"]);
         assert_eq!(causes(&[("strict", "true")]), ["the ConfigMap lists no addresses"]);
