@@ -10,7 +10,7 @@ use crate::cluster::Cluster;
 use crate::lab::{Net, node_numbers};
 use crate::lan;
 use crate::parts::api::Api;
-use crate::parts::service::{ADDRESSES, SERVICES, SLICES};
+use crate::parts::service::{SERVICES, SLICES};
 use crate::parts::vipcast::VipcastSpec;
 use crate::parts::{arp, metallb};
 use crate::process::Process;
@@ -85,8 +85,10 @@ fn service_request(number: u32) -> Request {
     let name = service_name(number);
     let body = json!({
         "apiVersion": "v1", "kind": "Service",
-        "metadata": {"name": name, "annotations": {ADDRESSES: arp::address(number)}},
+        "metadata": {"name": name},
         "spec": {
+            // Every program reads this field. With MetalLB's objects, kube-vip's annotation would cause a warning.
+            "loadBalancerIP": arp::address(number),
             "type": "LoadBalancer", "allocateLoadBalancerNodePorts": false, "selector": {"app": name},
             "ports": [{"name": "http", "protocol": "TCP", "port": 80}],
         },

@@ -125,7 +125,7 @@ pub(super) fn measure_burst(cluster: &mut Cluster, _: &Options) -> Result<()> {
     // The Nodes determine which process writes.
     let api = cluster.api(API_NODE)?;
     for number in node_numbers() {
-        api.create(NODES, &json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": format!("n{number}")}}))?;
+        create_node(&api, &format!("n{number}"))?;
     }
     for number in node_numbers() {
         // kube-vip's ClusterRole allows no Events.
@@ -144,13 +144,18 @@ pub(super) fn measure_burst(cluster: &mut Cluster, _: &Options) -> Result<()> {
     Ok(())
 }
 
+fn create_node(api: &Api, name: &str) -> Result<()> {
+    api.create(NODES, &json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": name}}))?;
+    Ok(())
+}
+
 /// Creates the hosts of the large cluster, `w0`, `w1` and so on, each with its Node object.
 fn add_nodes(cluster: &Cluster) -> Result<Vec<Host>> {
     let api = cluster.api(API_NODE)?;
     let mut hosts = Vec::new();
     for index in 0..NODE_COUNT {
         let name = format!("w{index}");
-        api.create(NODES, &json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": name}}))?;
+        create_node(&api, &name)?;
         let number = FIRST_HOST + index;
         hosts.push(cluster.site.lab.host(&name, &[(Net::Data, number), (Net::Management, number)])?);
     }
