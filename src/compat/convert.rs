@@ -1,6 +1,6 @@
 //! Conversions between released types and the daemon's own.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use crate::base::keyed::Map;
@@ -47,6 +47,18 @@ impl<T: Released> Released for Vec<T> {
 
     fn to_internal(&self) -> Self::Internal {
         self.iter().map(T::to_internal).collect()
+    }
+}
+
+impl<T: Ord + Clone> Released for BTreeSet<T> {
+    type Internal = Box<[T]>;
+
+    fn from_internal(internal: &Self::Internal) -> Self {
+        internal.iter().cloned().collect()
+    }
+
+    fn to_internal(&self) -> Self::Internal {
+        self.iter().cloned().collect()
     }
 }
 

@@ -180,7 +180,7 @@ impl Wanted {
 convert_fields! {
     Wanted => ServiceRequest,
     cloned: [
-        uid, created, addresses, families, ports, is_local, selector, interface, lease, attributes, ingress,
+        uid, created, addresses, families, is_local, selector, interface, lease, attributes, ingress,
         awaits_cleanup, vip_host
     ],
     renamed: [
@@ -188,7 +188,7 @@ convert_fields! {
         own_election = wants_dedicated_lease, is_assigned = is_status_ours, is_open = skips_port_filter,
         refusals = errors
     ],
-    converted: [by_dhcp = dhcp_requests, origin = address_source],
+    converted: [by_dhcp = dhcp_requests, origin = address_source, ports = ports],
     newer: |_| {
         marks: BTreeSet::new(), keep_connections: Default::default(), has_class: false, source_ranges: Vec::new(),
         is_ipv6_allocated: false

@@ -100,8 +100,8 @@ pub(crate) struct ServiceRequest {
     pub(crate) families: Vec<bool>,
     /// Whether a dual-stack Service accepts a single family.
     pub(crate) allows_single_stack: bool,
-    /// The ports.
-    pub(crate) ports: BTreeSet<Port>,
+    /// Sorted and distinct. A set would take ten times the memory for a single port.
+    pub(crate) ports: Box<[Port]>,
     /// Whether only nodes with an endpoint serve it.
     pub(crate) is_local: bool,
     /// The pod selector, kept only for policy Local, where it restricts address sharing.
@@ -154,10 +154,14 @@ impl ServiceRequest {
             && !self.marks.contains(&Mark::OnNode(address))
     }
 
+    pub(crate) fn has_port_of(&self, other: &Self) -> bool {
+        other.ports.iter().any(|port| self.ports.binary_search(port).is_ok())
+    }
+
     /// Whether both Services can share an address: their ports differ and the same nodes serve them.
     #[must_use]
     pub(crate) fn can_share_with(&self, other: &Self) -> bool {
-        self.ports.is_disjoint(&other.ports) && self.is_local == other.is_local && self.selector == other.selector
+        !self.has_port_of(other) && self.is_local == other.is_local && self.selector == other.selector
     }
 }
 
@@ -214,7 +218,7 @@ pub(crate) fn read(object: &ServiceObject, config: &ServicesConfig) -> Option<Se
         addresses,
         families,
         allows_single_stack,
-        ports: spec.ports.iter().cloned().collect(),
+        ports: BTreeSet::from_iter(&spec.ports).into_iter().cloned().collect(),
         is_local,
         selector: if is_local { spec.selector.clone() } else { BTreeMap::new() },
         allows_no_endpoints: object.is_enabled(WITHOUT_ENDPOINTS),

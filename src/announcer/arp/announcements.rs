@@ -93,7 +93,7 @@ struct AnnouncedVip {
     cadence: Cadence,
     /// Whether another host claimed the address since the last announcement.
     is_contested: bool,
-    conflict: Option<Conflict>,
+    conflict: Option<Box<Conflict>>,
     /// The last send error.
     failure: Option<String>,
 }
@@ -150,7 +150,8 @@ pub(crate) struct Announcements {
     /// The lease duration, for which the previous leader's kernel may still answer.
     lease: Duration,
     link: LinkState,
-    announced: BTreeMap<Vip, AnnouncedVip>,
+    /// The values are boxed, because half the room in a tree that is filled in order stays unused.
+    announced: BTreeMap<Vip, Box<AnnouncedVip>>,
     /// The current deadlines of the grants, against which each VIP's `deadline` is resolved.
     deadlines: Deadlines,
     /// The scheduled announcements of all VIPs.
@@ -217,7 +218,7 @@ impl Announcements {
 
     /// Starts to announce a VIP, or follows a change of its ownership. The control plane's are announced first.
     pub(crate) fn insert(&mut self, now: Instant, vip: Vip, announcement: &Announcement, is_service: bool) {
-        self.announced.entry(vip).or_insert_with(|| AnnouncedVip::new(announcement, now));
+        self.announced.entry(vip).or_insert_with(|| Box::new(AnnouncedVip::new(announcement, now)));
         let role = LinkRole::of(announcement, &self.interface);
         self.edit(vip, |announced| {
             announced.update(announcement, now);
@@ -312,7 +313,7 @@ impl Announcements {
         if announced.conflict.is_none() {
             self.timers.insert((conflict.end(), vip));
         }
-        announced.conflict = Some(conflict.clone());
+        announced.conflict = Some(Box::new(conflict.clone()));
         self.update_status(vip);
         Some(conflict)
     }

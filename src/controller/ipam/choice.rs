@@ -123,7 +123,7 @@ impl Occupancy<'_> {
     fn is_lost(&self, applicant: Applicant<'_>, address: IpAddr) -> bool {
         let Applicant { request, admitted, .. } = applicant;
         let mut others = self.taken.get(&address).into_iter().flatten().filter(|user| user.uid != request.uid);
-        !admitted.contains(&address) && others.any(|other| !other.ports.is_disjoint(&request.ports))
+        !admitted.contains(&address) && others.any(|other| other.has_port_of(request))
     }
 }
 

@@ -40,7 +40,7 @@ pub(super) struct StatusReconciler {
     /// The peers to which this node advertises, as last set.
     peers: BTreeSet<PeerName>,
     /// The claimed addresses of each Service.
-    addresses: BTreeMap<ObjectName, BTreeSet<Vip>>,
+    addresses: BTreeMap<ObjectName, Vec<Vip>>,
 }
 
 /// An object as the API last returned it.
@@ -102,11 +102,14 @@ impl StatusReconciler {
         let mut changed = BTreeSet::new();
         for change in claims.changes_since(&self.claims) {
             for service in change.old.into_iter().flat_map(|old| services_of(old)) {
-                self.addresses.entry(service.clone()).or_default().remove(change.key);
+                self.addresses.entry(service.clone()).or_default().retain(|vip| vip != change.key);
                 changed.insert(service.clone());
             }
             for service in change.new.into_iter().flat_map(|new| services_of(new)) {
-                self.addresses.entry(service.clone()).or_default().insert(*change.key);
+                let addresses = self.addresses.entry(service.clone()).or_insert_with(|| Vec::with_capacity(1));
+                if !addresses.contains(change.key) {
+                    addresses.push(*change.key);
+                }
                 changed.insert(service.clone());
             }
         }
@@ -129,7 +132,7 @@ impl StatusReconciler {
 
     /// Derives the ServiceL2Status and the ServiceBGPStatus of one Service from this node's claims.
     fn update_service(&mut self, service: &ObjectName) {
-        if self.addresses.get(service).is_some_and(BTreeSet::is_empty) {
+        if self.addresses.get(service).is_some_and(Vec::is_empty) {
             self.addresses.remove(service);
         }
 

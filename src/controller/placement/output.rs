@@ -163,7 +163,8 @@ impl Renderer<'_> {
         output.placements.conflicts = self.conflicts(&context);
 
         let Self { inventory, agent, is_placed, .. } = *self;
-        RenderPass { tables: self.input_tables(), context, inventory, agent, is_placed }.render(output);
+        let coordinator = Nodes::Holder(agent.settings().lease.lease());
+        RenderPass { tables: self.input_tables(), context, inventory, agent, coordinator, is_placed }.render(output);
     }
 
     fn input_tables(&self) -> InputTables {

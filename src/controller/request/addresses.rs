@@ -72,7 +72,7 @@ pub(super) fn address_texts(
 
 /// The distinct valid addresses among `texts`. In `families`, `true` stands for IPv6.
 pub(super) fn parse_addresses(texts: &[String], families: &[bool], errors: &mut Vec<String>) -> Vec<IpAddr> {
-    let mut addresses = Vec::new();
+    let mut addresses = Vec::with_capacity(texts.len().min(MAX_ADDRESSES));
     for text in texts.iter().take(MAX_ADDRESSES) {
         let shown = shortened(text);
         let address = match virtual_ip(text) {

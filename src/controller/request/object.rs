@@ -60,6 +60,7 @@ impl ServiceObject {
         // The status may come from another controller, which can repeat an address.
         let mut seen = BTreeSet::new();
         addresses.retain(|address| seen.insert(*address));
+        addresses.shrink_to_fit();
         addresses
     }
 }

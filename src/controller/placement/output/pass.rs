@@ -70,6 +70,8 @@ pub(super) struct RenderPass<'a> {
     /// Supplies only what never changes, such as the settings. Everything else is copied into `tables` and `context`,
     /// where changes are detected.
     pub(super) agent: &'a Agent,
+    /// The holder of the Services lease.
+    pub(super) coordinator: Nodes,
     /// Whether the plan decides the claims with these nodes.
     pub(super) is_placed: &'a dyn Fn(&Nodes) -> bool,
 }
@@ -247,7 +249,8 @@ impl RenderPass<'_> {
 
         let owner = self.service_owner(verdict, &demanded);
         verdict.is_served_here = owner.as_ref().is_some_and(|owner| *owner.node == *self.node());
-        verdict.served = demanded.into_iter().filter(|address| verdict.addresses.contains(address)).collect();
+        verdict.served.clone_from(&demanded);
+        verdict.served.retain(|address| verdict.addresses.contains(address));
         owner
     }
 
@@ -360,12 +363,12 @@ impl RenderPass<'_> {
             // The coordinator alone reports on placed Services, and on those without an address.
             RenderMode::Plan { .. } if (self.is_placed)(&verdict.nodes) => {
                 let placed = Arc::make_mut(&mut service.verdict);
-                placed.nodes = self.coordinator();
+                placed.nodes = self.coordinator.clone();
                 service.owner = self.apply_plan(placed);
                 service.is_placed = true;
             }
             RenderMode::Plan { .. } if verdict.nodes == Nodes::All && verdict.addresses.is_empty() => {
-                Arc::make_mut(&mut service.verdict).nodes = self.coordinator();
+                Arc::make_mut(&mut service.verdict).nodes = self.coordinator.clone();
             }
             RenderMode::Incomplete | RenderMode::Ecmp | RenderMode::Leases | RenderMode::Plan { .. } => {}
         }
@@ -392,10 +395,6 @@ impl RenderPass<'_> {
 
     fn node(&self) -> &str {
         &self.agent.settings().node
-    }
-
-    fn coordinator(&self) -> Nodes {
-        Nodes::Holder(self.agent.settings().lease.lease())
     }
 
     fn labels(&self, node: &str) -> Option<&BTreeMap<String, String>> {

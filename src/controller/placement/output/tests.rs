@@ -50,6 +50,7 @@ impl Inputs {
             context: self.context.clone(),
             inventory: &self.inventory,
             agent: &self.agent,
+            coordinator: Nodes::Holder(self.agent.settings().lease.lease()),
             is_placed: &|nodes| nodes.lease().is_some(),
         };
         pass.render(output)
