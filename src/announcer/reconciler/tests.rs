@@ -281,7 +281,7 @@ fn a_change_among_thousands_of_addresses_evaluates_one_and_a_renewal_none() {
     let mut node = Node::new(true, BTreeSet::new());
     node.facts.services = (0..2000).map(|number| (vip(number), Arc::from([service(number, placed())]))).collect();
     node.renew_role();
-    assert_eq!(node.settle(), (4000, vec![1000, 1000]));
+    assert_eq!(node.settle(), (4000, vec![250, 1000, 750]));
 
     let before = node.applied.clone();
     node.now = node.now + Duration::from_secs(1);
@@ -526,15 +526,4 @@ fn an_address_that_is_yielded_in_the_initial_holdover_is_probed_before_each_late
         assert!(node.reconciler.state.bound.contains(&vip(1)));
         assert!(node.reconciler.state.failures.is_empty());
     }
-}
-
-#[test]
-fn the_first_addresses_of_a_takeover_do_not_wait_for_a_full_batch() {
-    let policy = BindPolicy { expires: true, detects_conflicts: false, binds_services: true };
-    let mut node = Node::with_policy(policy, BTreeSet::new());
-    node.facts.is_incomplete = false;
-    node.facts.services = (0..2000).map(|number| (vip(number), Arc::from([service(number, placed())]))).collect();
-    node.renew_role();
-    let (_, jobs) = node.settle();
-    assert_eq!(jobs[..3], [250, 1000, 750]);
 }
