@@ -146,12 +146,12 @@ fn arp(cluster: &mut Cluster) -> Result<()> {
     let ports = fixture.unused_ports();
     fixture.open_and_close(&ports)?;
     fixture.roll_out(3)?;
-    wait::until("kube-proxy on n3", TIMEOUT, || fixture.open_and_close(&fixture.unused_ports()))?;
-    let on_n3 = Streams::open(&fixture.client, &ports, &fixture.vips, fixture.port)?;
-    expect_alive("their start", &[&on_n3])?;
+    let on_n3 = fixture.open()?;
+    let reusing = Streams::open(&fixture.client, &ports, &fixture.vips, fixture.port)?;
     expect_usable(idle)?;
     fixture.roll_out(2)?;
-    expect_alive("a move on and back", &[&on_n1, &on_n2, &on_n3])?;
+    expect_alive("a move on and back", &[&on_n1, &on_n2, &on_n3, &reusing])?;
+    drop(reusing);
 
     fixture.set_ready(&[1, 2, 3])?;
     for number in [1, 3, 2] {
