@@ -94,8 +94,6 @@ impl<'a> FailoverFixture<'a> {
         // Without named successors, vipcast would wait for the lease to expire.
         if self.subject.has_heartbeats {
             heartbeats::wait_ready(self.speaker(leader)?, Role::Leader, MAX_SUCCESSORS, TIMEOUT)?;
-        }
-        if matches!(self.routers, Routers::Fabric(_)) && self.subject.has_heartbeats {
             sleep(FENCE_RECOVERY);
         }
         // Each run fails the leader at another point between two renewals.
