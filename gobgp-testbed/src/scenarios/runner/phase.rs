@@ -23,6 +23,8 @@ const ONE_PER_CPU: &[&str] = &[
     "73-holdover",
     "74-priority",
     "75-fabric",
+    // In ARP mode, a renewal of the member election has a margin of only 0.2 s.
+    "75-hooks",
     "76-steady",
     "80-services-egress",
     "80-services-graceful-restart",
