@@ -138,8 +138,7 @@ impl<'a> Lan<'a> {
             Speaker::Keepalived { interval_secs } => keepalived::start(node, number, vip(), interval_secs)?,
             Speaker::Metallb => metallb::start(self.cluster, number, vip())?,
         };
-        // Real-time scheduling is best effort.
-        let _ = process.set_realtime();
+        process.prefer_realtime();
         self.processes.insert(number, process);
         Ok(())
     }

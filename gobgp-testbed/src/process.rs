@@ -142,6 +142,11 @@ impl Process {
         capture(Command::new("chrt").args(["--rr", "--all-tasks", "--pid", REALTIME_PRIORITY, &pid])).map(drop)
     }
 
+    /// As [`Process::set_realtime`], but keeps the normal scheduling where that fails, as in some containers.
+    pub(crate) fn prefer_realtime(&self) {
+        let _ = self.set_realtime();
+    }
+
     /// The exit status, if the process has exited.
     ///
     /// # Errors

@@ -52,8 +52,8 @@ impl Probe {
         let process = host.spawn(&format!("probe-{target}"), &paths::current_exe()?, |command| {
             command.args(["probe", &target.to_string(), &interval.as_micros().to_string()]);
         })?;
-        // On a busy machine, a delayed request would look like an outage. Real-time scheduling is best effort.
-        let _ = process.set_realtime();
+        // On a busy machine, a delayed request would look like an outage.
+        process.prefer_realtime();
         let replies = Records::of(&process, parse_reply);
         Ok(Self { process, replies })
     }

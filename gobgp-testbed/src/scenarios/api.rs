@@ -136,6 +136,8 @@ fn fixture_with(cluster: &mut Cluster, leader: u8, configure: fn(VipcastSpec) ->
     }
     for vipcast in &vipcasts {
         vipcast.wait_log(&knows_all_servers, TIMEOUT)?;
+        // The watchdog resets a session whose withdrawal is 100 ms late. Busy API servers can hold the CPUs for longer.
+        vipcast.prefer_realtime();
     }
 
     let log_marks = vipcasts.iter().map(|vipcast| vipcast.log().mark()).collect();
@@ -162,6 +164,7 @@ impl Fixture {
         for router in [&self.gobgpd, &self.bird] {
             router.wait_established(node_address(number), TIMEOUT)?;
         }
+        vipcast.prefer_realtime();
         let index = node_index(number)?;
         *self.log_marks.get_mut(index).context("no such node")? = vipcast.log().mark();
         *self.vipcasts.get_mut(index).context("no such node")? = vipcast;

@@ -102,6 +102,8 @@ pub(super) fn cut_off(cluster: &mut Cluster) -> Result<()> {
 pub(super) fn management_cut(cluster: &mut Cluster) -> Result<()> {
     let pair = Pair::start(cluster, &[RouterKind::Gobgpd, RouterKind::Bird], DEFAULT_HOLD)?;
     let node = cluster.site.node(LEADER)?.clone();
+    // The watchdog resets a session whose withdrawal is 100 ms late.
+    pair.n1.prefer_realtime();
 
     let mark = pair.n1.log().mark();
     let cut_at = clock::now();
