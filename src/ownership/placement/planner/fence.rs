@@ -46,7 +46,7 @@ pub(super) struct StaleRoutes {
     by_address: BTreeMap<IpAddr, Vec<StaleRoute>>,
     /// Since when each advertiser has reported its withdrawals as complete.
     withdrawn_since: BTreeMap<Advertiser, Instant>,
-    /// The nodes that may be the unknown advertiser, because they have not reported that in this term.
+    /// The nodes that may be the unknown advertiser, because no such report has lasted for the hold-down in this term.
     suspects: BTreeSet<Node>,
 }
 
@@ -69,13 +69,18 @@ impl StaleRoutes {
     }
 
     /// Applies the members' reports, and returns the addresses that a change affects.
-    fn follow(&mut self, now: Instant, roster: &Roster) -> Vec<IpAddr> {
+    fn follow(&mut self, now: Instant, roster: &Roster, hold_down: Duration) -> Vec<IpAddr> {
         let mut withdrawn = BTreeSet::new();
         for (node, _) in roster.iter().filter(|(_, member)| has_withdrawn(now, member)) {
-            self.suspects.remove(node);
-            withdrawn.insert(Advertiser::Node(node.clone()));
+            let advertiser = Advertiser::Node(node.clone());
+            // A member retracts its report if it then finds that its session was lost.
+            let has_lasted = self.withdrawn_since.get(&advertiser).is_some_and(|since| *since + hold_down <= now);
+            if has_lasted {
+                self.suspects.remove(node);
+            }
+            withdrawn.insert(advertiser);
         }
-        if self.suspects.is_empty() {
+        if self.suspects.iter().all(|node| withdrawn.contains(&Advertiser::Node(node.clone()))) {
             withdrawn.insert(Advertiser::Unknown);
         }
         if withdrawn.iter().eq(self.withdrawn_since.keys()) {
@@ -157,7 +162,7 @@ impl Planner {
         if self.stale_routes.term != Some(inputs.term) {
             self.infer_stale_routes(round);
         }
-        self.stale_routes.follow(inputs.at.now, inputs.roster)
+        self.stale_routes.follow(inputs.at.now, inputs.roster, self.config.duration)
     }
 
     /// Starts a coordinator's term with the stale routes that the plan implies.

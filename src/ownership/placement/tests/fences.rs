@@ -116,6 +116,35 @@ fn a_node_that_returns_without_its_sessions_confirms_nothing() {
 }
 
 #[test]
+fn the_next_coordinator_accepts_only_a_report_of_withdrawal_that_lasts() {
+    for (seconds, expected) in [(1, Egp), (2, Egp), (4, Egp), (8, Incomplete)] {
+        for is_last_report in [false, true] {
+            let mut cluster = racks(None);
+            cluster.demands = vec![on(&[0, 3], demand(0))];
+            let owner = fail_owner(&mut cluster);
+            let coordinator = 1;
+            cluster.kill(coordinator);
+            cluster.run(FAILOVER * 2);
+            if is_last_report {
+                cluster.heal(coordinator);
+                cluster.run(SETTLE);
+            }
+
+            cluster.start(owner, true);
+            cluster.run(SECOND * seconds);
+            cluster.nodes[owner].is_synced = false;
+            cluster.heal(coordinator);
+            cluster.run(SECOND * 60);
+            assert_eq!(route(&cluster), Some((0, expected)), "{seconds} s, last report: {is_last_report}");
+
+            cluster.nodes[owner].is_synced = true;
+            cluster.run(FAILOVER * 2);
+            assert_eq!(route(&cluster), Some((0, Incomplete)), "{seconds} s, last report: {is_last_report}");
+        }
+    }
+}
+
+#[test]
 fn a_planned_move_is_fenced_until_the_withdrawal_is_confirmed() {
     let mut cluster = racks(None);
     cluster.nodes[0].profile.impairments.insert(Impairment::Drained);
