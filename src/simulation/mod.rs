@@ -135,7 +135,7 @@ fn the_first_seeds_and_those_that_have_found_a_fault_pass() {
     let services = ["244", "360", "463", "4663", "4996", "12274", "12574", "14910", "24960", "42602", "54720", "64923"];
     let control_plane = ["32083", "47862", "69403", "73941", "78030", "93377", "99171"];
     let terms = ["51288"];
-    let fences = ["38719"];
+    let fences = ["4067", "38719", "46687"];
     let dead_links =
         ["20221", "24963", "29791", "29806", "44970", "51902", "52560", "55277", "66001", "71373", "78665"];
     for seeds in [&["0..60"][..], &services, &control_plane, &terms, &fences, &dead_links].concat() {

@@ -34,6 +34,16 @@ impl FenceAttributes {
         (self.prepend, self.origin)
     }
 
+    /// The better value of each attribute.
+    #[cfg(feature = "daemon")]
+    pub(crate) fn better_of(self, other: Self) -> Self {
+        Self {
+            prepend: self.prepend.min(other.prepend),
+            origin: self.origin.min(other.origin),
+            med: self.med.min(other.med),
+        }
+    }
+
     /// The worse value of each attribute.
     pub(crate) fn worse_of(self, other: Self) -> Self {
         Self {

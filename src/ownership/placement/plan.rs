@@ -57,6 +57,9 @@ pub(crate) struct Plan {
     /// The highest term of an entry that has left the plan. An address that returns continues above it, even if the
     /// coordinator's clock is behind. A term per address would let the plan grow without bound.
     pub(crate) removed_term: Option<u64>,
+    /// The best attributes that each owner may have yet to replace with the worse ones of an entry. One value for all
+    /// its addresses spares a second write of each entry.
+    pub(crate) replaced_fences: BTreeMap<Node, FenceAttributes>,
     pub(crate) entries: Map<IpAddr, Entry>,
 }
 

@@ -283,6 +283,7 @@ impl Planner {
 
         let mut plan = Plan { barrier: round.barrier, removed_term, entries, ..round.stored };
         self.set_member_fields(&mut plan, round.inputs.roster);
+        plan.replaced_fences = self.stale_routes.replaced_fences(&plan);
         let deadline = [round.deadline, self.cache.wakeups.first()].into_iter().flatten().min();
         Decision { plan, revoke: round.revoke, unserved: self.cache.unserved.clone(), deadline }
     }

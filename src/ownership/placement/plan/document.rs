@@ -141,12 +141,21 @@ pub(crate) struct Document {
     /// Older releases ignore it, and leave it out.
     #[serde(default, rename = "removedTerm", skip_serializing_if = "Option::is_none")]
     removed_term: Option<u64>,
+    /// Each value once, with the positions of its owners. Older releases ignore it, and leave it out.
+    #[serde(default, rename = "replacedFences", skip_serializing_if = "Vec::is_empty")]
+    replaced_fences: Vec<(FenceAttributes, Vec<usize>)>,
     #[serde(flatten)]
     lines: Lines,
 }
 
 impl Document {
     pub(crate) fn of(plan: &Plan) -> Self {
+        let mut owners_by_fence: BTreeMap<FenceAttributes, Vec<usize>> = BTreeMap::new();
+        for (position, node) in plan.epochs.keys().enumerate() {
+            if let Some(fence) = plan.replaced_fences.get(node) {
+                owners_by_fence.entry(*fence).or_default().push(position);
+            }
+        }
         Self {
             revision: plan.revision,
             barrier: plan.barrier,
@@ -155,6 +164,7 @@ impl Document {
             nodes: plan.epochs.iter().map(|(node, epoch)| (node.to_string(), *epoch)).collect(),
             stranded: plan.stranded.iter().map(ToString::to_string).collect(),
             removed_term: plan.removed_term,
+            replaced_fences: owners_by_fence.into_iter().collect(),
             lines: Lines::of(plan.entries.iter(), plan.epochs.keys()),
         }
     }
@@ -164,6 +174,11 @@ impl Document {
         let nodes: Vec<(Node, Epoch)> = self.nodes.into_iter().map(|(node, epoch)| (node.into(), epoch)).collect();
         let names: Vec<Node> = nodes.iter().map(|(name, _)| name.clone()).collect();
         let entries = self.lines.decode(&names)?;
+        let mut replaced_fences = BTreeMap::new();
+        for (fence, positions) in self.replaced_fences {
+            let owners = positions.into_iter().filter_map(|position| names.get(position));
+            replaced_fences.extend(owners.map(|owner| (owner.clone(), fence)));
+        }
 
         Some(Plan {
             revision: self.revision,
@@ -172,6 +187,7 @@ impl Document {
             is_large: self.large,
             stranded: self.stranded.into_iter().map(Node::from).collect(),
             removed_term: self.removed_term.map(|term| term.min(LAST_TERM)),
+            replaced_fences,
             entries,
             epochs: nodes.into_iter().collect(),
         })

@@ -48,11 +48,35 @@ pub(super) struct StaleRoutes {
     withdrawn_since: BTreeMap<Advertiser, Instant>,
     /// The nodes that may be the unknown advertiser, because no such report has lasted for the hold-down in this term.
     suspects: BTreeSet<Node>,
+    /// The owner's own stale attributes, where they are better than its entry's. The entry does not imply them.
+    replaced: BTreeMap<IpAddr, FenceAttributes>,
 }
 
 impl StaleRoutes {
     pub(super) fn addresses(&self) -> impl Iterator<Item = &IpAddr> {
         self.by_address.keys()
+    }
+
+    /// The value of [`Plan::replaced_fences`] for the entries of `plan`.
+    pub(super) fn replaced_fences(&self, plan: &Plan) -> BTreeMap<Node, FenceAttributes> {
+        let mut by_owner = BTreeMap::new();
+        for (address, &fence) in &self.replaced {
+            let Some(entry) = plan.entries.get(address) else { continue };
+            let best = by_owner.entry(entry.owner.clone()).or_insert(fence);
+            *best = fence.better_of(*best);
+        }
+        by_owner
+    }
+
+    /// Records whether routers may have a better route from `owner` than its `planned` one.
+    fn note_replaced(&mut self, address: IpAddr, owner: &Node, planned: FenceAttributes) {
+        let own = Advertiser::Node(owner.clone());
+        let routes = self.by_address.get(&address).into_iter().flatten();
+        let own_routes = routes.filter(|route| route.advertiser == own);
+        let best = own_routes.map(|route| route.attributes).fold(planned, FenceAttributes::better_of);
+        if best != planned {
+            self.replaced.insert(address, best);
+        }
     }
 
     fn insert(&mut self, now: Instant, address: IpAddr, advertiser: Advertiser, attributes: FenceAttributes) {
@@ -183,6 +207,9 @@ impl Planner {
                 if let Some(beaten) = fences.beaten_by(entry.fence) {
                     stale.insert(now, *address, Advertiser::Unknown, beaten);
                 }
+                if let Some(&replaced) = round.stored.replaced_fences.get(&entry.owner) {
+                    stale.insert(now, *address, Advertiser::Node(entry.owner.clone()), fences.sent(replaced));
+                }
                 if entry.is_releasing() {
                     stale.insert(now, *address, Advertiser::Node(entry.owner.clone()), fences.sent(entry.fence));
                 }
@@ -206,10 +233,16 @@ impl Planner {
             if has_routes {
                 self.update_fence(round, address);
             }
+            self.stale_routes.replaced.remove(&address);
             let Some(next_expiry) = self.stale_routes.expire(now, address, timers) else { continue };
             self.schedule_evaluation(address, next_expiry);
 
-            let has_owner = self.cache.ledger.entries().contains_key(&address);
+            let next = self.cache.ledger.entries().get(&address);
+            if let Some(entry) = next.or_else(|| round.stored.entries.get(&address)) {
+                self.stale_routes.note_replaced(address, &entry.owner, round.fences.sent(entry.fence));
+            }
+
+            let has_owner = next.is_some();
             if let Some(orphan) = round.orphans.remove(&address)
                 && round.fences.is_any_on()
                 && !has_owner

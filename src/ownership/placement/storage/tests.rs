@@ -165,6 +165,26 @@ fn the_term_of_removed_entries_is_an_optional_field_in_both_forms() {
 }
 
 #[test]
+fn the_replaced_fences_are_an_optional_field_in_both_forms() {
+    let fence = FenceAttributes { prepend: 9, origin: Origin::Egp, med: Some(4) };
+    let of_first_node = |plan: &Plan| BTreeMap::from([(plan.epochs.keys().next().unwrap().clone(), fence)]);
+    let field = r#""replacedFences":[[{"prepend":9,"origin":"egp","med":4},[0]]],"addresses""#;
+    let text = WHOLE.replace(r#""addresses""#, field);
+    let head = Head::decode(&text).unwrap();
+    assert_eq!(head.plan.replaced_fences, of_first_node(&head.plan));
+    assert_eq!(head.encode(), text);
+
+    let unknown_owner = text.replace("[0]]]", "[99]]]");
+    assert_eq!(Head::decode(&unknown_owner).unwrap().encode(), WHOLE);
+
+    let mut sharded = settled(TINY, 8);
+    sharded.change(|plan| plan.replaced_fences = of_first_node(plan));
+    let store = sharded.list();
+    let plan = store.plan().unwrap();
+    assert_eq!((store.form(), &plan.replaced_fences), (Form::Sharded, &of_first_node(plan)));
+}
+
+#[test]
 fn a_damaged_plan_is_rejected_whole() {
     for (good, bad) in [("10.0.0.1 0", "10.0.0.1 2"), ("starting", "sleeping"), ("1790000000", "9790000000")] {
         assert_eq!(Head::decode(&WHOLE.replace(good, bad)), None, "{bad}");
@@ -230,9 +250,11 @@ fn long_name(number: usize) -> Node {
 
 fn longest_plan(addresses: usize) -> Plan {
     let epochs = (0..500).map(|number| (long_name(number), Epoch(1_790_000_000_000))).collect();
+    let fences = (0..135).map(|prepend| FenceAttributes { prepend, origin: Origin::Incomplete, med: Some(8) });
     Plan {
         epochs,
         removed_term: Some(u32::MAX.into()),
+        replaced_fences: (0..500).map(long_name).zip(fences.cycle()).collect(),
         entries: (0..addresses).map(longest_entry).collect(),
         ..Plan::default()
     }

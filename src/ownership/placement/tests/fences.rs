@@ -145,6 +145,35 @@ fn the_next_coordinator_accepts_only_a_report_of_withdrawal_that_lasts() {
 }
 
 #[test]
+fn the_next_coordinator_beats_a_route_that_its_predecessor_had_yet_to_replace() {
+    // The fences, the number of earlier failures, and the successor's route and MED.
+    let cases = [
+        (None, OriginFence::Auto, 1, ((0, Igp), 6)),
+        (Some(3), OriginFence::Auto, 1, ((6, Igp), 6)),
+        (Some(3), OriginFence::Off, 1, ((6, Igp), 6)),
+        (Some(3), OriginFence::Off, 2, ((3, Igp), 5)),
+        (None, OriginFence::Off, 4, ((0, Igp), 3)),
+    ];
+    let ases: Vec<_> = (65101..65106).map(|router_as| (65000, router_as)).collect();
+    let attributes = |cluster: &Cluster| (route(cluster).unwrap(), med(cluster));
+    for (step, origin, failures, expected) in cases {
+        let mut cluster = start_with(step, origin, &ases);
+        let failed: Vec<usize> = (0..failures).map(|_| fail_owner(&mut cluster)).collect();
+        let fenced = attributes(&cluster);
+        for node in failed {
+            cluster.start(node, true);
+        }
+        cluster.run(FAILOVER + SECOND);
+        assert_ne!(attributes(&cluster), fenced, "{step:?} {origin:?}");
+
+        // The owner is also the coordinator.
+        fail_owner(&mut cluster);
+        assert_eq!(attributes(&cluster), expected, "{step:?} {origin:?}");
+        assert!(cluster.plan.as_ref().unwrap().value.replaced_fences.is_empty());
+    }
+}
+
+#[test]
 fn a_planned_move_is_fenced_until_the_withdrawal_is_confirmed() {
     let mut cluster = racks(None);
     cluster.nodes[0].profile.impairments.insert(Impairment::Drained);
