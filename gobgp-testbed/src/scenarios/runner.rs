@@ -31,7 +31,7 @@ use crate::site::{Site, check_tools};
 use crate::{clock, paths};
 
 /// Scenarios mostly wait, so there are more workers than CPUs. They all run only while CPU time is spare.
-const WORKERS_PER_TWO_CPUS: usize = 5;
+const WORKERS_PER_CPU: usize = 2;
 
 /// Prints the name, tier and description of every scenario.
 pub fn list() {
@@ -146,7 +146,7 @@ struct Scheduler {
 impl Scheduler {
     fn new(max_workers: Option<usize>, verbosity: Verbosity) -> Self {
         let cpus = available_parallelism().map_or(1, usize::from);
-        let max_workers = max_workers.unwrap_or((WORKERS_PER_TWO_CPUS * cpus).div_ceil(2));
+        let max_workers = max_workers.unwrap_or(WORKERS_PER_CPU * cpus);
         Self { cpus, max_workers, verbosity, durations: Durations::committed() }
     }
 

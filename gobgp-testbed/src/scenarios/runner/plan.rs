@@ -6,6 +6,9 @@ use std::time::Duration;
 use super::durations::Durations;
 use crate::scenarios::{Run, Scenario};
 
+/// A cluster uses CPU time even while it is idle, and needs about half a CPU to renew leases while its nodes start.
+const CLUSTERS_PER_FOUR_WORKERS: usize = 3;
+
 /// One run of a scenario.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Job {
@@ -80,11 +83,12 @@ impl Plan {
         }
     }
 
-    /// Half of the workers start a cluster right away. The others start one when only cluster scenarios remain, unless
-    /// the existing clusters are about to finish them.
+    /// Whether there is room for another cluster, and the existing ones are not about to finish their scenarios.
     fn needs_another_cluster(&self) -> bool {
-        let is_worker_spare = self.clusters < self.workers / 2 || self.on_site.is_empty();
-        is_worker_spare && self.on_cluster.len() > self.clusters
+        let quarters = self.workers * CLUSTERS_PER_FOUR_WORKERS;
+        // Rounding down leaves a worker for the other scenarios.
+        let max_clusters = if self.on_site.is_empty() { quarters.div_ceil(4) } else { quarters / 4 };
+        self.clusters < max_clusters && self.on_cluster.len() > self.clusters
     }
 }
 
@@ -99,11 +103,22 @@ mod tests {
             let mut plan = Plan::new(Job::list(all(), None), &Durations::default(), workers);
             let mut kinds = vec![WorkerKind::Site; workers];
             let mut scheduled = Vec::new();
-            while let Some(next) = kinds.iter_mut().rev().find_map(|kind| plan.next(kind)) {
-                scheduled.push(next.scenario.name);
+            // The workers take turns, and one that gets no job exits.
+            while !kinds.is_empty() {
+                kinds.retain_mut(|kind| plan.next(kind).map(|job| scheduled.push(job)).is_some());
             }
             assert_eq!(scheduled.len(), all().count(), "{workers} workers");
         }
+    }
+
+    #[test]
+    fn every_fourth_worker_starts_no_cluster_although_it_has_nothing_else_to_do() {
+        let jobs = Job::list(all().filter(|scenario| matches!(scenario.run, Run::Cluster(_))), None);
+        let busy_workers = |workers| {
+            let mut plan = Plan::new(jobs.clone(), &Durations::default(), workers);
+            (0..workers).filter_map(|_| plan.next(&mut WorkerKind::Site)).count()
+        };
+        assert_eq!([1, 2, 3, 4, 8].map(busy_workers), [1, 2, 3, 3, 6]);
     }
 
     #[test]
