@@ -8,6 +8,8 @@
 //!  ▲        │          │
 //!  └────────┴──────────┘ any error, an idle watch, a failover or an etcd restore
 //! ```
+//!
+//! After an etcd restore, `List` alternates with `Trial` until the server's watches can be trusted.
 
 mod fallback;
 mod list;
@@ -17,6 +19,7 @@ mod restore;
 mod retries;
 mod scope;
 mod stream;
+mod trial;
 
 use std::convert::identity;
 use std::fmt::Debug;
@@ -31,7 +34,7 @@ use kube::api::{Api, Resource};
 use super::route::Route;
 use crate::base::publish;
 use request::RequestPolicy;
-use restore::Cache;
+use restore::{Cache, Replay};
 use retries::Retries;
 use stream::Watch;
 
@@ -68,12 +71,16 @@ pub struct Watcher<K> {
     restores: publish::Receiver<()>,
     /// Whether the server's watch cache is consistent with etcd. A watch is opened only if it is.
     cache: Cache,
+    /// The result of the trial watch, until the next list is compared with it.
+    replay: Option<Replay>,
 }
 
 /// The next step of a [`Watcher`].
 enum Stage<K> {
     /// List all objects.
     List,
+    /// Test a watch that starts at this `resourceVersion`.
+    Trial { from: String },
     /// Open a watch that starts at this `resourceVersion`.
     Open { from: String },
     /// Receive the next event of an open watch.
@@ -84,6 +91,7 @@ impl<K> Debug for Stage<K> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(match self {
             Self::List => "List",
+            Self::Trial { .. } => "Trial",
             Self::Open { .. } => "Open",
             Self::Watching(_) => "Watching",
         })
@@ -103,6 +111,7 @@ impl<K> Watcher<K> {
             restores: route.staleness().restores(),
             revision: None,
             cache: Cache::Trusted,
+            replay: None,
             route,
             scope,
             plural,
@@ -190,6 +199,7 @@ where
             // A step that fails or is cancelled leaves `List` in place, so the watcher recovers by relisting.
             match std::mem::replace(&mut self.stage, Stage::List) {
                 Stage::List => return self.list(convert).await,
+                Stage::Trial { from } => self.run_trial(&from).await,
                 Stage::Open { from } => self.open(from).await,
                 Stage::Watching(watch) => {
                     if let Some(update) = self.receive(watch, idle_timeout).await {

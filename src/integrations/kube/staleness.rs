@@ -10,12 +10,16 @@ use std::time::Duration;
 use tokio::sync::broadcast;
 
 use super::endpoints::{Endpoint, first_ready};
+use crate::base::clock::now;
 use crate::base::publish;
+use crate::base::time::Instant;
 
 /// How long a suspected server may take to pass `/readyz`. An API with 2 s of latency is still usable.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(2500);
 /// Unread failovers per watch. A watch that misses one receives another after the next failed request.
 const QUEUE_DEPTH: usize = 8;
+/// How long a report of a restore or of a stale cache applies. A Lease watcher tests its cache again within this time.
+const REPORT_LIFETIME: Duration = Duration::from_secs(5);
 
 /// A server is not ready, and another one is.
 #[derive(Clone, Debug)]
@@ -36,6 +40,10 @@ pub(super) struct Staleness {
     failovers: broadcast::Sender<Failover>,
     /// Changes each time an etcd restore is detected.
     restores: publish::Sender<()>,
+    /// When that last happened.
+    restore_seen_at: publish::Sender<Option<Instant>>,
+    /// When a watcher last found a watch cache ahead of etcd.
+    stale_cache_seen_at: publish::Sender<Option<Instant>>,
 }
 
 impl Default for Staleness {
@@ -44,6 +52,8 @@ impl Default for Staleness {
             suspects: publish::Sender::default(),
             failovers: broadcast::Sender::new(QUEUE_DEPTH),
             restores: publish::Sender::default(),
+            restore_seen_at: publish::Sender::default(),
+            stale_cache_seen_at: publish::Sender::default(),
         }
     }
 }
@@ -85,7 +95,28 @@ impl Staleness {
             "a resource version went back, so etcd was restored; listing all objects again. Restart any API server \
              that ran before the restore, because its cache is stale"
         );
+        self.restore_seen_at.send(Some(now()));
         self.restores.send(());
+    }
+
+    /// Reports that a watch cache is ahead of etcd, which makes all watchers poll for [`REPORT_LIFETIME`].
+    pub(super) fn report_stale_cache(&self) {
+        let is_new = !self.has_stale_cache();
+        self.stale_cache_seen_at.send(Some(now()));
+        if is_new {
+            // This ends the watches that have passed their own trial.
+            self.restores.send(());
+        }
+    }
+
+    /// Whether a watcher has recently found a watch cache ahead of etcd.
+    pub(super) fn has_stale_cache(&self) -> bool {
+        is_recent(*self.stale_cache_seen_at.get())
+    }
+
+    /// Whether a watch cache is stale, or the watchers are still finding that out.
+    pub(super) fn may_have_stale_cache(&self) -> bool {
+        self.has_stale_cache() || is_recent(*self.restore_seen_at.get())
     }
 
     /// Subscribes to later failovers. Servers are probed only while a subscription exists.
@@ -97,6 +128,10 @@ impl Staleness {
     pub(super) fn restores(&self) -> publish::Receiver<()> {
         self.restores.subscribe()
     }
+}
+
+fn is_recent(reported_at: Option<Instant>) -> bool {
+    reported_at.is_some_and(|at| now() < at + REPORT_LIFETIME)
 }
 
 /// The first other server to pass `/readyz`.

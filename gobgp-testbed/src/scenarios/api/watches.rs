@@ -3,11 +3,12 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Context, Result, ensure};
 
+use super::API_START;
 use crate::cluster::Cluster;
 use crate::events::event;
-use crate::lab::{Cut, Net, management_address, node_address};
+use crate::lab::{Cut, Net, management_address, node_address, node_numbers};
 use crate::outcome::timing;
 use crate::parts::api::{Api, LEASES};
 use crate::parts::apiserver::PORT;
@@ -34,8 +35,14 @@ const BEFORE_FAULT: &str = "10.90.0.1";
 const AFTER_FAULT: &str = "10.90.0.2";
 /// The address of a Service that etcd's restore undoes.
 const UNDONE: &str = "10.90.0.3";
+/// The address of a Service that is created after the API servers have restarted.
+const AFTER_RESTART: &str = "10.90.0.4";
+/// A node that polls lists the Services at least once in this time.
+const MAX_POLL_INTERVAL: Duration = Duration::from_secs(4);
 /// By how many writes the watch caches are ahead of etcd after the restore.
 const UNDONE_WRITES: usize = 500;
+/// How long the routes are observed after a restore. It covers two of etcd's progress notifications.
+const OBSERVATION: Duration = Duration::from_secs(12);
 
 /// vipcast on [`WORKER`], which advertises each Service to BIRD.
 struct Fixture {
@@ -80,6 +87,36 @@ impl Fixture {
         timing!(delay <= MAX_DELAY, "the route took {delay:?}");
         Ok(())
     }
+
+    /// When the Services lease was last renewed.
+    fn last_renewal(&self) -> Result<Duration> {
+        let lease = self.api.lease_at(&format!("{LEASES}/plndr-svcs-lock"))?;
+        lease.context("there is no Lease")?.time("renewTime")
+    }
+
+    /// Waits for a renewal that vipcast knows of. It has the response to one renewal when it sends the next.
+    fn wait_acknowledged_renewal(&self) -> Result<()> {
+        for _ in 0..2 {
+            let previous = self.last_renewal()?;
+            wait::until("a renewal", TIMEOUT, || {
+                ensure!(self.last_renewal()? > previous, "the Lease is unchanged");
+                Ok(())
+            })?;
+        }
+        Ok(())
+    }
+
+    /// Checks that no watch replays what the restore undid, which would swap the routes of the two later Services.
+    fn expect_stable_routes(&self) -> Result<()> {
+        // The log can trail the router.
+        self.vipcast.wait_log(&event("route_advertised").field_has("prefix", AFTER_FAULT), TIMEOUT)?;
+        self.vipcast.wait_log(&event("route_withdrawn").field_has("prefix", UNDONE), TIMEOUT)?;
+        let mark = self.vipcast.log().mark();
+        wait::holds("the set of routes", OBSERVATION, || {
+            self.vipcast.never_logged_since(mark, &event("route_advertised"))?;
+            self.vipcast.never_logged_since(mark, &event("route_withdrawn"))
+        })
+    }
 }
 
 fn with_election(spec: VipcastSpec) -> VipcastSpec {
@@ -105,7 +142,9 @@ pub(in crate::scenarios) fn watch_restored(cluster: &mut Cluster) -> Result<()> 
     let outcome = restore_etcd_under_watch(cluster);
 
     // The next scenario needs fresh caches.
-    cluster.kill_servers();
+    if outcome.is_err() {
+        cluster.kill_servers();
+    }
     outcome
 }
 
@@ -118,14 +157,42 @@ fn restore_etcd_under_watch(cluster: &mut Cluster) -> Result<()> {
     // etcd must stay behind the caches until the scenario ends.
     cluster.etcd.advance_revision(UNDONE_WRITES)?;
     fixture.add_service(UNDONE)?;
+    // Like any real backup, the snapshot must be older than the last renewal, because that reveals the restore.
+    fixture.wait_acknowledged_renewal()?;
     cluster.etcd.restore(&snapshot)?;
     for server in &cluster.servers {
         server.wait_ready(TIMEOUT)?;
     }
 
     // Each resource has its own connection to etcd, so a ready server may not serve Leases yet.
-    wait::until("Leases to be readable", TIMEOUT, || fixture.api.lease_at(&format!("{LEASES}/plndr-svcs-lock")))?;
+    wait::until("Leases to be readable", TIMEOUT, || fixture.last_renewal())?;
     fixture.expect_prompt_route("an etcd restore")?;
     fixture.bird.wait_gone(&format!("{UNDONE}/32"), None, TIMEOUT)?;
-    fixture.vipcast.wait_log(&event("watch_cache_stale").field("kind", "services"), TIMEOUT).map(drop)
+    fixture.vipcast.wait_log(&event("watch_cache_stale").field("kind", "services"), TIMEOUT)?;
+    fixture.expect_stable_routes()?;
+    expect_watches_after_restart(cluster, &fixture)
+}
+
+/// Restarts the API servers, as the log advises. vipcast must notice a new Service, and stop polling.
+fn expect_watches_after_restart(cluster: &mut Cluster, fixture: &Fixture) -> Result<()> {
+    cluster.kill_servers();
+    for server in &mut cluster.servers {
+        server.restart()?;
+    }
+    for server in &cluster.servers {
+        server.wait_ready(API_START)?;
+    }
+    fixture.add_service(AFTER_RESTART)?;
+
+    let count_lists = || -> Result<u64> {
+        let series = ["apiserver_request_total{", "verb=\"LIST\"", ",resource=\"services\""];
+        node_numbers().map(|number| cluster.api(number)?.metric::<u64>(&series)).sum()
+    };
+    wait::until("the polling to end", TIMEOUT, || {
+        let before = count_lists()?;
+        std::thread::sleep(MAX_POLL_INTERVAL);
+        let after = count_lists()?;
+        ensure!(before > 0 && after == before, "the lists of Services went from {before} to {after}");
+        Ok(())
+    })
 }

@@ -49,8 +49,10 @@ where
 
     /// Lists the objects, and decides whether a watch follows.
     async fn list_once<T>(&mut self, convert: impl Fn(K) -> T) -> Result<WatchUpdate<T>, ListError> {
-        // Any request may have revealed an etcd restore since the last list.
-        if self.restores.has_changed().unwrap_or(false) {
+        // A list that fails may move to another server, so it discards the trial too.
+        let replay = self.replay.take();
+        // Any request may have revealed an etcd restore since the last list, or before this watcher existed.
+        if self.restores.has_changed().unwrap_or(false) || self.route.staleness().may_have_stale_cache() {
             self.restores.get_and_update();
             self.cache.mark_suspect();
         }
@@ -77,11 +79,23 @@ where
         self.revision = list_revision;
 
         // A watch from a cache that is ahead of etcd would miss changes; see `restore`.
-        if went_back(cache_revision, list_revision) {
-            self.schedule_poll(now() - started_at);
-        } else {
+        let has_newer_events = replay.is_some_and(|replay| replay.is_ahead_of(list_revision));
+        if has_newer_events || went_back(cache_revision, list_revision) {
+            self.route.staleness().report_stale_cache();
+        }
+        // Any watcher's report counts. A cache without undone changes has nothing to replay, but it misses new ones.
+        if self.route.staleness().has_stale_cache() {
+            self.mark_cache_ahead();
+        } else if replay.is_some() {
             self.cache = Cache::Trusted;
-            self.stage = Stage::Open { from: version.clone() };
+        }
+
+        let from = version.clone();
+        if self.cache == Cache::Trusted {
+            self.stage = Stage::Open { from };
+        } else {
+            self.stage = Stage::Trial { from };
+            self.schedule_poll(now() - started_at);
         }
         Ok(WatchUpdate::All { version, items })
     }
@@ -106,8 +120,8 @@ where
         Ok(version.as_deref().and_then(revision))
     }
 
-    /// Schedules another list in place of a watch.
-    fn schedule_poll(&mut self, list_duration: Duration) {
+    /// Notes that the watch cache is stale, and logs that once.
+    fn mark_cache_ahead(&mut self) {
         if self.cache != Cache::Ahead {
             let kind = &self.plural;
             let namespace = &self.scope.namespace;
@@ -120,6 +134,10 @@ where
             );
         }
         self.cache = Cache::Ahead;
+    }
+
+    /// Schedules another list in place of a watch.
+    fn schedule_poll(&mut self, list_duration: Duration) {
         let interval = (list_duration * POLL_FACTOR).clamp(POLL_INTERVAL, WATCH_IDLE_TIMEOUT);
         self.retries.schedule_after(interval);
     }

@@ -11,7 +11,7 @@ pub(super) enum Cache {
     Trusted,
     /// etcd was restored, and the cache has not been compared with it yet.
     Suspect,
-    /// The cache is ahead of etcd.
+    /// This cache is ahead of etcd, or that of another watcher is.
     Ahead,
 }
 
@@ -20,6 +20,25 @@ impl Cache {
     pub(super) fn mark_suspect(&mut self) {
         if *self == Self::Trusted {
             *self = Self::Suspect;
+        }
+    }
+}
+
+/// What a trial watch has received.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Replay {
+    /// The highest revision of its events, if it had any.
+    UpTo(Option<u64>),
+    /// Even the oldest event in the cache was too new for a watch from a fresh list.
+    Expired,
+}
+
+impl Replay {
+    /// Whether the cache has events that are newer than a list that was requested after the trial.
+    pub(super) fn is_ahead_of(self, list: Option<u64>) -> bool {
+        match self {
+            Self::UpTo(newest) => went_back(newest, list),
+            Self::Expired => true,
         }
     }
 }

@@ -80,9 +80,9 @@ impl Retries {
         self.schedule_after(backoff(self.failures, max));
     }
 
-    /// Schedules the next list without counting a failure.
+    /// Schedules the next list without counting a failure. A longer wait that is already scheduled stays.
     pub(super) fn schedule_after(&mut self, delay: Duration) {
-        self.retry_at = Some(now() + delay);
+        self.retry_at = self.retry_at.max(Some(now() + delay));
     }
 
     /// Adds a delay that the server has requested to the scheduled retry.

@@ -7,6 +7,7 @@ use futures::stream::BoxStream;
 use futures::{FutureExt as _, StreamExt};
 use k8s_openapi::serde::de::DeserializeOwned;
 use kube::api::{Resource, WatchEvent, WatchParams};
+use kube::core::Status;
 use tokio::sync::broadcast;
 
 use super::restore::revision;
@@ -25,9 +26,12 @@ const RESUMABLE_AFTER: Duration = Duration::from_secs(WATCH_TIMEOUT_SECONDS as u
 /// A watch that lasts this long resets the backoff.
 pub(super) const STABLE_AFTER: Duration = Duration::from_secs(1);
 
+/// The response to a watch request.
+pub(super) type Events<K> = BoxStream<'static, kube::Result<WatchEvent<K>>>;
+
 /// An open watch request.
 pub(super) struct Watch<K> {
-    events: BoxStream<'static, kube::Result<WatchEvent<K>>>,
+    events: Events<K>,
     /// The `resourceVersion` to resume from.
     version: String,
     opened_at: Instant,
@@ -44,25 +48,31 @@ where
 {
     /// Opens a watch. If that fails, the next step is another list.
     pub(super) async fn open(&mut self, from: String) {
+        let Some(events) = self.request_watch(&from, WATCH_TIMEOUT_SECONDS).await else { return };
+        let server = self.route.server();
+        let failovers = self.route.staleness().failovers();
+        self.stage = Stage::Watching(Watch { events, version: from, opened_at: now(), server, failovers });
+    }
+
+    /// Requests a watch that the server ends after `seconds`. A failure is logged, and delays the next list.
+    pub(super) async fn request_watch(&mut self, from: &str, seconds: u32) -> Option<Events<K>> {
         let field_selector = self.scope.select.field_selector();
         let label_selector = self.scope.select.label_selector();
-        let timeout = Some(WATCH_TIMEOUT_SECONDS);
+        let timeout = Some(seconds);
         let params = WatchParams { bookmarks: true, field_selector, label_selector, timeout, ..WatchParams::default() };
         let api = self.api;
         let namespace = &self.scope.namespace;
         let events = self.policy.send(&mut self.route, |client| {
             let api = api(client, namespace);
             let params = params.clone();
-            let from = from.clone();
+            let from = from.to_owned();
             async move { api.watch(&params, &from).await.map(StreamExt::boxed) }.boxed()
         });
 
         match events.await {
             Ok(events) => {
                 self.retries.record_watch_opened();
-                let server = self.route.server();
-                let failovers = self.route.staleness().failovers();
-                self.stage = Stage::Watching(Watch { events, version: from, opened_at: now(), server, failovers });
+                Some(events)
             }
             Err(error) => {
                 let should_log = self.retries.record_failure(&error);
@@ -77,6 +87,7 @@ where
                         "cannot watch {kind}; polling instead"
                     );
                 }
+                None
             }
         }
     }
@@ -128,18 +139,23 @@ where
             WatchEvent::Deleted(object) => (resource_version(&object), Some(WatchUpdate::Gone(object))),
             WatchEvent::Bookmark(bookmark) => (bookmark.metadata.resource_version, None),
             WatchEvent::Error(status) => {
-                tracing::debug!(reason = %status.message, event = "watch_failed", "watch ended with an error");
-                self.retries.back_off();
-                // An error inside the stream carries its Retry-After in the Status, not in a header.
-                let seconds = status.details.map_or(0, |details| details.retry_after_seconds);
-                let retry_after = Duration::from_secs(seconds.into()).min(WATCH_IDLE_TIMEOUT);
-                self.retries.postpone(retry_after);
+                self.back_off_after_error_event(&status);
                 return None;
             }
         };
         self.revision = revision(&version);
         self.stage = Stage::Watching(Watch { version, ..watch });
         update
+    }
+
+    /// Delays the next list after the server has ended a watch with an error.
+    pub(super) fn back_off_after_error_event(&mut self, status: &Status) {
+        tracing::debug!(reason = %status.message, event = "watch_failed", "watch ended with an error");
+        self.retries.back_off();
+        // An error inside the stream carries its Retry-After in the Status, not in a header.
+        let seconds = status.details.as_ref().map_or(0, |details| details.retry_after_seconds);
+        let retry_after = Duration::from_secs(seconds.into()).min(WATCH_IDLE_TIMEOUT);
+        self.retries.postpone(retry_after);
     }
 }
 

@@ -159,14 +159,18 @@ fn list_at(version: u64) -> (u16, Value) {
     (200, json!({"metadata": {"resourceVersion": version.to_string()}, "items": []}))
 }
 
-/// Each request as `list`, `cache` or `watch`.
+/// Each request as `list`, `cache`, `trial` or `watch`.
 fn kinds(requests: &Requests) -> Vec<&'static str> {
-    let kind = |query: &String| match query {
+    requests.lock().unwrap().iter().map(|query| kind(query)).collect()
+}
+
+fn kind(query: &str) -> &'static str {
+    match query {
+        _ if query.contains("timeoutSeconds=1&") => "trial",
         _ if query.contains("watch=true") => "watch",
         _ if query.contains("resourceVersion=0") => "cache",
         _ => "list",
-    };
-    requests.lock().unwrap().iter().map(kind).collect()
+    }
 }
 
 fn event_at(version: u64) -> (u16, Value) {
@@ -176,25 +180,93 @@ fn event_at(version: u64) -> (u16, Value) {
 
 #[tokio::test]
 async fn after_a_restore_lists_replace_the_watch_until_etcd_has_caught_up_with_the_cache() {
-    let (mut follow, requests) = scripted(Duration::ZERO, |number, _| match number {
-        0 => list_at(50),
+    let (mut follow, requests) = scripted(Duration::ZERO, |number, uri| match (number, kind(uri)) {
+        (0, _) => list_at(50),
         // Restored. The next watch would replay an event that the restore undid.
-        2 => list_at(10),
-        1 | 3 => event_at(60),
-        4 | 6 => list_at(60),
-        5 => list_at(11),
-        7 => list_at(61),
+        (2, _) => list_at(10),
+        (1 | 3, _) | (_, "trial") => event_at(60),
+        (5, _) => list_at(11),
+        (_, "cache") => list_at(60),
+        (_, "list") => list_at(61),
         _ => event_at(62),
     });
     let mut versions = Vec::new();
-    for _ in 0..6 {
+    while versions.last().is_none_or(|last| last != "event 62") && versions.len() < 20 {
         versions.push(match follow.next(LIMIT).await {
             WatchUpdate::All { version, .. } => format!("list {version}"),
             event => format!("event {}", event.only().unwrap().metadata.resource_version.unwrap()),
         });
     }
+    // The lists repeat until the report of the stale cache has expired.
+    versions.dedup();
     assert_eq!(versions, ["list 50", "event 60", "list 10", "list 11", "list 61", "event 62"]);
-    assert_eq!(kinds(&requests), ["list", "watch", "list", "watch", "cache", "list", "cache", "list", "watch"]);
+    let requests = kinds(&requests).join(" ");
+    assert!(requests.starts_with("list watch list watch cache list trial"), "{requests}");
+    assert!(requests.ends_with("trial cache list watch"), "{requests}");
+}
+
+/// A server whose etcd and cache are at revision 10, and whose watches return `event`.
+fn replaying(uri: &str, event: (u16, Value)) -> (u16, Value) {
+    if uri.contains("watch=true") { event } else { list_at(10) }
+}
+
+fn watch_error(code: u16) -> (u16, Value) {
+    (200, json!({"type": "ERROR", "object": {"code": code}}))
+}
+
+/// What a watcher that starts just after a restore knows after two updates, which must both be lists.
+async fn cache_after_trial(respond: fn(usize, &str) -> (u16, Value)) -> Cache {
+    let (earlier, _) = scripted(Duration::ZERO, respond);
+    earlier.route.report_restore();
+    let mut watcher = Watcher::new(earlier.route, earlier.scope, LIMIT);
+    listed(&mut watcher).await;
+    listed(&mut watcher).await;
+    watcher.cache
+}
+
+#[tokio::test]
+async fn undone_changes_reveal_a_stale_cache_although_its_version_went_back_too() {
+    assert_eq!(cache_after_trial(|_, uri| replaying(uri, event_at(10))).await, Cache::Trusted);
+    assert_eq!(cache_after_trial(|_, uri| replaying(uri, event_at(60))).await, Cache::Ahead);
+
+    let deletion = |_, uri: &str| {
+        let object = json!({"metadata": {"name": "a", "resourceVersion": "11"}});
+        replaying(uri, (200, json!({"type": "DELETED", "object": object})))
+    };
+    assert_eq!(cache_after_trial(deletion).await, Cache::Ahead);
+}
+
+#[tokio::test]
+async fn a_cache_that_starts_after_the_list_is_stale_and_another_error_proves_nothing() {
+    assert_eq!(cache_after_trial(|_, uri| replaying(uri, watch_error(410))).await, Cache::Ahead);
+    assert_eq!(cache_after_trial(|_, uri| replaying(uri, watch_error(500))).await, Cache::Suspect);
+    assert_eq!(cache_after_trial(|_, uri| replaying(uri, failure(403))).await, Cache::Suspect);
+}
+
+#[tokio::test]
+async fn an_undone_change_that_etcd_overtakes_during_the_trial_is_not_replayed() {
+    let (mut watcher, _) = scripted(Duration::ZERO, |number, uri| match (number, kind(uri)) {
+        (0 | 1, _) => list_at(597),
+        (_, "cache" | "list") => list_at(602),
+        _ if uri.contains("resourceVersion=597") => event_at(600),
+        _ => event_at(603),
+    });
+    watcher.route.report_restore();
+    assert_eq!(listed(&mut watcher).await.0, "597");
+    assert_eq!(listed(&mut watcher).await.0, "602");
+    let object = watcher.next(LIMIT).await.only().unwrap();
+    assert_eq!(object.metadata.resource_version.as_deref(), Some("603"));
+}
+
+#[tokio::test]
+async fn a_watcher_without_evidence_polls_while_another_finds_a_stale_cache() {
+    let (mut watcher, requests) = scripted(Duration::ZERO, |_, uri| replaying(uri, event_at(10)));
+    listed(&mut watcher).await;
+    for _ in 0..3 {
+        watcher.route.staleness().report_stale_cache();
+        listed(&mut watcher).await;
+    }
+    assert_eq!(kinds(&requests).join(" "), "list watch cache list trial cache list trial cache list");
 }
 
 /// Whether a watch moves after its server stops answering requests, while another request is under way.
