@@ -60,6 +60,8 @@ const EXCLUSIVE: &[&str] = &[
     // Saturates all CPUs.
     "72-fast-steady",
     "83-connections-upgrade",
+    // Its 120 busy connections and the cluster need more than one CPU.
+    "83-connections-arp",
     // Starts kubectl and helm many times while it measures outages.
     "82-metallb-migration",
     // Several kubeadm nodes. `kubeadm join` does not retry every request that times out.
