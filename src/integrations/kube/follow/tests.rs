@@ -198,11 +198,11 @@ async fn after_a_restore_lists_replace_the_watch_until_etcd_has_caught_up_with_t
         });
     }
     // The lists repeat until the report of the stale cache has expired.
+    let repeats = versions.iter().filter(|version| *version == "list 61").count();
     versions.dedup();
     assert_eq!(versions, ["list 50", "event 60", "list 10", "list 11", "list 61", "event 62"]);
-    let requests = kinds(&requests).join(" ");
-    assert!(requests.starts_with("list watch list watch cache list trial"), "{requests}");
-    assert!(requests.ends_with("trial cache list watch"), "{requests}");
+    let polls = "trial cache list ".repeat(repeats);
+    assert_eq!(kinds(&requests).join(" "), format!("list watch list watch cache list {polls}watch"));
 }
 
 /// A server whose etcd and cache are at revision 10, and whose watches return `event`.
