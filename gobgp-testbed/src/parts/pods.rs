@@ -178,6 +178,17 @@ impl Drop for PodNetwork {
     }
 }
 
+/// One of the EndpointSlices of a dual-stack Service.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Slice {
+    Ipv4,
+    Ipv6,
+}
+
+impl Slice {
+    const BOTH: [Self; 2] = [Self::Ipv4, Self::Ipv6];
+}
+
 /// Makes `pods` the ready endpoints of a Service at `port`, in both families.
 ///
 /// # Errors
@@ -199,8 +210,19 @@ pub fn set_not_ready_endpoints(service: &Service, port: u16, pods: &[&Pod]) -> R
 /// # Errors
 /// If the API server rejects a slice.
 pub fn set_rollout_endpoints(service: &Service, port: u16, pods: &[&Pod], ready_nodes: &[u8]) -> Result<()> {
+    Slice::BOTH.into_iter().try_for_each(|slice| set_rollout_slice(service, slice, port, pods, ready_nodes))
+}
+
+/// Like [`set_rollout_endpoints`], for one family.
+pub(crate) fn set_rollout_slice(
+    service: &Service,
+    slice: Slice,
+    port: u16,
+    pods: &[&Pod],
+    ready_nodes: &[u8],
+) -> Result<()> {
     let is_ready = |node: &str| ready_nodes.iter().any(|number| node == format!("n{number}"));
-    set_endpoints(service, port, pods, &|node| if is_ready(node) { ready_on(node) } else { terminating_on(node) })
+    set_slice(service, slice, port, pods, &|node| if is_ready(node) { ready_on(node) } else { terminating_on(node) })
 }
 
 /// Writes one EndpointSlice per family. `endpoint_on` gives the conditions of a pod on the named node.
@@ -210,18 +232,24 @@ fn set_endpoints(
     pods: &[&Pod],
     endpoint_on: &dyn Fn(&str) -> Endpoint<'_>,
 ) -> Result<()> {
+    Slice::BOTH.into_iter().try_for_each(|slice| set_slice(service, slice, port, pods, endpoint_on))
+}
+
+fn set_slice(
+    service: &Service,
+    slice: Slice,
+    port: u16,
+    pods: &[&Pod],
+    endpoint_on: &dyn Fn(&str) -> Endpoint<'_>,
+) -> Result<()> {
     let nodes: Vec<String> = pods.iter().map(|pod| format!("n{}", pod.node)).collect();
     let endpoints: Vec<_> = nodes.iter().map(|node| endpoint_on(node)).collect();
 
-    let ipv4: Vec<IpAddr> = pods.iter().map(|pod| pod.ipv4()).collect();
-    let ipv6: Vec<IpAddr> = pods.iter().map(|pod| pod.ipv6()).collect();
-    service.set_backends(
-        IPV4_SLICE,
-        port,
-        |index| address_at(&ipv4, index, Ipv4Addr::UNSPECIFIED.into()),
-        &endpoints,
-    )?;
-    service.set_backends("v6", port, |index| address_at(&ipv6, index, Ipv6Addr::UNSPECIFIED.into()), &endpoints)
+    let (name, addresses, placeholder): (_, Vec<IpAddr>, IpAddr) = match slice {
+        Slice::Ipv4 => (IPV4_SLICE, pods.iter().map(|pod| pod.ipv4()).collect(), Ipv4Addr::UNSPECIFIED.into()),
+        Slice::Ipv6 => ("v6", pods.iter().map(|pod| pod.ipv6()).collect(), Ipv6Addr::UNSPECIFIED.into()),
+    };
+    service.set_backends(name, port, |index| address_at(&addresses, index, placeholder), &endpoints)
 }
 
 /// The address of one backend. A slice without pods needs a `placeholder`, which only selects its family.

@@ -103,6 +103,11 @@ pub(super) const CONNECTIONS: &[Scenario] = &[
         run: Run::Cluster(faults::pods),
     },
     Scenario {
+        name: "83-connections-late-slice",
+        description: "open connections survive a rollout in which one IP family's EndpointSlice changes 5 s late",
+        run: Run::Cluster(faults::late_slice),
+    },
+    Scenario {
         name: "83-connections-return-path",
         description: "with --symmetricReturnPath, a rollout keeps connections and a stop resets them",
         run: Run::Cluster(faults::return_path),

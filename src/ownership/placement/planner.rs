@@ -121,7 +121,7 @@ pub(crate) struct Planner {
     strategy: Strategy,
     /// With ARP, addresses are probed for conflicts before their first use, and successors take them in an outage.
     uses_arp: bool,
-    /// Since when no node has been eligible for a placed address.
+    /// Since when a placed address has had no eligible node, alone or with its unit.
     ineligible_since: BTreeMap<IpAddr, Instant>,
     /// Until when new entries may be served by kube-vip or an older vipcast.
     legacy_owners_until: Option<Instant>,

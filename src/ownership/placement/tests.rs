@@ -1,6 +1,7 @@
 //! Placement policy and safety, on a simulated cluster.
 
 mod cluster;
+mod endpoints;
 mod failover;
 mod fences;
 mod incremental;

@@ -1,4 +1,4 @@
-//! Forwarding with small MTUs, failed pods, a return path and an earlier release.
+//! Forwarding with small MTUs, failed pods, a late EndpointSlice, a return path and an earlier release.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use crate::cluster::Cluster;
 use crate::host::Host;
 use crate::lab::{CLIENT_HOST, Net};
 use crate::parts::kubeproxy::ProxyMode;
-use crate::parts::pods::set_ready_endpoints;
+use crate::parts::pods::{Slice, set_ready_endpoints, set_rollout_slice};
 use crate::parts::release::Release;
 use crate::parts::router::RouterKind;
 use crate::parts::streams::{self, IdleStream};
@@ -108,6 +108,28 @@ pub(super) fn pods(cluster: &mut Cluster) -> Result<()> {
     pod2.host.ip("link set eth0 down")?;
     set_ready_endpoints(&fixture.service, streams::PORT, &[pod3])?;
     streams.wait_reset(TIMEOUT)
+}
+
+pub(super) fn late_slice(cluster: &mut Cluster) -> Result<()> {
+    /// Longer than an address without any eligible node stays announced, and is then still forwarded.
+    const DELAY: Duration = Duration::from_secs(5);
+
+    start_multipath_router(&mut cluster.site, RouterKind::Bird)?;
+    let mut fixture = Fixture::new(cluster, &LAN_VIPS, ProxyMode::Nftables)?;
+    fixture.start(cluster, arp_spec)?;
+    let on_n1 = fixture.open()?;
+    // From here on, the connections depend on the node that announces their address.
+    fixture.roll_out(2)?;
+
+    let pods = Vec::from_iter(&fixture.pods);
+    for (first_slice, node) in [(Slice::Ipv4, 3), (Slice::Ipv6, 2)] {
+        set_rollout_slice(&fixture.service, first_slice, streams::PORT, &pods, &[node])?;
+        let change = format!("the change of the {first_slice:?} slice");
+        wait::holds("the connections", DELAY, || expect_alive(&change, &[&on_n1]))?;
+        fixture.roll_out(node)?;
+        expect_alive("the change of the other slice", &[&on_n1])?;
+    }
+    Ok(())
 }
 
 pub(super) fn return_path(cluster: &mut Cluster) -> Result<()> {

@@ -85,6 +85,7 @@ const SECOND_TIER: &[&str] = &[
     "82-metallb-features",
     "82-metallb-pool-options",
     "82-metallb-weights",
+    "83-connections-late-slice",
     "83-connections-link",
     "83-connections-metallb",
     "83-connections-metallb-ecmp",

@@ -5,16 +5,12 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::time::Duration;
 
 use super::super::demand::{Demand, History};
 use super::super::plan::{Entry, Node, Phase};
-use super::targets::{NoTarget, Target, Targets};
+use super::targets::{Target, Targets};
 use super::{Planner, Round, SPREAD_WINDOW};
 
-/// How long an address stays on a node that is no longer eligible if there is no other. The report of a node that has
-/// become eligible may still be on its way.
-const INELIGIBLE_GRACE: Duration = Duration::from_secs(1);
 /// Lower than any term.
 const NO_PREVIOUS_TERM: u64 = 0;
 
@@ -23,7 +19,7 @@ impl Planner {
     pub(super) fn release_untargeted(&mut self, round: &Round<'_>, targets: &Targets<'_>) {
         let now = round.inputs.at.now;
         for &address in &round.visited {
-            // The timer is reset unless the address still has no eligible node.
+            // The timer is reset unless the address still awaits its release.
             let ineligible_since = self.ineligible_since.remove(&address);
             if targets.nodes.contains_key(&address) {
                 continue;
@@ -31,11 +27,11 @@ impl Planner {
             let Some(entry) = self.cache.ledger.entries().get(&address).cloned() else { continue };
 
             let should_release = match targets.without_node.get(&address) {
-                Some(NoTarget::Pinned) => false,
-                Some(NoTarget::Ineligible) => {
+                Some(reason) => {
+                    let Some(grace) = reason.grace() else { continue };
                     let since = ineligible_since.unwrap_or(now);
                     self.ineligible_since.insert(address, since);
-                    self.poll_address_deadline(now, address, since + INELIGIBLE_GRACE)
+                    self.poll_address_deadline(now, address, since + grace)
                 }
                 // No Service requests it any more.
                 None => true,

@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
+use std::time::Duration;
 
 use super::super::choice::{Choice, Chooser, Load};
 use super::super::demand::Demand;
@@ -14,13 +15,33 @@ use super::super::plan::{Entry, Node};
 use super::super::roster::Member;
 use super::{Planner, Round};
 
-/// Why an address that is requested has no target node.
-#[derive(Clone, Copy, PartialEq, Eq)]
+/// How long an address stays on a node that is no longer eligible if there is no other. The report of a node that has
+/// become eligible may still be on its way.
+const INELIGIBLE_GRACE: Duration = Duration::from_secs(1);
+/// How long an address stays on its node while its endpoints exclude the node of its unit. Each Service and IP family
+/// has its own EndpointSlices, and Kubernetes updates them one after the other.
+const SEPARATED_GRACE: Duration = Duration::from_secs(10);
+
+/// Why an address that is requested has no target node. If its demands differ in that, the last variant applies.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum NoTarget {
     /// Its owner is suspect or has no carrier, and keeps it.
     Pinned,
-    /// No node is eligible, so it is released after a short delay.
+    /// No node is eligible.
     Ineligible,
+    /// The node that was chosen for its unit has no endpoint for it.
+    Separated,
+}
+
+impl NoTarget {
+    /// How long the owner keeps the address. `None` if it is not released.
+    pub(super) const fn grace(self) -> Option<Duration> {
+        match self {
+            Self::Pinned => None,
+            Self::Ineligible => Some(INELIGIBLE_GRACE),
+            Self::Separated => Some(SEPARATED_GRACE),
+        }
+    }
 }
 
 /// The node that should own an address.
@@ -40,12 +61,10 @@ pub(super) struct Targets<'a> {
 }
 
 impl Targets<'_> {
-    /// Records why an address has no target. If its demands differ in that, ineligibility takes precedence.
+    /// Records why an address has no target.
     fn set_no_target(&mut self, address: IpAddr, reason: NoTarget) {
         let recorded_reason = self.without_node.entry(address).or_insert(reason);
-        if reason == NoTarget::Ineligible {
-            *recorded_reason = NoTarget::Ineligible;
-        }
+        *recorded_reason = reason.max(*recorded_reason);
     }
 }
 
@@ -166,7 +185,14 @@ impl Planner {
             let announced_entry = self.cache.ledger.entries().get(&demand.address).filter(|entry| !entry.needs_probe);
             let awaits_carrier =
                 announced_entry.is_some_and(|entry| choices.chooser.lacks_carrier(&entry.owner, demand));
-            let no_target = if awaits_carrier { NoTarget::Pinned } else { NoTarget::Ineligible };
+            let lacks_endpoint = choice.node.as_ref().is_some_and(|node| !demand.allows(node));
+            let no_target = if awaits_carrier {
+                NoTarget::Pinned
+            } else if lacks_endpoint {
+                NoTarget::Separated
+            } else {
+                NoTarget::Ineligible
+            };
             choices.targets.set_no_target(demand.address, no_target);
             round.unserved.entry(demand.service.clone()).or_insert(reason);
         }

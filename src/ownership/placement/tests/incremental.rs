@@ -31,6 +31,7 @@ fn random_demand(random: &mut StdRng) -> Demand {
         4 | 5 => Hints { preferred: vec![format!("n{node}")], fails_back: random.random(), ..Hints::default() },
         6 => Hints { selector: Selector::parse("edge").unwrap(), ..Hints::default() },
         7 | 8 => return Demand { history: History::Served, ..plain },
+        9 => return on(&[node], Demand { group: Some(ObjectName::new("default", "group")), ..plain }),
         _ => return plain,
     };
     Demand { hints: Arc::new(hints), ..plain }
