@@ -5,6 +5,8 @@ use std::fmt;
 /// Name prefixes of the scenarios that need a CPU each, because they measure time or run BFD with short timers.
 const ONE_PER_CPU: &[&str] = &[
     "03-restart",
+    // One API server serves all nodes. With less than half a CPU, their repeated requests keep it overloaded.
+    "06-api-restart",
     "22-full-table",
     "30-bfd-multihop",
     "38-drain-ebgp",
