@@ -69,6 +69,9 @@ const EXCLUSIVE: &[&str] = &[
     // Several kubeadm nodes. `kubeadm join` does not retry every request that times out.
     "56-kubeadm",
     "56-ordinary-cluster",
+    // One kubeadm cluster, which the limit on the workers' clusters does not count.
+    "56-packages",
+    "56-script",
     // An emulated virtual machine. With less than a CPU, its programs time out although no sentinel stalls.
     "71-lan-vlan-on-bond",
     "80-services-ipvs",
