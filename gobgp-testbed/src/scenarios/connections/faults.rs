@@ -17,7 +17,7 @@ use crate::parts::release::Release;
 use crate::parts::router::RouterKind;
 use crate::parts::streams::{self, IdleStream};
 use crate::scenarios::TIMEOUT;
-use crate::scenarios::expect::{NetworkChange, start_multipath_router};
+use crate::scenarios::expect::{NetworkChange, hosts_with, start_multipath_router};
 use crate::{clock, wait};
 
 pub(super) fn mtu(cluster: &mut Cluster) -> Result<()> {
@@ -122,10 +122,14 @@ pub(super) fn late_slice(cluster: &mut Cluster) -> Result<()> {
     fixture.roll_out(2)?;
 
     let pods = Vec::from_iter(&fixture.pods);
-    for (first_slice, node) in [(Slice::Ipv4, 3), (Slice::Ipv6, 2)] {
+    let ipv6_vip = *fixture.vips.last().context("there is no address")?;
+    for (first_slice, previous, node) in [(Slice::Ipv4, 2, 3), (Slice::Ipv6, 3, 2)] {
         set_rollout_slice(&fixture.service, first_slice, streams::PORT, &pods, &[node])?;
         let change = format!("the change of the {first_slice:?} slice");
         wait::holds("the connections", DELAY, || expect_alive(&change, &[&on_n1]))?;
+        // The router's neighbor cache can hide a release from the connections.
+        let owners = hosts_with(&fixture.nodes, ipv6_vip)?;
+        ensure!(owners == [previous], "after {change}, {ipv6_vip} is on the nodes {owners:?}");
         fixture.roll_out(node)?;
         expect_alive("the change of the other slice", &[&on_n1])?;
     }
