@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 
 use super::api::NODES;
 use super::kubeproxy::{self, ProxyMode};
+use super::router::Family;
 use super::service::{Endpoint, Service, not_ready_on, ready_on, terminating_on};
 use crate::cluster::Cluster;
 use crate::host::{Host, capture};
@@ -178,17 +179,6 @@ impl Drop for PodNetwork {
     }
 }
 
-/// One of the EndpointSlices of a dual-stack Service.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum Slice {
-    Ipv4,
-    Ipv6,
-}
-
-impl Slice {
-    const BOTH: [Self; 2] = [Self::Ipv4, Self::Ipv6];
-}
-
 /// Makes `pods` the ready endpoints of a Service at `port`, in both families.
 ///
 /// # Errors
@@ -210,19 +200,19 @@ pub fn set_not_ready_endpoints(service: &Service, port: u16, pods: &[&Pod]) -> R
 /// # Errors
 /// If the API server rejects a slice.
 pub fn set_rollout_endpoints(service: &Service, port: u16, pods: &[&Pod], ready_nodes: &[u8]) -> Result<()> {
-    Slice::BOTH.into_iter().try_for_each(|slice| set_rollout_slice(service, slice, port, pods, ready_nodes))
+    Family::BOTH.into_iter().try_for_each(|family| set_rollout_slice(service, family, port, pods, ready_nodes))
 }
 
 /// Like [`set_rollout_endpoints`], for one family.
 pub(crate) fn set_rollout_slice(
     service: &Service,
-    slice: Slice,
+    family: Family,
     port: u16,
     pods: &[&Pod],
     ready_nodes: &[u8],
 ) -> Result<()> {
     let is_ready = |node: &str| ready_nodes.iter().any(|number| node == format!("n{number}"));
-    set_slice(service, slice, port, pods, &|node| if is_ready(node) { ready_on(node) } else { terminating_on(node) })
+    set_slice(service, family, port, pods, &|node| if is_ready(node) { ready_on(node) } else { terminating_on(node) })
 }
 
 /// Writes one EndpointSlice per family. `endpoint_on` gives the conditions of a pod on the named node.
@@ -232,12 +222,12 @@ fn set_endpoints(
     pods: &[&Pod],
     endpoint_on: &dyn Fn(&str) -> Endpoint<'_>,
 ) -> Result<()> {
-    Slice::BOTH.into_iter().try_for_each(|slice| set_slice(service, slice, port, pods, endpoint_on))
+    Family::BOTH.into_iter().try_for_each(|family| set_slice(service, family, port, pods, endpoint_on))
 }
 
 fn set_slice(
     service: &Service,
-    slice: Slice,
+    family: Family,
     port: u16,
     pods: &[&Pod],
     endpoint_on: &dyn Fn(&str) -> Endpoint<'_>,
@@ -245,9 +235,9 @@ fn set_slice(
     let nodes: Vec<String> = pods.iter().map(|pod| format!("n{}", pod.node)).collect();
     let endpoints: Vec<_> = nodes.iter().map(|node| endpoint_on(node)).collect();
 
-    let (name, addresses, placeholder): (_, Vec<IpAddr>, IpAddr) = match slice {
-        Slice::Ipv4 => (IPV4_SLICE, pods.iter().map(|pod| pod.ipv4()).collect(), Ipv4Addr::UNSPECIFIED.into()),
-        Slice::Ipv6 => ("v6", pods.iter().map(|pod| pod.ipv6()).collect(), Ipv6Addr::UNSPECIFIED.into()),
+    let (name, addresses, placeholder): (_, Vec<IpAddr>, IpAddr) = match family {
+        Family::V4 => (IPV4_SLICE, pods.iter().map(|pod| pod.ipv4()).collect(), Ipv4Addr::UNSPECIFIED.into()),
+        Family::V6 => ("v6", pods.iter().map(|pod| pod.ipv6()).collect(), Ipv6Addr::UNSPECIFIED.into()),
     };
     service.set_backends(name, port, |index| address_at(&addresses, index, placeholder), &endpoints)
 }

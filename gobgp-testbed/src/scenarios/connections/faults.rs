@@ -12,9 +12,9 @@ use crate::cluster::Cluster;
 use crate::host::Host;
 use crate::lab::{CLIENT_HOST, Net};
 use crate::parts::kubeproxy::ProxyMode;
-use crate::parts::pods::{Slice, set_ready_endpoints, set_rollout_slice};
+use crate::parts::pods::{set_ready_endpoints, set_rollout_slice};
 use crate::parts::release::Release;
-use crate::parts::router::RouterKind;
+use crate::parts::router::{Family, RouterKind};
 use crate::parts::streams::{self, IdleStream};
 use crate::scenarios::TIMEOUT;
 use crate::scenarios::expect::{NetworkChange, hosts_with, start_multipath_router};
@@ -123,9 +123,9 @@ pub(super) fn late_slice(cluster: &mut Cluster) -> Result<()> {
 
     let pods = Vec::from_iter(&fixture.pods);
     let ipv6_vip = *fixture.vips.last().context("there is no address")?;
-    for (first_slice, previous, node) in [(Slice::Ipv4, 2, 3), (Slice::Ipv6, 3, 2)] {
-        set_rollout_slice(&fixture.service, first_slice, streams::PORT, &pods, &[node])?;
-        let change = format!("the change of the {first_slice:?} slice");
+    for (first_family, previous, node) in [(Family::V4, 2, 3), (Family::V6, 3, 2)] {
+        set_rollout_slice(&fixture.service, first_family, streams::PORT, &pods, &[node])?;
+        let change = format!("the change of the {first_family:?} slice");
         wait::holds("the connections", DELAY, || expect_alive(&change, &[&on_n1]))?;
         // The router's neighbor cache can hide a release from the connections.
         let owners = hosts_with(&fixture.nodes, ipv6_vip)?;
