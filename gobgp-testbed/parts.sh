@@ -19,7 +19,7 @@ ca-certificates /etc/ssl/certs/ca-certificates.crt
 gcc             cc
 libc6-dev       /usr/include/unistd.h
 "
-# Packages for the scenarios.
+# Packages for the gate.
 readonly PACKAGES="$BASICS
 etcd-server     etcd
 etcd-client     etcdctl
@@ -29,15 +29,12 @@ containernetworking-plugins /usr/lib/cni/bridge
 iptables        /usr/sbin/xtables-nft-multi
 ipset           ipset
 frr             /usr/lib/frr/bgpd
+gobgpd          /usr/bin/gobgpd
 openbgpd        /usr/sbin/bgpd
-exabgp          /usr/sbin/exabgp
-haproxy         /usr/sbin/haproxy
 iputils-ping    ping
 iputils-arping  arping
 tcpdump         tcpdump
-tshark          tshark
 prometheus      promtool
-chromium        chromium
 dnsmasq-base    dnsmasq
 kea-dhcp4-server kea-dhcp4
 kea-dhcp6-server kea-dhcp6
@@ -47,8 +44,14 @@ jq              jq
 openssl         openssl
 python3         /usr/bin/python3
 "
+readonly FULL_SUITE_PACKAGES="
+exabgp          /usr/sbin/exabgp
+haproxy         /usr/sbin/haproxy
+tshark          tshark
+chromium        chromium
+"
 # Services installed by these packages, which must not be started on the host.
-readonly SERVICES="docker-registry:docker-registry bird2:bird frr:frr openbgpd:openbgpd exabgp:exabgp etcd-server:etcd nftables:nftables keepalived:keepalived haproxy:haproxy prometheus:prometheus kea-dhcp4-server:kea-dhcp4-server kea-dhcp6-server:kea-dhcp6-server containerd:containerd containernetworking-plugins:cni-dhcp.socket containernetworking-plugins:cni-dhcp"
+readonly SERVICES="docker-registry:docker-registry bird2:bird frr:frr gobgpd:gobgpd openbgpd:openbgpd exabgp:exabgp etcd-server:etcd nftables:nftables keepalived:keepalived haproxy:haproxy prometheus:prometheus kea-dhcp4-server:kea-dhcp4-server kea-dhcp6-server:kea-dhcp6-server containerd:containerd containernetworking-plugins:cni-dhcp.socket containernetworking-plugins:cni-dhcp"
 # Needed only for benchmark comparisons.
 readonly RIVALS="
 keepalived      /usr/sbin/keepalived
@@ -141,7 +144,7 @@ disable_services() {
 
 # ---- cached builds -------------------------------------------------------------------------------------------------
 
-# select_kubernetes [--all]: chooses the Kubernetes, Helm and kustomize of the first tier, or of both.
+# select_kubernetes [--all]: chooses the Kubernetes, Helm and kustomize of the gate, or of the full suite.
 select_kubernetes() {
     [ -z "${KUBEBUILDER_ASSETS:-}" ] || [ -x "$KUBEBUILDER_ASSETS/kube-apiserver" ] ||
         die "$KUBEBUILDER_ASSETS/kube-apiserver is not executable; install it or unset KUBEBUILDER_ASSETS"
@@ -159,10 +162,21 @@ provide_kubernetes() {
     esac
 }
 
-# Programs that are missing or too old in Debian and conda-forge. One Go module lets them share compiled dependencies.
+# The gate has a directory of its own, so that it never finds a program that only the full suite builds.
+select_gate_programs() {
+    local stamp
+    export TESTBED_PROGRAMS=$TESTBED_CACHE/gate
+    mkdir -p "$TESTBED_PROGRAMS"
+    ln -sf /usr/bin/{etcd,gobgp,gobgpd} "$TESTBED_PROGRAMS"
+    stamp=$(go_stamp pause)
+    ! up_to_date "$TESTBED_PROGRAMS/pause" "$stamp" || return 0
+    quiet "building the pause container" go_build -ldflags '-s -w' -o "$TESTBED_PROGRAMS/" ./pause
+    mark_built "$TESTBED_PROGRAMS/pause" "$stamp"
+}
+
+# The pinned programs of the full suite. One Go module lets them share compiled dependencies.
 build_programs() {
     local stamp
-    fetch_metallb
     stamp=$(go_stamp contend etcd pause)
     ! up_to_date "$bin/kube-vip" "$stamp" || return 0
     quiet "building kube-vip, GoBGP and etcd (3 to 6 minutes on two cores)" go_build -ldflags '-s -w' -o "$bin/" \
@@ -211,26 +225,20 @@ go_build() {
     env "${GO_ENVIRONMENT[@]}" go build -C "$repo/gobgp-testbed/programs" -buildvcs=false "$@"
 }
 
-# MetalLB's CRDs and Helm chart.
-fetch_metallb() {
-    local directory
-    ! up_to_date "$bin/metallb-crds" "$METALLB" || return 0
-    directory=$(go mod download -json "$METALLB_MODULE@v$METALLB" | jq -er .Dir) || die "failed to download MetalLB $METALLB"
-    rm -rf "$bin"/metallb-{crds,chart}
-    cp -r --no-preserve=mode "$directory/config/crd/bases" "$bin/metallb-crds"
-    cp -r --no-preserve=mode "$directory/charts/metallb" "$bin/metallb-chart"
-    mark_built "$bin/metallb-crds" "$METALLB"
-}
-
-# MetalLB's programs. It pins its own dependencies, so it is not part of the shared Go module.
+# MetalLB's programs, with the CRDs and the chart that install them. It pins its own dependencies, so it is not part of
+# the shared Go module.
 build_metallb() {
-    local name
+    local name directory
     ! up_to_date "$bin/metallb-controller" "$METALLB" || return 0
     quiet "building MetalLB (2 to 5 minutes on two cores)" env "${GO_ENVIRONMENT[@]}" GOBIN="$bin" \
         go install -ldflags '-s -w' "$METALLB_MODULE"/{controller,speaker}"@v$METALLB"
     for name in controller speaker; do
         mv "$bin/$name" "$bin/metallb-$name"
     done
+    directory=$(go env GOMODCACHE)/$METALLB_MODULE@v$METALLB
+    rm -rf "$bin"/metallb-{crds,chart}
+    cp -r --no-preserve=mode "$directory/config/crd/bases" "$bin/metallb-crds"
+    cp -r --no-preserve=mode "$directory/charts/metallb" "$bin/metallb-chart"
     mark_built "$bin/metallb-controller" "$METALLB"
 }
 

@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# The tiers of tests and the static checks; see docs/CONTRIBUTING.md.
+# The gate, the full suite and the static checks; see docs/CONTRIBUTING.md.
 # Sourced by gobgp-testbed/run, which defines its helpers, $repo, $cargo, $target, $testbed, $bin, $logs and $everything.
 
 readonly SIMULATION_SEEDS=5000 CARGO_DENY=0.20.2
@@ -7,9 +7,6 @@ readonly LINTERS="
 python3         /usr/bin/python3
 shellcheck      shellcheck
 "
-# BGP, ARP, routing tables, the member election, Services, MetalLB's objects and the load balancer.
-readonly QUICK_SCENARIOS=(01-main-job 71-lan-both-families 72-table-bird 43-members-bgp 80-services-pool
-    82-metallb-mistakes 81-balancer)
 
 run_test() {
     local tier=() repeat=() names=()
@@ -28,6 +25,11 @@ run_test() {
                 repeat=(--repeat "$2")
                 shift
                 ;;
+            --area)
+                [[ ${2:-} =~ ^[A-Za-z] ]] || die "test: --area takes an area from \`gobgp-testbed/run list\`, got '${2:-}'"
+                names+=(--area "$2")
+                shift
+                ;;
             -*) die "test: unknown option '$1'" ;;
             *) names+=("$1") ;;
         esac
@@ -35,7 +37,8 @@ run_test() {
     done
 
     if [ ${#names[@]} -gt 0 ]; then
-        prepare_prerequisites "${tier[@]}"
+        check_prerequisites
+        select_kubernetes "${tier[@]}"
         build_testbed
         build_prerequisites "${tier[@]}" "${names[@]}"
         unlock
@@ -62,47 +65,59 @@ run_tests_before_scenarios() {
     unlock
     start_spare_job "lints" lint "$@"
     start_spare_job "simulation" simulate defects "0..$SIMULATION_SEEDS"
+    quiet "the demo" "$testbed" demo
 }
 
 # build_tier [--all]: builds the tests and every program that they run.
 build_tier() {
     select_kubernetes "$@"
     # The compilers have long phases on one core, so Go and Rust are built side by side.
-    start_job "building Go programs" build_go_programs "$@"
+    start_job "Go programs" build_go_programs "$@"
     build_testbed --bins --tests
     wait_for_jobs
     build_prerequisites "$@"
 }
 
 build_go_programs() {
-    build_programs
     provide_kubernetes
-    [ $# -eq 0 ] || build_metallb
+    if [ $# -eq 0 ]; then
+        select_gate_programs
+    else
+        build_programs
+        build_metallb
+    fi
 }
 
 run_quick_test() {
-    prepare_prerequisites
+    check_prerequisites
+    select_kubernetes
     check_formatting
     # This compiles the library and its tests side by side.
     quiet "building the unit tests" "$cargo" test --locked "${everything[@]}" --lib "${DEV_FEATURES[@]}" --no-run
     build_testbed
-    build_prerequisites "${QUICK_SCENARIOS[@]}"
+    build_prerequisites --quick
     unlock
 
     start_job "unit tests" run_unit_tests --lib
-    quiet "one scenario per mode" "$testbed" test "${QUICK_SCENARIOS[@]}"
+    quiet "one scenario per mode" "$testbed" test --quick
     tail -n 1 "$(log_file "one scenario per mode")"
     quiet "clippy" check_lints
     wait_for_jobs
     print_summary
 }
 
-# build_prerequisites [--all] [NAME..]: builds the programs that only some scenarios need, if these are among them.
+# build_prerequisites ARGUMENT..: provides the programs that `testbed test` runs with these arguments.
 build_prerequisites() {
     local prerequisites prerequisite
     prerequisites=$("$testbed" prerequisites "$@")
+    provide_kubernetes
+    grep -qx full-suite <<<"$prerequisites" || select_gate_programs
     for prerequisite in $prerequisites; do
         case $prerequisite in
+            full-suite)
+                install_packages "$FULL_SUITE_PACKAGES"
+                build_programs
+                ;;
             machine) build_machine ;;
             metallb) build_metallb ;;
             release-*) build_release "${prerequisite#release-}" ;;
@@ -130,7 +145,7 @@ run_lint() {
     quiet "exported Rust items" check_exports
     quiet "shellcheck" shellcheck --severity=warning --external-sources --check-sourced \
         gobgp-testbed/{run,debian/*,src/parts/*.sh} .ci/run docs/examples/*.sh
-    quiet "gofmt and go vet" check_go
+    quiet "gofmt and go vet" check_go "$@"
     # The fuzz targets are outside the workspace. Without --locked, this command updates their lock file.
     quiet "lock file of the fuzz targets" "$cargo" update --locked --workspace --manifest-path bgp-fixtures/fuzz/Cargo.toml
     if [ $# -gt 0 ]; then
@@ -153,11 +168,13 @@ check_lints() {
     "$cargo" clippy --locked "${everything[@]}" --all-targets -- -D warnings
 }
 
+# check_go [--all]: vetting a program compiles its dependencies, so the gate vets only the one that it builds.
 check_go() {
-    local unformatted
+    local unformatted programs=(./pause)
+    [ $# -eq 0 ] || programs+=(./etcd)
     unformatted=$(gofmt -l gobgp-testbed/programs/{etcd,pause})
     [ -z "$unformatted" ] || die "run gofmt -w on $unformatted"
-    env "${GO_ENVIRONMENT[@]}" go vet -C gobgp-testbed/programs ./etcd ./pause
+    env "${GO_ENVIRONMENT[@]}" go vet -C gobgp-testbed/programs "${programs[@]}"
 }
 
 check_dependencies() {

@@ -17,7 +17,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        # A change gets the first tier, a release both tiers, and the nightly run also the soak tests and the fuzzers.
+        # A change gets the gate, a release the full suite, and the nightly run also the soak tests and the fuzzers.
         command: >-
           ${{ fromJSON(
             (github.event_name == 'schedule' || github.event_name == 'workflow_dispatch')

@@ -16,13 +16,12 @@ Test vipcast against real routers and Kubernetes API servers in network namespac
 Usage: testbed COMMAND
 
 Tests:
-  test [--all] [--workers N] [--repeat N] [NAME...]
-                                Run the scenarios of the first tier, of both (--all), or those whose name contains a
-                                NAME, in parallel. Only set-up, timing and starved failures are retried, once.
+  test [--all | --quick] [--area NAME]... [--workers N] [--repeat N] [NAME...]
+                                Run the gate's scenarios, all (--all), one per mode (--quick), those of an area, or
+                                those whose name contains a NAME. The gate enforces no timing bound.
                                 --repeat runs each N times, without retries
-  prerequisites [--all] [NAME...]
-                                List the programs that gobgp-testbed/run builds only for these scenarios
-  list                          List the scenarios and their tiers
+  prerequisites [ARGUMENT...]   List what gobgp-testbed/run must build for `test` with these arguments
+  list                          List the scenarios with their tiers and areas
   interop [NAME...]             Test every router with every session type; a full run writes docs/interop.md
   soak MINUTES [--mode arp|bgp] [--seed N]
                                 Inject random faults, and check ownership and the cause of every move
@@ -55,6 +54,7 @@ Other commands:
 
 Environment:
   TESTBED_CACHE                 Cache directory (default: ~/.cache/vipcast-testbed)
+  TESTBED_PROGRAMS              Directory with GoBGP, etcd and other programs (default: those built in the cache)
   TESTBED_KUBERNETES            Directory with Kubernetes, helm and kustomize (default: those built in the cache)
   VIPCAST_BIN                   The vipcast binary to test (default: next to this program)
   KUBEBUILDER_ASSETS            Directory with kube-apiserver and, optionally, etcd";

@@ -78,7 +78,7 @@ pub(crate) enum Outcome {
     SetupFailed,
     /// Every assertion held, but a timing bound was missed.
     TimingFailed,
-    /// An assertion failed, but the machine had stalled for long enough to explain that.
+    /// An assertion or a set-up step failed, but the machine had stalled for long enough to explain that.
     Starved,
 }
 
@@ -101,15 +101,11 @@ impl Outcome {
 
     /// The outcome if the machine stalled during the scenario.
     pub(crate) const fn after_stall(self) -> Self {
-        if matches!(self, Self::Failed) { Self::Starved } else { self }
+        if matches!(self, Self::Failed | Self::SetupFailed) { Self::Starved } else { self }
     }
 
     pub(crate) const fn is_failure(self) -> bool {
         !matches!(self, Self::Passed | Self::Skipped)
-    }
-
-    pub(crate) const fn may_retry(self) -> bool {
-        matches!(self, Self::SetupFailed | Self::TimingFailed | Self::Starved)
     }
 }
 

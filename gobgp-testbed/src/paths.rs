@@ -51,12 +51,22 @@ fn cache_dir() -> Result<PathBuf> {
     Ok(home.join(".cache/vipcast-testbed"))
 }
 
-/// A program that `gobgp-testbed/run` has built: `$TESTBED_CACHE/bin/<name>`.
+/// A program that `gobgp-testbed/run` provides, from the directory in `TESTBED_PROGRAMS`. The default is that of the
+/// full suite.
 ///
 /// # Errors
 /// If it has not been built.
 pub fn cached(name: &str) -> Result<PathBuf> {
-    require_existing(cache_dir()?.join("bin").join(name), "use gobgp-testbed/run, which builds it")
+    let dir = match path_from_environment("TESTBED_PROGRAMS") {
+        Some(dir) => dir,
+        None => cache_dir()?.join("bin"),
+    };
+    require_existing(dir.join(name), "use gobgp-testbed/run, which builds it")
+}
+
+/// The earlier release of vipcast with this commit.
+pub(crate) fn release(commit: &str) -> Result<PathBuf> {
+    require_existing(cache_dir()?.join(format!("bin/vipcast-{commit}")), "use gobgp-testbed/run, which builds it")
 }
 
 /// A Kubernetes component, `helm` or `kustomize`, from the directory in `TESTBED_KUBERNETES`. The default is the one

@@ -1,4 +1,4 @@
-//! Drives gobgpd 4 with a TOML configuration, and parses the JSON output of `gobgp`.
+//! Drives gobgpd 3 or 4 with a TOML configuration, and parses the JSON output of `gobgp`.
 
 use std::fmt::Write;
 use std::net::IpAddr;

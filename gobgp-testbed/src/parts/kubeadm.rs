@@ -5,6 +5,7 @@
 //! image.
 
 mod checks;
+mod old_etcd;
 
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -96,7 +97,11 @@ impl Kubeadm {
             "apiVersion": "kubeproxy.config.k8s.io/v1alpha1", "kind": "KubeProxyConfiguration",
             "conntrack": {"maxPerCore": 0},
         });
-        node.write("kubeadm.yaml", &format!("---\n{cluster}\n---\n{proxy}"))?;
+        let mut config = format!("---\n{cluster}\n---\n{proxy}");
+        if old_etcd::is_in_use()? {
+            config += &format!("\n---\n{}", old_etcd::install_patch(node)?);
+        }
+        node.write("kubeadm.yaml", &config)?;
         node.run(&format!("kubeadm init --config kubeadm.yaml {PREFLIGHT}"))?;
         self.record_node_addresses()
     }

@@ -18,6 +18,8 @@ pub enum Release {
     Format3,
     /// The last release that binds the addresses of MetalLB's pools.
     Format4,
+    /// The last release whose routes carry the term, and which keeps connections by default.
+    Format5,
     /// The release that users run.
     Latest,
 }
@@ -30,7 +32,8 @@ impl Release {
             Self::Format2 => "baa83df",
             Self::Format3 => "79f0222",
             Self::Format4 => "3aa90bb",
-            Self::Latest => "17bd208",
+            Self::Format5 => "17bd208",
+            Self::Latest => "9af4179",
         }
     }
 
@@ -40,7 +43,7 @@ impl Release {
     /// If it has not been built. That skips the scenario only if the checkout lacks the commit, as a shallow clone does.
     pub fn program(self) -> Result<PathBuf> {
         let commit = self.commit();
-        let program = paths::cached(&format!("vipcast-{commit}"));
+        let program = paths::release(commit);
         if program.is_err() && !is_in_history(commit) {
             return skip(&format!("the release {commit} was not built, because this checkout lacks its commit"));
         }

@@ -114,7 +114,9 @@ fn parse_line(line: &str, prefix: &str) -> Result<Vec<Update>> {
 }
 
 fn parse_update(path: &Value) -> Result<Update> {
-    let peer = path.text_at("/peer-address");
+    // GoBGP 3 has the second name.
+    let peer = path.get("peer-address").or(path.get("neighbor-ip"));
+    let peer = peer.and_then(Value::as_str).unwrap_or_default();
     let peer = peer.parse().with_context(|| format!("no peer in {path}"))?;
     if path.is_true_at("/withdrawal") {
         return Ok(Update { peer, med: None });

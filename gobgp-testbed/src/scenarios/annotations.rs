@@ -14,7 +14,7 @@ use super::control::Control;
 use super::expect::{
     PREFIX6, SessionWatch, expect_not_logged, external, fence, peer_name, print_timing, timed, wait_paths,
 };
-use super::{Run, Scenario, TIMEOUT};
+use super::{Area, Run, Scenario, TIMEOUT, Tags};
 use crate::cluster::Cluster;
 use crate::events::{event, field};
 use crate::lab::{NODE_AS, Net, VIP, VIP6, node_address, node_address6, node_ipv4};
@@ -31,27 +31,32 @@ pub(super) const ANNOTATIONS: &[Scenario] = &[
         name: "53-annotations-awaited",
         description: "a missing Node or missing annotations appear in the log and status; SIGTERM ends the wait; the \
              election starts afterwards",
+        tags: Tags::full(Area::Providers),
         run: Run::Cluster(waits_for_annotations),
     },
     Scenario {
         name: "53-annotations-followed",
         description: "three indexed peers with passwords: a change restarts one session, an invalid change none, and a \
              removed peer is closed",
+        tags: Tags::gate(Area::Providers),
         run: Run::Cluster(follows_changes),
     },
     Scenario {
         name: "53-annotations-ipv6",
         description: "an IPv6 src-ip with a derived BGP Identifier; the Node is found by its hostname label",
+        tags: Tags::full(Area::Providers),
         run: Run::Cluster(ipv6),
     },
     Scenario {
         name: "53-annotations-multihop",
         description: "without a multihop key, as Equinix Metal writes them, the peer option reaches a router two hops away",
+        tags: Tags::gate(Area::Providers),
         run: Run::Cluster(multihop_option),
     },
     Scenario {
         name: "53-annotations-api-late",
         description: "the API server starts after vipcast",
+        tags: Tags::full(Area::Providers),
         run: Run::Cluster(api_late),
     },
 ];

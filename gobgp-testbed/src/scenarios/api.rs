@@ -23,7 +23,7 @@ pub(super) use quorum::quorum;
 pub(super) use slow::{slow, slow_from_the_start};
 
 use super::expect::wait_only_route;
-use super::{Run, Scenario, TIMEOUT};
+use super::{Area, Run, Scenario, TIMEOUT, Tags};
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::lab::{VIP, management_address, next_node, node_address, node_numbers};
@@ -42,26 +42,33 @@ pub(super) const RECOVERY: &[Scenario] = &[
         name: "06-api-restart-arp",
         description: "--arp: the only API server restarts; no lease or address moves, and no permission advice is \
              logged",
+        // One API server serves all nodes. With less than half a CPU, their requests keep it overloaded.
+        tags: Tags::full(Area::Api).one_per_cpu(),
         run: Run::Cluster(restart::restart_arp),
     },
     Scenario {
         name: "06-api-restart-bgp",
         description: "the same with --bgp",
+        // One API server serves all nodes. With less than half a CPU, their requests keep it overloaded.
+        tags: Tags::full(Area::Api).one_per_cpu(),
         run: Run::Cluster(restart::restart_bgp),
     },
     Scenario {
         name: "06-watch-power-loss",
         description: "the watched API server's host goes silent: a new Service is advertised within 5 s",
+        tags: Tags::full(Area::Api),
         run: Run::Cluster(watches::watch_power_loss),
     },
     Scenario {
         name: "06-watch-frozen",
         description: "the same if the API server is frozen and its kernel still answers",
+        tags: Tags::full(Area::Api),
         run: Run::Cluster(watches::watch_frozen),
     },
     Scenario {
         name: "06-watch-restored",
         description: "the same after an etcd restore, which also withdraws a Service that it undid",
+        tags: Tags::full(Area::Api),
         run: Run::Cluster(watches::watch_restored),
     },
 ];

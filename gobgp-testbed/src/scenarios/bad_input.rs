@@ -23,7 +23,7 @@ use super::conformance::{
     spec_with_peers, still_up,
 };
 use super::expect::print_timing;
-use super::{Run, Scenario};
+use super::{Area, Run, Scenario, Tags};
 use crate::clock;
 use crate::parts::scripted::wire::{self, KEEPALIVE, header, route_refresh};
 use crate::parts::scripted::{End, Event, Session, TIMEOUT};
@@ -34,31 +34,37 @@ pub(super) const BAD_INPUT: &[Scenario] = &[
     Scenario {
         name: "21-advisories-open",
         description: "known parser bugs of other speakers in headers, OPEN messages and capabilities",
+        tags: Tags::gate(Area::Bgp),
         run: Run::Site(opens),
     },
     Scenario {
         name: "21-advisories-update",
         description: "known parser bugs of other speakers in UPDATE and ROUTE-REFRESH messages",
+        tags: Tags::gate(Area::Bgp),
         run: Run::Site(updates),
     },
     Scenario {
         name: "21-cut-off",
         description: "a FIN at any offset of a message causes no reply and no failure",
+        tags: Tags::full(Area::Bgp),
         run: Run::Site(cut_off),
     },
     Scenario {
         name: "21-shortened",
         description: "a message truncated to any length gets the correct error",
+        tags: Tags::full(Area::Bgp),
         run: Run::Site(shortened),
     },
     Scenario {
         name: "21-byte-by-byte",
         description: "a session works when octets arrive singly; an incomplete message does not reset the hold timer",
+        tags: Tags::full(Area::Bgp),
         run: Run::Site(byte_by_byte),
     },
     Scenario {
         name: "21-churn",
         description: "10,000 connections with malformed data leak no memory or file descriptors",
+        tags: Tags::full(Area::Bgp),
         run: Run::Site(|site| churn(site, 10_000)),
     },
 ];

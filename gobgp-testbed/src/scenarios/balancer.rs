@@ -9,7 +9,7 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 
 use super::expect::print_timing;
-use super::{Run, Scenario, TIMEOUT};
+use super::{Area, Run, Scenario, TIMEOUT, Tags};
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::host::Host;
@@ -25,12 +25,14 @@ pub(super) const BALANCERS: &[Scenario] = &[
         name: "81-balancer",
         description: "--enableLoadBalancer on the API server port: a dead backend fails no request, and a frozen one \
              costs at most 3 s",
+        tags: Tags::quick(Area::Balancer),
         run: Run::Cluster(run),
     },
     Scenario {
         name: "81-balancer-streams",
         description: "--loadBalancers forwards data and closes unchanged, skips unresponsive backends, and fails \
              within 1 s if none is left",
+        tags: Tags::full(Area::Balancer).one_per_cpu(),
         run: Run::Site(streams::run),
     },
 ];

@@ -11,7 +11,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 
 use super::expect::{PREFIX6, print_timing};
-use super::{Run, Scenario, TIMEOUT};
+use super::{Area, Run, Scenario, TIMEOUT, Tags};
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::host::Host;
@@ -27,54 +27,65 @@ pub(super) const BINDING: &[Scenario] = &[
     Scenario {
         name: "60-interface-recreated",
         description: "the VIP is rebound and advertised after its interface is recreated; sessions stay up",
+        tags: Tags::full(Area::Addresses),
         run: Run::Site(interface_recreated),
     },
     Scenario {
         name: "60-interface-gone",
         description: "deleting the leader's VIP interface causes a failover, with no failback when it returns",
+        tags: Tags::full(Area::Addresses),
         run: Run::Cluster(interface_gone),
     },
     Scenario {
         name: "60-cannot-serve",
         description: "another node takes over if IPv6 is disabled, CAP_NET_ADMIN is missing or no session carries the \
              address family",
+        tags: Tags::full(Area::Addresses),
         run: Run::Cluster(cannot_serve),
     },
     Scenario {
         name: "60-rtnl-held",
         description: "another process holds the RTNL lock: the leader keeps serving, a shutdown still unbinds, and no \
              local route is lost",
+        // It blocks address changes in all network namespaces.
+        tags: Tags::full(Area::Addresses).causes_stalls(),
         run: Run::Cluster(rtnl::held),
     },
     Scenario {
         name: "60-flushed",
         description: "a VIP removed by another program is rebound immediately and stays advertised",
+        tags: Tags::full(Area::Addresses),
         run: Run::Site(sharing::flushed),
     },
     Scenario {
         name: "60-two-vipcasts",
         description: "two instances on one node leave each other's VIPs alone and clean up after a dead instance",
+        tags: Tags::full(Area::Addresses),
         run: Run::Site(sharing::two_vipcasts),
     },
     Scenario {
         name: "60-other-copy",
         description: "connections of another program that shares the address survive removal of the VIP",
+        tags: Tags::full(Area::Addresses),
         run: Run::Site(sharing::other_copy),
     },
     Scenario {
         name: "60-many",
         description: "10,000 VIPs under one lease are advertised without a session reset and withdrawn when the API is \
              unreachable",
+        tags: Tags::full(Area::Addresses).causes_stalls(),
         run: Run::Cluster(scale::many),
     },
     Scenario {
         name: "60-add-and-remove",
         description: "adding and removing 2,000 VIPs by reload affects neither sessions nor the existing route",
+        tags: Tags::full(Area::Addresses),
         run: Run::Site(scale::add_and_remove),
     },
     Scenario {
         name: "60-two-leases",
         description: "VIPs with separate leases have different leaders and hand over independently",
+        tags: Tags::full(Area::Addresses),
         run: Run::Cluster(sharing::two_leases),
     },
 ];

@@ -22,7 +22,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 
-use super::{Run, Scenario};
+use super::{Area, Run, Scenario, Tags};
 use crate::cluster::Cluster;
 use crate::lab::VIP;
 use crate::parts::apiserver::{self, ApiServer};
@@ -37,57 +37,68 @@ pub(super) const BOOTSTRAP: &[Scenario] = &[
         name: "56-before-the-api",
         description: "a static pod waits for its API server and a usable kubeconfig (missing, a directory, empty), \
              then advertises",
+        tags: Tags::full(Area::Install),
         run: Run::Cluster(startup::starts_before_api),
     },
     Scenario {
         name: "56-rights-come-late",
         description: "newer kubeadm: vipcast retries the denied lease until the role binding exists",
+        tags: Tags::full(Area::Install),
         run: Run::Cluster(rbac::granted_late),
     },
     Scenario {
         name: "56-rights-through-the-vip",
         description: "kubeadm 1.29 to 1.33 creates the role binding through the VIP, which is bound locally but not \
              advertised until then",
+        tags: Tags::full(Area::Install),
         run: Run::Cluster(rbac::granted_through_vip),
     },
     Scenario {
         name: "56-in-the-lan",
         description: "kubeadm bootstrap with --arp: the first node owns the VIP before a lease can be written, and \
              keeps it",
+        tags: Tags::full(Area::Install),
         run: Run::Cluster(rbac::arp_mode),
     },
     Scenario {
         name: "56-super-admin",
         description: "super-admin.conf is used until admin.conf may write leases",
+        tags: Tags::full(Area::Install),
         run: Run::Cluster(rbac::super_admin),
     },
     Scenario {
         name: "56-name-and-port",
         description: "a named control-plane endpoint on ports 8443 and 443; omitting --port logs a hint",
+        tags: Tags::full(Area::Install),
         run: Run::Cluster(custom_paths::name_and_port),
     },
     Scenario {
         name: "56-kubeadm",
         description: "docs/getting-started.md on three kubeadm nodes, two of which join with the static pod of \
              the Cluster API example, followed by power loss on the leader",
+        // `kubeadm join` does not retry every request that times out.
+        tags: Tags::full(Area::Install).exclusive(),
         run: Run::Site(machines::as_documented),
     },
     Scenario {
         name: "56-kubeadm-members",
         description: "docs/without-kubernetes.md on three nodes: member election, then kubeadm init and join through \
              the load balancer on port 8443",
+        tags: Tags::full(Area::Install).exclusive(),
         run: Run::Site(members::as_documented),
     },
     Scenario {
         name: "56-haproxy",
         description: "docs/without-kubernetes.md on three HAProxy hosts: the VIP leaves a host whose HAProxy dies, and \
              does not return with it",
+        tags: Tags::full(Area::Install),
         run: Run::Site(haproxy::as_documented),
     },
     Scenario {
         name: "56-kubeadm-static-members",
         description: "kube-vip's procedure in kubeadm's guide: static pods from the image's `sample manifest`, kubeadm \
              init through the node with startAsLeader, and a join that leaves the VIP there",
+        tags: Tags::full(Area::Install).exclusive(),
         run: Run::Site(static_members::as_documented),
     },
     Scenario {
@@ -95,28 +106,33 @@ pub(super) const BOOTSTRAP: &[Scenario] = &[
         description: "the README's commands on a kubeadm cluster with a worker, kube-proxy, CNI and a default-deny \
              firewall: both VIPs answer by ARP and by BGP, no Node address changes, and vipcast logs no warning; the \
              guides then move to Helm, upgrade and uninstall",
+        tags: Tags::gate(Area::Install).exclusive(),
         run: Run::Site(ordinary::run),
     },
     Scenario {
         name: "56-packages",
         description: "the guides install, upgrade and uninstall the chart, the kustomize base and the Services \
              DaemonSet on a kubeadm cluster",
+        tags: Tags::full(Area::Install).exclusive(),
         run: Run::Site(packages::run),
     },
     Scenario {
         name: "56-script",
         description: "kube-vip's `docker run | tee` with a BGP password and the VERSION-kube-vip image, with and without \
              a terminal, followed by kubeadm init",
+        tags: Tags::full(Area::Install).exclusive(),
         run: Run::Site(script::with_bgp_password),
     },
     Scenario {
         name: "56-join",
         description: "an added node stays passive until it joins, then becomes a candidate",
+        tags: Tags::full(Area::Install),
         run: Run::Cluster(startup::join),
     },
     Scenario {
         name: "56-k3s-rke2",
         description: "the k3s and RKE2 kubeconfigs are found at their default paths",
+        tags: Tags::full(Area::Install),
         run: Run::Cluster(custom_paths::k3s_and_rke2),
     },
 ];

@@ -5,7 +5,7 @@ use serde_json::Value;
 
 use super::control::Control;
 use super::expect::{SessionWatch, peer_name, wait_equal};
-use super::{BGP_PORT, Run, Scenario, TIMEOUT};
+use super::{Area, BGP_PORT, Run, Scenario, TIMEOUT, Tags};
 use crate::events::event;
 use crate::json::Lookup as _;
 use crate::lab::Net;
@@ -18,6 +18,7 @@ pub(super) const CAPABILITIES: &[Scenario] = &[Scenario {
     name: "25-without-capabilities",
     description: "without NET_RAW and NET_BIND_SERVICE, unnumbered and passive peers report the cause and other peers \
          work",
+    tags: Tags::full(Area::Bgp),
     run: Run::Site(without_capabilities),
 }];
 

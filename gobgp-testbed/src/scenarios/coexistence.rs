@@ -9,7 +9,7 @@ mod shared_lease;
 use anyhow::{Result, ensure};
 
 use super::preflight::inspect;
-use super::{Run, Scenario, TIMEOUT};
+use super::{Area, Run, Scenario, TIMEOUT, Tags};
 use crate::lab::{self, node_address, node_numbers};
 use crate::parts::router::{RouterConfig, RouterKind};
 use crate::site::{PREFIX, Site};
@@ -19,45 +19,53 @@ pub(super) const COEXISTENCE: &[Scenario] = &[
         name: "03-node-address-first",
         description: "the node's IPv4 address stays first after an upgrade and after it is re-added; the VIP is never \
              a source",
+        tags: Tags::full(Area::Addresses),
         run: Run::Site(address_order::ipv4_order),
     },
     Scenario {
         name: "03-node-address-first-ipv6",
         description: "on an IPv6-only node the VIP is bound on lo, and a neighbor still resolves it",
+        tags: Tags::full(Area::Addresses),
         run: Run::Site(address_order::ipv6_order),
     },
     Scenario {
         name: "03-interface-altname",
         description: "short and long altnames work as --interface and as the BGP source interface",
+        tags: Tags::full(Area::Addresses),
         run: Run::Site(altnames),
     },
     Scenario {
         name: "07-local-daemon",
         description: "docs/routers.md: a BIRD on the node receives both VIPs over 127.0.0.1 or ::1 and passes them to \
              the router",
+        tags: Tags::full(Area::Bgp),
         run: Run::Site(local_daemon::over_loopback),
     },
     Scenario {
         name: "07-shared-peer-list",
         description: "peers that never come up leave the VIP up; a lost session does not, and returns promptly with \
              its router",
+        tags: Tags::full(Area::Bgp),
         run: Run::Site(racks::shared_peer_list),
     },
     Scenario {
         name: "07-beside-cni",
         description: "vipcast and `check` leave a CNI's sessions with FRR and BIRD alone, whichever starts first, and \
              name the remedy",
+        tags: Tags::full(Area::Bgp),
         run: Run::Site(other_speaker::beside_a_cni),
     },
     Scenario {
         name: "07-beside-predecessor",
         description: "a second vipcast leaves the first one's sessions alone, and connects as soon as that has gone",
+        tags: Tags::full(Area::Bgp),
         run: Run::Site(other_speaker::beside_a_predecessor),
     },
     Scenario {
         name: "08-shared-lease",
         description: "IPv4 and IPv6 pods share a lease and hand over together; a second host with the same node name \
              stays passive",
+        tags: Tags::full(Area::Election),
         run: Run::Cluster(shared_lease::run),
     },
 ];

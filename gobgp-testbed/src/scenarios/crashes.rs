@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 
 use super::expect::print_timing;
-use super::{Run, Scenario, TIMEOUT};
+use super::{Area, Run, Scenario, TIMEOUT, Tags};
 use crate::clock;
 use crate::cluster::Cluster;
 use crate::lab::node_address;
@@ -23,11 +23,13 @@ pub(super) const CRASHES: &[Scenario] = &[
         name: "43-resume",
         description: "without heartbeats, a killed and restarted leader resumes immediately; after a second crash it \
              waits like any candidate",
+        tags: Tags::full(Area::Election),
         run: Run::Cluster(resume_once),
     },
     Scenario {
         name: "43-crash-loop",
         description: "ten leader crashes within a minute move the VIP at most once",
+        tags: Tags::full(Area::Election),
         run: Run::Cluster(crash_loop),
     },
 ];

@@ -8,7 +8,7 @@ use anyhow::{Result, ensure};
 
 use super::bfd::SINGLE_HOP_PORT;
 use super::expect::{PREFIX6, SessionWatch, external, wait_paths};
-use super::{BGP_PORT, Run, Scenario, TIMEOUT};
+use super::{Area, BGP_PORT, Run, Scenario, TIMEOUT, Tags};
 use crate::host::capture;
 use crate::lab::{Net, VIP, VIP6, node_address, node_address6};
 use crate::parts::bfd::Bfd;
@@ -22,11 +22,13 @@ pub(super) const DECODERS: &[Scenario] = &[
         name: "24-exabgp",
         description: "ExaBGP receives advertisements and withdrawals over IPv4 and IPv6 with TCP-MD5, but not with a \
              wrong password",
+        tags: Tags::full(Area::Bgp),
         run: Run::Site(exabgp),
     },
     Scenario {
         name: "24-wireshark",
         description: "Wireshark decodes a complete session with BFD, from OPEN to Cease, as expected",
+        tags: Tags::full(Area::Bgp),
         run: Run::Site(wireshark),
     },
 ];

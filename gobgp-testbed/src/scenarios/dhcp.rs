@@ -8,7 +8,7 @@ use std::net::IpAddr;
 use anyhow::{Context, Result, bail, ensure};
 
 use super::expect::{host_prefix, start_multipath_router};
-use super::{Run, Scenario, TIMEOUT};
+use super::{Area, Run, Scenario, TIMEOUT, Tags};
 use crate::host::Host;
 use crate::lab::{Net, node_address, node_address6, node_numbers};
 use crate::nodes::Nodes;
@@ -24,18 +24,21 @@ pub(super) const DHCP: &[Scenario] = &[
         name: "62-dhcp",
         description: "--ddns with dnsmasq and Kea, IPv4 and IPv6: nodes share one DHCP lease across an address change, \
              a simultaneous start and a failover",
+        tags: Tags::full(Area::Providers),
         run: Run::Site(ddns),
     },
     Scenario {
         name: "62-dhcp-conflict",
         description: "occupied IPv4 and IPv6 addresses are declined, the VIP's owner is not a conflict, and renewals \
              restore the leases on a restarted non-authoritative Kea",
+        tags: Tags::full(Area::Providers),
         run: Run::Site(conflict::run),
     },
     Scenario {
         name: "62-dhcp-service",
         description: "a Service requesting 0.0.0.0 gets one DHCP lease, which survives failover and is released on \
              deletion",
+        tags: Tags::gate(Area::Providers),
         run: Run::Cluster(service::run),
     },
 ];

@@ -7,7 +7,7 @@ use anyhow::{Context, Result, ensure};
 
 use super::dhcp::on_data_network;
 use super::expect::{PREFIX6, hosts_with, neighbor_host, print_timing};
-use super::{Run, Scenario, TIMEOUT};
+use super::{Area, Run, Scenario, TIMEOUT, Tags};
 use crate::events::event;
 use crate::host::Host;
 use crate::lab::{Net, VIP, VIP6, node_address, node_address6};
@@ -20,6 +20,7 @@ pub(super) const NAMES: Scenario = Scenario {
     name: "61-names",
     description: "IPv4 and IPv6 VIPs by DNS name, with BGP and ARP: a new address is advertised before the old one is \
          withdrawn",
+    tags: Tags::full(Area::Providers),
     run: Run::Site(run),
 };
 

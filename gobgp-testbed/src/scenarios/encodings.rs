@@ -13,7 +13,7 @@ use super::conformance::update::AS4_PATH;
 use super::conformance::{AS, SPEAKER_HOST, open_with};
 use super::decoders::{decode, expect_well_formed};
 use super::unnumbered::link_local;
-use super::{BGP_PORT, Run, Scenario, TIMEOUT};
+use super::{Area, BGP_PORT, Run, Scenario, TIMEOUT, Tags};
 use crate::host::Host;
 use crate::lab::{FAR_HOST, Net, VIP6, node_address, node_address6};
 use crate::parts::bfd::Bfd;
@@ -27,6 +27,7 @@ use crate::wait;
 pub(super) const ENCODINGS: Scenario = Scenario {
     name: "24-wireshark-forms",
     description: "Wireshark accepts the less common encodings (AS_TRANS, link-local next hops, full lists)",
+    tags: Tags::full(Area::Bgp),
     run: Run::Site(run),
 };
 

@@ -15,7 +15,7 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 
 use super::expect::print_timing;
-use super::{Run, Scenario, TIMEOUT};
+use super::{Area, Run, Scenario, TIMEOUT, Tags};
 use crate::fabric::{Fabric, PathRank};
 use crate::lab::{Cut, Net, node_address};
 use crate::parts::router::RouterKind;
@@ -27,45 +27,53 @@ pub(super) const FABRIC: &[Scenario] = &[
     Scenario {
         name: "45-fabric-bird",
         description: "leaf-spine: a lower MED does not displace a dead node's route, but an AS path shorter by 3 does",
+        tags: Tags::full(Area::Fencing),
         run: Run::Site(|site| compare_paths(site, RouterKind::Bird)),
     },
     Scenario {
         name: "45-fabric-frr",
         description: "as above, with FRR",
+        tags: Tags::full(Area::Fencing),
         run: Run::Site(|site| compare_paths(site, RouterKind::Frr)),
     },
     Scenario {
         name: "45-reach",
         description: "best-path selection between a dead leader (vipcast or kube-vip) and its successor, over iBGP and \
              eBGP with ECMP",
+        tags: Tags::full(Area::Fencing),
         run: Run::Site(reach::run),
     },
     Scenario {
         name: "45-path-fence-bird",
         description: "two leaders are partitioned within one hold time: the fabric converges each time, and the long AS \
              path returns with them",
+        tags: Tags::full(Area::Fencing),
         run: Run::Cluster(|cluster| holders::successive_takeovers(cluster, RouterKind::Bird)),
     },
     Scenario {
         name: "45-path-fence-frr",
         description: "as above, with FRR",
+        tags: Tags::gate(Area::Fencing),
         run: Run::Cluster(|cluster| holders::successive_takeovers(cluster, RouterKind::Frr)),
     },
     Scenario {
         name: "45-margin-restored",
         description: "the short AS path outlasts the hold time after a crash; a restart or a handover restores the long \
              one, first on the wire and then in the Lease",
+        tags: Tags::full(Area::Fencing),
         run: Run::Cluster(holders::margin_restored),
     },
     Scenario {
         name: "45-other-as",
         description: "with nodes in different ASes, a router leaves the dead node's route only by ORIGIN or AS path",
+        tags: Tags::full(Area::Fencing),
         run: Run::Cluster(other_as::run),
     },
     Scenario {
         name: "45-other-announcers",
         description: "a backup with MED 1000, a prepend or LOCAL_PREF 90 gets no clients; with --bgpFence none, a leader's route \
              equals that of an announcer without a MED",
+        tags: Tags::full(Area::Fencing),
         run: Run::Cluster(other_announcers::run),
     },
 ];

@@ -13,7 +13,7 @@ use serde_json::json;
 use self::errors::config_errors;
 use self::kube_vip::kube_vip_formats;
 use super::expect::{expect_not_logged, external, start_md5_router, wait_equal, wait_paths};
-use super::{Run, Scenario, TIMEOUT};
+use super::{Area, Run, Scenario, TIMEOUT, Tags};
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::host::Host;
@@ -28,23 +28,27 @@ pub(super) const ALL: &[Scenario] = &[
         name: "51-files-of-kube-vip",
         description: "unmodified files from three kube-vip versions (two for `start -c`) establish MD5 sessions with \
              two routers",
+        tags: Tags::full(Area::Config),
         run: Run::Site(kube_vip_formats),
     },
     Scenario {
         name: "51-files-native",
         description: "one file for three nodes, with a per-node VIP and community, and passwords containing commas and \
              colons",
+        tags: Tags::gate(Area::Config),
         run: Run::Site(native_format),
     },
     Scenario {
         name: "51-files-by-rack",
         description: "one file selects router and AS by rack label; an unlabelled node waits",
+        tags: Tags::full(Area::Config),
         run: Run::Cluster(by_rack),
     },
     Scenario {
         name: "51-files-errors",
         description: "all errors in a file are reported together with line, column and key; no password is printed and \
              nothing starts",
+        tags: Tags::full(Area::Config),
         run: Run::Site(config_errors),
     },
 ];

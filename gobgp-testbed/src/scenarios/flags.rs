@@ -9,7 +9,7 @@ use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
 use super::expect::{LO, VIP_ADDRESS, external};
-use super::{Run, Scenario, TIMEOUT};
+use super::{Area, Run, Scenario, TIMEOUT, Tags};
 use crate::host::Host;
 use crate::json::Lookup as _;
 use crate::lab::node_address;
@@ -23,16 +23,19 @@ pub(super) const FLAGS: &[Scenario] = &[
     Scenario {
         name: "50-old-start",
         description: "`/kube-vip /kube-vip start` with a 0.3 manifest's environment advertises without warnings",
+        tags: Tags::full(Area::Config),
         run: Run::Site(old_start),
     },
     Scenario {
         name: "50-same-settings",
         description: "kube-vip and vipcast both serve the VIP with the same unusual or unused settings",
+        tags: Tags::full(Area::Config),
         run: Run::Cluster(differential::same_settings),
     },
     Scenario {
         name: "50-healthz",
         description: "health_check_port: /healthz responds unless the process is frozen, and does not block shutdown",
+        tags: Tags::full(Area::Config),
         run: Run::Site(healthz),
     },
 ];

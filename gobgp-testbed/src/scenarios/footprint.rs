@@ -13,19 +13,21 @@ mod node_state;
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
 
-use super::{Run, Scenario};
+use super::{Area, Run, Scenario, Tags};
 
 pub(super) const FOOTPRINT: &[Scenario] = &[
     Scenario {
         name: "58-footprint-kube-vip",
         description: "with BGP and with ARP, routers and nodes see only the differences from kube-vip that its \
              migration guide lists",
+        tags: Tags::full(Area::Upgrade),
         run: Run::Cluster(kube_vip::compare),
     },
     Scenario {
         name: "58-footprint-metallb",
         description: "with BGP and with L2, routers and nodes see only the differences from MetalLB that its \
              migration guide lists",
+        tags: Tags::full(Area::Upgrade).needs_metallb(),
         run: Run::Cluster(metallb::compare),
     },
 ];

@@ -10,7 +10,7 @@ use rustix::process::Signal;
 use super::expect::{LO, VIP_ADDRESS};
 use super::offset::Tolerance;
 use super::pair::{Pair, Takeover};
-use super::{Run, Scenario, TIMEOUT};
+use super::{Area, Run, Scenario, TIMEOUT, Tags};
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::lab::node_address;
@@ -23,21 +23,25 @@ pub(super) const FROZEN: &[Scenario] = &[
         name: "05-frozen",
         description: "SIGSTOP for longer than the lease but within the hold time: no traffic returns to the resumed \
              node",
+        tags: Tags::gate(Area::Election),
         run: Run::Cluster(within_the_hold_time),
     },
     Scenario {
         name: "05-frozen-long",
         description: "SIGSTOP for longer than the lease and the hold time: no traffic returns to the resumed node",
+        tags: Tags::full(Area::Election),
         run: Run::Cluster(beyond_the_hold_time),
     },
     Scenario {
         name: "05-hung",
         description: "the runtime hangs: the watchdog removes the route at the renew deadline and the VIP fails over",
+        tags: Tags::gate(Area::Election),
         run: Run::Cluster(hung),
     },
     Scenario {
         name: "05-systemd",
         description: "systemd receives ready, watchdog and stopping notifications, and none from a hung runtime",
+        tags: Tags::full(Area::Election),
         run: Run::Site(systemd::supervised),
     },
 ];

@@ -8,7 +8,7 @@ use anyhow::{Context, Result, ensure};
 
 use super::control::Control;
 use super::expect::{DEBUG_LEVEL, LO, MAIN_SLICE, NetworkChange, dual_stack, peer_name, wait_first_reply};
-use super::{Run, Scenario, TIMEOUT, services};
+use super::{Area, Run, Scenario, TIMEOUT, Tags, services};
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::host::Host;
@@ -26,6 +26,7 @@ pub(super) const GRACEFUL_RESTART: Scenario = Scenario {
     name: "80-services-graceful-restart",
     description: "--bgpGracefulRestart: BIRD and FRR lose no packet while vipcast is stopped or killed, and remove \
          routes after End-of-RIB, a drain or the restart time",
+    tags: Tags::full(Area::Bgp).one_per_cpu(),
     run: Run::Cluster(graceful_restart),
 };
 

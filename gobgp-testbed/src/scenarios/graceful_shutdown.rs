@@ -8,7 +8,7 @@ use std::rc::Rc;
 use anyhow::{Result, ensure};
 
 use super::expect::{Peering, wait_paths};
-use super::{Run, Scenario, TIMEOUT};
+use super::{Area, Run, Scenario, TIMEOUT, Tags};
 use crate::lab::node_address;
 use crate::parts::router::{BgpPath, Neighbor, Router, RouterConfig, RouterKind};
 use crate::parts::vipcast::VipcastSpec;
@@ -20,22 +20,26 @@ pub(super) const SHUTDOWN: &[Scenario] = &[
     Scenario {
         name: "38-shutdown-messages",
         description: "vipcast logs the peer description, and each router logs a shutdown message of up to 255 octets",
+        tags: Tags::full(Area::Bgp),
         run: Run::Site(messages::run),
     },
     Scenario {
         name: "38-drain-ebgp",
         description: "GRACEFUL_SHUTDOWN moves traffic to the other node before the route is withdrawn",
+        tags: Tags::full(Area::Bgp).one_per_cpu(),
         run: Run::Site(drain::ebgp),
     },
     Scenario {
         name: "38-drain-ibgp",
         description: "graceful shutdown over iBGP, with LOCAL_PREF 0",
+        tags: Tags::full(Area::Bgp).one_per_cpu(),
         run: Run::Site(drain::ibgp),
     },
     Scenario {
         name: "38-drain-lease",
         description: "graceful shutdown with a lease: a follower exits immediately; the leader keeps renewing and \
              drains until the renew deadline at most",
+        tags: Tags::full(Area::Bgp),
         run: Run::Cluster(drain::with_lease),
     },
 ];

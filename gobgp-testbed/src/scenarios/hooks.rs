@@ -9,7 +9,7 @@ use serde_json::json;
 
 use super::control::{BOOT, Control};
 use super::expect::{DEBUG_LEVEL, STATUS_PORT, neighbor_host, print_timing};
-use super::{Run, Scenario, TIMEOUT};
+use super::{Area, Run, Scenario, TIMEOUT, Tags};
 use crate::events::event;
 use crate::host::Host;
 use crate::http_status::SERVICE_UNAVAILABLE;
@@ -27,6 +27,8 @@ pub(super) const HOOKS: Scenario = Scenario {
     name: "75-hooks",
     description: "an HTTPS hook is retried until it assigns a floating IP, and no output has its token; a hanging \
          command times out, delays no handover and is killed on loss; the lease timer respects priorities",
+    // In ARP mode, a renewal of the member election has a margin of only 0.2 s.
+    tags: Tags::gate(Area::Providers).one_per_cpu(),
     run: Run::Site(run),
 };
 

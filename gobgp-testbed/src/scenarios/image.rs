@@ -5,7 +5,7 @@ use std::fs;
 use anyhow::{Result, ensure};
 use serde_json::{Value, json};
 
-use super::{Run, Scenario, TIMEOUT};
+use super::{Area, Run, Scenario, TIMEOUT, Tags};
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::lab::{VIP, management_address, node_address};
@@ -22,17 +22,20 @@ pub(super) const IMAGE: &[Scenario] = &[
     Scenario {
         name: "59-image-lifecycle",
         description: "empty root, insecure kubeconfig, HTTP check: vipcast leads, hands over and exits cleanly",
+        tags: Tags::full(Area::Install),
         run: Run::Cluster(lifecycle),
     },
     Scenario {
         name: "59-image-https",
         description: "empty root, HTTPS check without a CA: public CAs are trusted and the cluster CA is not",
+        tags: Tags::full(Area::Install),
         run: Run::Cluster(https),
     },
     Scenario {
         name: "59-image-name",
         description: "a health check whose host name resolves to the VIP is reported and never sent, even by the \
              leader",
+        tags: Tags::full(Area::Install),
         run: Run::Cluster(name_resolves_to_vip),
     },
 ];

@@ -10,7 +10,7 @@ use anyhow::{Result, ensure};
 use super::conformance::errors::{COLLISION, REJECTED};
 use super::expect::{SessionWatch, expect_not_logged, print_timing, wait_equal};
 use super::md5_diagnosis::{Counters, counters};
-use super::{Run, Scenario, TIMEOUT};
+use super::{Area, Run, Scenario, TIMEOUT, Tags};
 use crate::lab::{Net, node_address};
 use crate::parts::router::{BGP_PORT, Neighbor, Router, RouterConfig, RouterKind};
 use crate::parts::scripted::{End, Event, Session};
@@ -24,21 +24,25 @@ pub(super) const INCOMING: &[Scenario] = &[
     Scenario {
         name: "25-passive",
         description: "passive sessions with four routers; unknown peers and duplicate connections are refused",
+        tags: Tags::full(Area::Bgp),
         run: Run::Site(passive),
     },
     Scenario {
         name: "25-passive-md5",
         description: "passive sessions with TCP-MD5: only the correct password connects",
+        tags: Tags::gate(Area::Bgp),
         run: Run::Site(passwords),
     },
     Scenario {
         name: "25-other-ports",
         description: "two passive and two active sessions on non-default ports",
+        tags: Tags::full(Area::Bgp),
         run: Run::Site(other_ports),
     },
     Scenario {
         name: "26-collision",
         description: "ten connection collisions with BIRD and FRR each leave the one session that RFC 4271 requires",
+        tags: Tags::full(Area::Bgp),
         run: Run::Site(collision::run),
     },
 ];

@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 
 use super::expect::{DEBUG_LEVEL, print_timing};
-use super::{Run, Scenario, TIMEOUT};
+use super::{Area, Run, Scenario, TIMEOUT, Tags};
 use crate::cluster::Cluster;
 use crate::lan::{self, Failure, Impact, Lan, Speaker};
 use crate::outcome::timing;
@@ -19,46 +19,55 @@ pub(super) const LAN: &[Scenario] = &[
         name: "70-lan-stopped",
         description: "SIGTERM on the leader loses no ping at 500 per second, on the LAN or behind a router; no traffic \
              returns",
+        tags: Tags::full(Area::Arp).exclusive(),
         run: Run::Cluster(|cluster| run(cluster, Failure::Stopped, MAX_SHUTDOWN_OUTAGE)),
     },
     Scenario {
         name: "70-lan-killed",
         description: "SIGKILL on the leader: the address expires in its kernel before another node binds it",
+        tags: Tags::gate(Area::Arp).one_per_cpu(),
         run: Run::Cluster(|cluster| run(cluster, Failure::Killed, MAX_OUTAGE)),
     },
     Scenario {
         name: "70-lan-frozen",
         description: "the leader is frozen for 12 s: the address expires and the resumed process does not reclaim it",
+        tags: Tags::gate(Area::Arp).one_per_cpu(),
         run: Run::Cluster(|cluster| run(cluster, Failure::Frozen, MAX_OUTAGE)),
     },
     Scenario {
         name: "70-lan-resumed",
         description: "the leader keeps serving the VIP through a 2 s freeze and an immediate restart after SIGKILL",
+        tags: Tags::full(Area::Arp).one_per_cpu(),
         run: Run::Cluster(resumed),
     },
     Scenario {
         name: "70-lan-api-lost",
         description: "a leader partitioned from the API releases the VIP before another node takes over",
+        tags: Tags::full(Area::Arp).one_per_cpu(),
         run: Run::Cluster(|cluster| run(cluster, Failure::ApiLost, MAX_OUTAGE)),
     },
     Scenario {
         name: "70-lan-no-carrier",
         description: "carrier loss on the leader with the API reachable: another node takes over immediately",
+        tags: Tags::full(Area::Arp).one_per_cpu(),
         run: Run::Cluster(|cluster| run(cluster, Failure::NoCarrier, MAX_OUTAGE)),
     },
     Scenario {
         name: "70-lan-server-dead",
         description: "the leader's API server hangs: another node takes over and no ping is lost",
+        tags: Tags::full(Area::Arp).one_per_cpu(),
         run: Run::Cluster(|cluster| run(cluster, Failure::ServerDead, MAX_OUTAGE)),
     },
     Scenario {
         name: "70-lan-server-killed",
         description: "the leader's API server is killed: another node takes over and no ping is lost",
+        tags: Tags::full(Area::Arp).one_per_cpu(),
         run: Run::Cluster(|cluster| run(cluster, Failure::ServerKilled, MAX_OUTAGE)),
     },
     Scenario {
         name: "70-lan-power-loss",
         description: "the leader's node fails: a successor takes over before the lease expires",
+        tags: Tags::full(Area::Arp).one_per_cpu(),
         run: Run::Cluster(|cluster| run(cluster, Failure::PowerLoss, MAX_POWER_LOSS_OUTAGE)),
     },
 ];

@@ -9,7 +9,7 @@ use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
 use super::control::Control;
-use super::{Run, Scenario, TIMEOUT};
+use super::{Area, Run, Scenario, TIMEOUT, Tags};
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::json::Lookup as _;
@@ -29,11 +29,13 @@ pub(super) const LAST_RESORT: &[Scenario] = &[
         name: "60-cluster-of-one",
         description: "a single control-plane node using the API's Service keeps the VIP while /readyz fails but writes \
              succeed",
+        tags: Tags::full(Area::Election),
         run: Run::Cluster(cluster_of_one),
     },
     Scenario {
         name: "60-all-drained",
         description: "all nodes start drained: one still serves the VIP and hands over to the first undrained node",
+        tags: Tags::full(Area::Election),
         run: Run::Cluster(all_drained),
     },
 ];

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
-use super::{Run, Scenario};
+use super::{Area, Run, Scenario, Tags};
 use crate::cluster::Cluster;
 use crate::host::Host;
 use crate::lab::management_address;
@@ -26,39 +26,46 @@ pub(super) const MANIFESTS: &[Scenario] = &[
         name: "55-posted",
         description: "all golden manifests pass a strict server-side dry run, also over the DaemonSets of two kube-vip \
              versions",
+        tags: Tags::gate(Area::Install),
         run: Run::Cluster(validation::validate),
     },
     Scenario {
         name: "55-packages",
         description: "the kustomize base and Helm chart agree and pass a strict server-side dry run; the chart follows \
              its values and can be a subchart",
+        tags: Tags::full(Area::Install),
         run: Run::Cluster(validation::packages),
     },
     Scenario {
         name: "55-printed",
         description: "the generated static pod runs with its capabilities, probes and documented secret files",
+        tags: Tags::gate(Area::Install),
         run: Run::Cluster(generated::bgp_mode),
     },
     Scenario {
         name: "55-arp",
         description: "kube-vip's documented --arp command generates a pod that serves the VIP with only its listed \
              capabilities",
+        tags: Tags::gate(Area::Install),
         run: Run::Cluster(generated::arp_mode),
     },
     Scenario {
         name: "55-eras",
         description: "kube-vip and kubespray manifests start, advertise and exit cleanly with only the image changed",
+        tags: Tags::full(Area::Upgrade),
         run: Run::Cluster(past_versions::past_versions),
     },
     Scenario {
         name: "55-rights",
         description: "the permissions from `manifest rbac` are sufficient, and removing any one is reported",
+        tags: Tags::full(Area::Install),
         run: Run::Cluster(rbac::permissions),
     },
     Scenario {
         name: "55-gateway",
         description: "with the generated permissions and older CRDs, endpoints without a node are reported, an annotation \
              announces them, and no status write is repeated",
+        tags: Tags::full(Area::Metallb).needs_metallb(),
         run: Run::Cluster(gateway::run),
     },
 ];

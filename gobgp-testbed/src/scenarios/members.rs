@@ -14,7 +14,7 @@ use anyhow::{Context, Result, ensure};
 
 use super::control::Control;
 use super::expect::hosts_with;
-use super::{Run, Scenario, TIMEOUT};
+use super::{Area, Run, Scenario, TIMEOUT, Tags};
 use crate::host::Host;
 use crate::lab::Net;
 use crate::lan::vip;
@@ -27,29 +27,34 @@ pub(super) const MEMBERS: &[Scenario] = &[
         name: "43-members",
         description: "member election with load balancers: the preferred node leads; no dual ownership after stop, \
              kill, partition or quorum loss",
+        tags: Tags::full(Area::Stores).one_per_cpu(),
         run: Run::Site(faults::three_members),
     },
     Scenario {
         name: "43-members-manifest",
         description: "member election from `sample config`, `sample manifest` and `manifest pod`: the preferred node \
              leads and fails over",
+        tags: Tags::full(Area::Stores).one_per_cpu(),
         run: Run::Site(generated::generated_manifests),
     },
     Scenario {
         name: "43-members-alone",
         description: "the member with startAsLeader serves alone once the other hosts refuse and the VIP is free, and \
              keeps its connections while the others join",
+        tags: Tags::full(Area::Stores).one_per_cpu(),
         run: Run::Site(first_member::serves_alone),
     },
     Scenario {
         name: "43-members-five",
         description: "five members by host name over IPv6: an unknown host is refused; two failures are tolerated, \
              three are not",
+        tags: Tags::full(Area::Stores).one_per_cpu(),
         run: Run::Site(membership::five_members),
     },
     Scenario {
         name: "43-members-replaced",
         description: "the VIP stays up through the documented member replacement with two rolling restarts",
+        tags: Tags::full(Area::Stores).one_per_cpu(),
         run: Run::Site(membership::member_replacement),
     },
 ];

@@ -8,7 +8,7 @@ mod lookups;
 
 use anyhow::Result;
 
-use super::{Run, Scenario};
+use super::{Area, Run, Scenario, Tags};
 use crate::lab::VIP;
 use crate::parts::metal::{Metal, PROJECT, TOKEN, state};
 use crate::parts::vipcast::VipcastSpec;
@@ -19,33 +19,39 @@ pub(super) const METAL: &[Scenario] = &[
     Scenario {
         name: "54-metal-bgp",
         description: "peers from the Equinix Metal API: a two-hop MD5 session advertises the /32 to gobgpd",
+        tags: Tags::gate(Area::Providers),
         run: Run::Site(bgp::discovered),
     },
     Scenario {
         name: "54-metal-faults",
         description: "each API, token or project error is logged on one line, without the token",
+        tags: Tags::full(Area::Providers),
         run: Run::Site(faults::errors_are_reported),
     },
     Scenario {
         name: "54-metal-eip",
         description: "an Elastic IP follows the lease and is bound before it is assigned; the last node to exit \
              unassigns it",
+        tags: Tags::gate(Area::Providers),
         run: Run::Cluster(eip::follows_the_lease),
     },
     Scenario {
         name: "54-metal-eip-late",
         description: "a slow or frozen former leader never reclaims the Elastic IP; a removed assignment is restored",
+        tags: Tags::full(Area::Providers),
         run: Run::Cluster(eip::stale_leaders),
     },
     Scenario {
         name: "54-metal-eip-yields",
         description: "a leader without a device or with refused assignments yields and backs off; a failure of the API \
              for all nodes moves nothing",
+        tags: Tags::full(Area::Providers),
         run: Run::Cluster(health::run),
     },
     Scenario {
         name: "54-metal-lookups",
         description: "check finds the device and the Elastic IP, but no server in another domain; slow lists load",
+        tags: Tags::full(Area::Providers),
         run: Run::Site(lookups::run),
     },
 ];

@@ -10,11 +10,12 @@ use std::net::Ipv4Addr;
 
 use anyhow::{Context, Result, bail, ensure};
 
-use super::{Run, Scenario, TIMEOUT};
+use super::{Area, Run, Scenario, TIMEOUT, Tags};
 use crate::cluster::Cluster;
 use crate::host::Host;
 use crate::lab::{Net, node_address, node_host_number};
 use crate::parts::arp::Observer;
+use crate::parts::release::Release;
 use crate::parts::router::Router;
 use crate::site::Site;
 use crate::wait;
@@ -25,28 +26,34 @@ pub(super) const METALLB: &[Scenario] = &[
         name: "82-metallb-differential",
         description: "seeded edits of objects and Services yield the same addresses, ARP answers and routes as with \
              MetalLB",
+        tags: Tags::full(Area::Metallb).needs_metallb(),
         run: Run::Cluster(differential::run),
     },
     Scenario {
         name: "82-metallb-features",
         description: "peers per rack, a session shared with the control plane, conflict probes and fast failover; \
              Services survive invalid objects, an API outage and deleted CRDs",
+        tags: Tags::full(Area::Metallb).one_per_cpu(),
         run: Run::Cluster(features::run),
     },
     Scenario {
         name: "82-metallb-migration",
         description: "the migration guide moves L2 and BGP Services from MetalLB to vipcast and back, under traffic",
+        // It starts kubectl and helm many times while it measures outages.
+        tags: Tags::full(Area::Metallb).exclusive().needs_metallb(),
         run: Run::Cluster(migration::run),
     },
     Scenario {
         name: "82-metallb-responder",
         description: "L2 addresses are not bound: no outage after a kill, no exposed listener, a LAN without node \
              addresses, egress, and a floating IP that stays",
+        tags: Tags::gate(Area::Metallb).one_per_cpu(),
         run: Run::Cluster(responder::run),
     },
     Scenario {
         name: "82-metallb-upgrade",
         description: "an upgrade from 3aa90bb and its rollback cause no outage, and leave no address or filter",
+        tags: Tags::full(Area::Upgrade).one_per_cpu().needs_release(Release::Format4),
         run: Run::Cluster(responder::upgrade),
     },
 ];

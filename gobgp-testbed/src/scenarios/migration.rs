@@ -13,7 +13,7 @@ use anyhow::{Result, ensure};
 
 use self::leftovers::{leftover_on_other_node, leftover_on_same_node};
 use super::expect::{hosts_with, neighbor_host, print_timing};
-use super::{Run, Scenario, TIMEOUT};
+use super::{Area, Run, Scenario, TIMEOUT, Tags};
 use crate::cluster::Cluster;
 use crate::host::Host;
 use crate::lab::{Net, VIP, node_address, node_numbers};
@@ -33,22 +33,26 @@ pub(super) const MIGRATION: &[Scenario] = &[
         name: "58-rolling",
         description: "rolling migration from kube-vip (15/10/2) to vipcast (5/3/1) and back: the route follows the \
              leader",
+        tags: Tags::full(Area::Upgrade),
         run: Run::Cluster(rolling_bgp),
     },
     Scenario {
         name: "58-lan-rolling",
         description: "rolling migration in ARP mode: only the leader has the address",
+        tags: Tags::full(Area::Upgrade),
         run: Run::Cluster(rolling_arp),
     },
     Scenario {
         name: "58-lan-left-elsewhere",
         description: "vipcast takes over from a killed kube-vip and reports its leftover address; a running kube-vip \
              with another lease is identified",
+        tags: Tags::full(Area::Upgrade),
         run: Run::Cluster(leftover_on_other_node),
     },
     Scenario {
         name: "58-lan-left-here",
         description: "vipcast on the killed kube-vip's node rebinds the leftover address with a lifetime",
+        tags: Tags::full(Area::Upgrade),
         run: Run::Cluster(leftover_on_same_node),
     },
 ];

@@ -74,6 +74,7 @@ mod sole_candidate;
 mod source;
 mod standby;
 mod tables;
+mod tags;
 mod ttl;
 mod unnumbered;
 mod without_kubernetes;
@@ -85,6 +86,7 @@ pub use handover::handovers;
 pub use runner::{churn, list, prerequisites, run_tests};
 pub use worker::work;
 
+use self::tags::{Area, Tags};
 use crate::cluster::Cluster;
 use crate::parts::router::BGP_PORT;
 use crate::site::Site;
@@ -97,6 +99,7 @@ pub struct Scenario {
     pub name: &'static str,
     /// The behaviour that the scenario verifies.
     pub description: &'static str,
+    tags: Tags,
     run: Run,
 }
 

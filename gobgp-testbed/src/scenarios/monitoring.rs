@@ -12,7 +12,7 @@ use std::rc::Rc;
 use anyhow::{Result, ensure};
 
 use super::expect::STATUS_PORT;
-use super::{Run, Scenario, TIMEOUT};
+use super::{Area, Run, Scenario, TIMEOUT, Tags};
 use crate::cluster::Cluster;
 use crate::host::Host;
 use crate::lab::{node_address, node_numbers};
@@ -28,37 +28,44 @@ pub(super) const MONITORING: &[Scenario] = &[
     Scenario {
         name: "90-alerts",
         description: "no alert in docs/alerts.yaml fires on a healthy cluster, and each fires on its fault",
+        tags: Tags::full(Area::Status),
         run: Run::Cluster(alerts::alerts),
     },
     Scenario {
         name: "90-pages",
         description: "/, /metrics, /status and /readyz on a leader and a drained node, with links and mobile layout; \
              every query in docs/dashboard.json returns data",
+        tags: Tags::full(Area::Status),
         run: Run::Cluster(pages::pages),
     },
     Scenario {
         name: "90-describe",
         description: "Events, the node label and metrics reflect a handover and a lost session",
+        tags: Tags::gate(Area::Status),
         run: Run::Cluster(describe::describe),
     },
     Scenario {
         name: "90-findings",
         description: "a wrong interface appears in every output; a node without vipcast and a deleted namespace do not",
+        tags: Tags::full(Area::Status),
         run: Run::Cluster(findings::findings),
     },
     Scenario {
         name: "90-settings-differ",
         description: "a node with another VIP is a finding on all nodes, and `drain` refuses to lose the VIP to it",
+        tags: Tags::full(Area::Status),
         run: Run::Cluster(mistakes::settings_differ),
     },
     Scenario {
         name: "90-host-mistakes",
         description: "a wrong --port, a certificate without the VIP, InfiniBand and dropped heartbeats are findings",
+        tags: Tags::full(Area::Status),
         run: Run::Cluster(mistakes::on_the_host),
     },
     Scenario {
         name: "90-network-mistakes",
         description: "a wrong AS is shown once; a prefix limit, a taken address and unserved Services are findings",
+        tags: Tags::full(Area::Status),
         run: Run::Cluster(mistakes::in_the_network),
     },
 ];

@@ -8,7 +8,7 @@ use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
 use super::expect::{MAIN_SLICE, NetworkChange, PREFIX6, SessionWatch, external, peer_name, wait_paths};
-use super::{Run, Scenario, TIMEOUT};
+use super::{Area, Run, Scenario, TIMEOUT, Tags};
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::host::{Host, capture};
@@ -28,43 +28,51 @@ pub(super) const NEXT_HOPS: &[Scenario] = &[
     Scenario {
         name: "37-next-hop",
         description: "next hops: self, fixed for one family, fixed for both, and per peer",
+        tags: Tags::full(Area::Bgp),
         run: Run::Site(per_peer),
     },
     Scenario {
         name: "37-mpbgp-nexthop",
         description: "kube-vip's mpbgp_nexthop: fixed, auto_sourceip, auto_sourceif",
+        tags: Tags::full(Area::Bgp),
         run: Run::Site(mpbgp),
     },
     Scenario {
         name: "37-renumbered",
         description: "next hops follow an IPv6 address change on established sessions; another program's /128 is \
              ignored",
+        tags: Tags::full(Area::Bgp),
         run: Run::Site(renumbered),
     },
     Scenario {
         name: "37-one-family",
         description: "a session limited to one address family by either side carries only that VIP, and the reason is \
              logged",
+        tags: Tags::full(Area::Bgp),
         run: Run::Site(one_family),
     },
     Scenario {
         name: "37-required-families",
         description: "a router that lacks a required address family is refused with NOTIFICATION 2/7",
+        tags: Tags::full(Area::Bgp),
         run: Run::Site(required_families),
     },
     Scenario {
         name: "37-strict-capabilities",
         description: "FRR with strict-capability-match gets a session whichever families it has, unless they are pinned",
+        tags: Tags::full(Area::Bgp),
         run: Run::Site(strict_capabilities),
     },
     Scenario {
         name: "37-ipv4-by-ipv6",
         description: "three routers accept an IPv4 VIP with an IPv6 next hop (RFC 8950), and two forward to it",
+        tags: Tags::full(Area::Bgp),
         run: Run::Site(ipv4_with_ipv6_next_hop),
     },
     Scenario {
         name: "37-bgppeer-ipv6-only",
         description: "a BGPPeer on an IPv6-only link gets IPv4 routes, from a Node that is found by its hostname label",
+        tags: Tags::full(Area::Bgp),
         run: Run::Cluster(declared_peer_on_ipv6_link),
     },
 ];

@@ -7,7 +7,7 @@ use anyhow::Result;
 
 use super::outage_estimates::{expect_outage_within, predicted_outage, read_predictions};
 use super::pair::{self, Pair};
-use super::{Run, Scenario};
+use super::{Area, Run, Scenario, Tags};
 use crate::clock;
 use crate::cluster::Cluster;
 use crate::lab::{Cut, Net};
@@ -18,12 +18,14 @@ pub(super) const NODE_FAILURE: &[Scenario] = &[
         name: "47-power-loss",
         description: "power loss on the leader: the outage is as predicted despite the stale route, and the node \
              returns as a follower",
+        tags: Tags::full(Area::Failover),
         run: Run::Cluster(power_loss),
     },
     Scenario {
         name: "47-node-frozen",
         description: "the leader's node is paused: the outage is as predicted, and the node steps down on resume with \
              no failback",
+        tags: Tags::full(Area::Failover),
         run: Run::Cluster(node_frozen),
     },
 ];

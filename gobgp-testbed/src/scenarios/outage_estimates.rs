@@ -6,7 +6,7 @@ use anyhow::{Context, Result, ensure};
 
 use super::pair::{self, Pair, Takeover};
 use super::preflight::{EXIT_ERRORS, EXIT_PASSED, EXIT_WARNINGS};
-use super::{Run, Scenario, TIMEOUT};
+use super::{Area, Run, Scenario, TIMEOUT, Tags};
 use crate::cluster::Cluster;
 use crate::host::Host;
 use crate::lab::{Cut, Net, VIP};
@@ -21,12 +21,14 @@ pub(super) const OUTAGE_ESTIMATES: &[Scenario] = &[
     Scenario {
         name: "48-check",
         description: "`vipcast check` exits with 1 on errors, reports conflicting timers and starts nothing",
+        tags: Tags::full(Area::Status),
         run: Run::Site(check),
     },
     Scenario {
         name: "48-outages",
         description: "outages predicted by `check` for a killed process and an API partition match what the client \
              measures",
+        tags: Tags::full(Area::Status),
         run: Run::Cluster(estimates_hold),
     },
 ];

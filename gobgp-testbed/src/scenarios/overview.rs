@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use self::workstation::{Workstation, api_server};
 use super::expect::{MAIN_SLICE, NetworkChange, STATUS_PORT, print_timing};
 use super::services::pool::{POOL, make_pool};
-use super::{Run, Scenario, TIMEOUT};
+use super::{Area, Run, Scenario, TIMEOUT, Tags};
 use crate::cluster::Cluster;
 use crate::lab::{VIP, management_address, node_numbers};
 use crate::parts::router::{RouterConfig, RouterKind};
@@ -22,6 +22,7 @@ pub(super) const OVERVIEW: Scenario = Scenario {
     name: "91-cluster-status",
     description: "kubectl vipcast lists owners, nodes and pools with the generated RBAC rules, directly, through the \
          API server's proxy and without the API; it marks unreachable nodes",
+    tags: Tags::full(Area::Status),
     run: Run::Cluster(run),
 };
 

@@ -13,7 +13,7 @@ pub(super) use findings::{EXIT_ERRORS, EXIT_PASSED, EXIT_WARNINGS, Finding, Verd
 use self::findings::{Findings, inspect_unprivileged};
 use super::expect::peer_name;
 use super::services::pool::{POOL, make_pool};
-use super::{Run, Scenario, TIMEOUT};
+use super::{Area, Run, Scenario, TIMEOUT, Tags};
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::host::Host;
@@ -30,22 +30,26 @@ pub(super) const PREFLIGHT: &[Scenario] = &[
         name: "57-valid",
         description: "`vipcast check` passes on a healthy node and changes nothing; it also runs unprivileged and \
              checks the Services lease and pool",
+        tags: Tags::full(Area::Status),
         run: Run::Cluster(valid_configuration),
     },
     Scenario {
         name: "57-invalid",
         description: "`check` reports remedies for refusing, silent and unreachable peers, missing permissions and a \
              VIP in a local subnet",
+        tags: Tags::full(Area::Status),
         run: Run::Cluster(invalid_configuration),
     },
     Scenario {
         name: "57-other-speaker",
         description: "`check` names another local BGP speaker and does not connect to that speaker's router",
+        tags: Tags::full(Area::Status),
         run: Run::Cluster(other_speaker),
     },
     Scenario {
         name: "57-routers",
         description: "`check` reports the AS of four routers, a wrong local AS, and a node that they do not know",
+        tags: Tags::full(Area::Status),
         run: Run::Site(routers),
     },
 ];

@@ -7,7 +7,7 @@ use serde_json::json;
 
 use super::control::Control;
 use super::expect::print_timing;
-use super::{Run, Scenario, TIMEOUT};
+use super::{Area, Run, Scenario, TIMEOUT, Tags};
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::heartbeats::{self, Role};
@@ -24,6 +24,7 @@ pub(super) const PRIORITY: Scenario = Scenario {
     name: "74-priority",
     description: "the VIP fails back without loss after the delay, leaves an unhealthy node with the highest priority, \
          and goes to the next priority on a handover and after a failure",
+    tags: Tags::full(Area::Election).one_per_cpu(),
     run: Run::Cluster(run),
 };
 

@@ -13,7 +13,7 @@ pub(super) use markdown::blocks;
 use self::markdown::leading_arguments;
 use super::expect::{LO, VIP_ADDRESS, wait_leader_route};
 use super::manifests::{collection, documents, kubelet, make_account, run};
-use super::{Run, Scenario, TIMEOUT};
+use super::{Area, Run, Scenario, TIMEOUT, Tags};
 use crate::cluster::Cluster;
 use crate::host::{Host, capture};
 use crate::http_status::{CONFLICT, CREATED};
@@ -28,17 +28,20 @@ pub(super) const DOCUMENTED: &[Scenario] = &[
     Scenario {
         name: "10-documented",
         description: "the configurations in docs/routers.md accept both VIPs and reject other prefixes",
+        tags: Tags::gate(Area::Bgp),
         run: Run::Site(routers::configurations),
     },
     Scenario {
         name: "10-beside-calico",
         description: "docs/routers.md: vipcast peers with a router that already has a session with the node's BIRD, as \
              with Calico",
+        tags: Tags::full(Area::Bgp),
         run: Run::Cluster(routers::beside_calico),
     },
     Scenario {
         name: "14-readme",
         description: "the API server accepts the README and k3s manifests, and the BGP example works with GoBGP, BIRD and FRR",
+        tags: Tags::gate(Area::Install),
         run: Run::Cluster(static_pod),
     },
 ];

@@ -14,7 +14,7 @@ use serde_json::json;
 use self::node::{NO_OPTIONS, NODE, Node, config_file};
 use super::bfd::FAST;
 use super::expect::{SessionWatch, external, timed, wait_paths};
-use super::{Run, Scenario};
+use super::{Area, Run, Scenario, Tags};
 use crate::lab::node_address;
 use crate::parts::path::BgpPath;
 use crate::parts::router::{Neighbor, Router, RouterConfig, RouterKind};
@@ -25,33 +25,39 @@ pub(super) const ALL: &[Scenario] = &[
     Scenario {
         name: "52-reload-attributes",
         description: "a reload changes communities, MED and description without resetting sessions",
+        tags: Tags::full(Area::Config),
         run: Run::Site(attributes),
     },
     Scenario {
         name: "52-reload-peers",
         description: "adding, changing and removing a peer (Cease 6/3) does not affect another peer's BGP or BFD \
              session",
+        tags: Tags::full(Area::Config).one_per_cpu(),
         run: Run::Site(peers::run),
     },
     Scenario {
         name: "52-reload-invalid",
         description: "an invalid mounted file and changes that need a restart are reported and not applied; SIGHUP \
              reloads",
+        tags: Tags::full(Area::Config),
         run: Run::Site(invalid::run),
     },
     Scenario {
         name: "52-reload-vips",
         description: "replacing a VIP withdraws it before unbinding it and resets no session",
+        tags: Tags::gate(Area::Config),
         run: Run::Site(vips::bgp_mode),
     },
     Scenario {
         name: "52-reload-lan",
         description: "replacing a VIP in ARP mode causes no packet loss on another VIP",
+        tags: Tags::full(Area::Config).exclusive(),
         run: Run::Cluster(vips::arp_mode),
     },
     Scenario {
         name: "52-reload-often",
         description: "300 reloads by SIGHUP leak no file descriptors or threads",
+        tags: Tags::full(Area::Config),
         run: Run::Site(leaks::repeated_reloads),
     },
 ];

@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 
 use super::expect::print_timing;
-use super::{Run, Scenario, TIMEOUT};
+use super::{Area, Run, Scenario, TIMEOUT, Tags};
 use crate::host::Host;
 use crate::lab::{Net, node_address};
 use crate::parts::router::{Router, RouterConfig, RouterKind};
@@ -21,6 +21,7 @@ pub(super) const RESOLVER: Scenario = Scenario {
     name: "61-resolver",
     description: "a VIP name resolves through a search domain, a CNAME and a link-local name server although the first \
          one drops packets, and a changed record takes effect when its TTL expires",
+    tags: Tags::gate(Area::Providers),
     run: Run::Site(run),
 };
 

@@ -20,7 +20,7 @@ use self::kernel::{expect_removed_state_restored, expect_restoration_rate_limite
 use self::network::{END_HOST, Fixture, LAN, REMOTE_NET, ROUTER_HOST, VIP_NET, addresses};
 use self::targets::{Target, create_services, responding_server, wait_servers};
 use super::expect::NetworkChange;
-use super::{Run, Scenario, TIMEOUT};
+use super::{Area, Run, Scenario, TIMEOUT, Tags};
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::host::Host;
@@ -32,6 +32,7 @@ pub(super) const RETURN_PATH: Scenario = Scenario {
     name: "80-services-return-path",
     description: "--symmetricReturnPath: routed clients on a second network reach host listeners and kube-proxy's \
          backends under strict rp_filter; removed state returns at once, and none remains after an exit or a crash",
+    tags: Tags::full(Area::Egress),
     run: Run::Cluster(return_path),
 };
 

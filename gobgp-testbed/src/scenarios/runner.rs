@@ -3,13 +3,11 @@
 mod durations;
 mod headroom;
 mod options;
-mod phase;
 mod plan;
 mod pool;
 mod report;
-mod tier;
+mod selection;
 
-use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 use std::process::ExitCode;
@@ -19,12 +17,12 @@ use anyhow::{Result, ensure};
 
 use self::durations::Durations;
 use self::options::Options;
-use self::phase::Phase;
 use self::plan::{Job, Plan};
 use self::pool::{Pool, Verbosity};
 use self::report::{Attempt, Report};
-use self::tier::{Prerequisite, Tier};
-use super::{Scenario, all, bad_input};
+use self::selection::{Rules, Selection};
+use super::tags::Phase;
+use super::{all, bad_input};
 use crate::outcome::Outcome;
 use crate::run::Run;
 use crate::site::{Site, check_tools};
@@ -33,14 +31,10 @@ use crate::{clock, paths};
 /// Scenarios mostly wait, so there are more workers than CPUs. They all run only while CPU time is spare.
 const WORKERS_PER_CPU: usize = 2;
 
-/// Prints the name, tier and description of every scenario.
+/// Prints the name, tier, area and description of every scenario.
 pub fn list() {
     for scenario in all() {
-        let tier = match Tier::of(scenario.name) {
-            Tier::First => 1,
-            Tier::Second => 2,
-        };
-        println!("{:28} {tier}  {}", scenario.name, scenario.description);
+        println!("{:28} {:6} {:12} {}", scenario.name, scenario.tags.tier, scenario.tags.area, scenario.description);
     }
 }
 
@@ -49,9 +43,8 @@ pub fn list() {
 /// # Errors
 /// If an argument is invalid or a name matches no scenario.
 pub fn prerequisites(arguments: &[&str]) -> Result<()> {
-    let scenarios = select(&Options::parse(arguments)?)?;
-    let needed: BTreeSet<_> = scenarios.iter().filter_map(|scenario| Prerequisite::of(scenario.name)).collect();
-    for prerequisite in needed {
+    let selection = Selection::new(&Options::parse(arguments)?)?;
+    for prerequisite in selection.prerequisites() {
         println!("{prerequisite}");
     }
     Ok(())
@@ -67,33 +60,31 @@ pub fn churn(count: u32) -> Result<()> {
     bad_input::churn(&mut site, count)
 }
 
-/// Runs `test [--all] [--workers N] [--repeat N] [NAME...]`.
+/// Runs `test [--all | --quick] [--area NAME]... [--workers N] [--repeat N] [NAME...]`.
 ///
-/// A scenario that failed in set-up, only missed a timing bound or was starved is retried once, alone. Any other
-/// failure is final, and so is every failure with `--repeat`.
+/// A failure that the rules allow to be retried is retried once, alone. With `--repeat`, every failure is final.
 ///
 /// # Errors
 /// If an argument is invalid, no scenario matches or a required tool is missing.
 pub fn run_tests(arguments: &[&str]) -> Result<ExitCode> {
     let options = Options::parse(arguments)?;
-    let scenarios = select(&options)?;
+    let Selection { scenarios, rules } = Selection::new(&options)?;
     let left_out = all().count() - scenarios.len();
-    let Options { filters, workers, repeat, .. } = options;
-    let selected = Job::list(scenarios.into_iter(), repeat);
+    let selected = Job::list(scenarios.into_iter(), options.repeat);
     check_tools()?;
 
     let mut run = Run::begin()?;
     let retry_dir = run.dir().join("retry");
     fs::create_dir(&retry_dir)?;
 
-    let verbosity = if filters.is_empty() { Verbosity::Failures } else { Verbosity::All };
-    let mut scheduler = Scheduler::new(workers, verbosity);
+    let verbosity = if options.filters.is_empty() { Verbosity::Failures } else { Verbosity::All };
+    let mut scheduler = Scheduler::new(options.workers, verbosity, rules);
     let attempts = scheduler.run_phases(run.dir(), &selected);
     ensure!(attempts.len() == selected.len(), "only {} of {} scenarios ran", attempts.len(), selected.len());
 
-    let report = match repeat {
+    let report = match options.repeat {
         Some(_) => Report::without_retries(attempts),
-        None => Report::with_retries(attempts, |names| scheduler.retry(&retry_dir, names)),
+        None => Report::with_retries(attempts, rules, |names| scheduler.retry(&retry_dir, names)),
     };
     if report.needs_logs() {
         run.keep_logs();
@@ -102,8 +93,11 @@ pub fn run_tests(arguments: &[&str]) -> Result<ExitCode> {
 
     // Tear down first, so that the totals are the last line of output.
     drop(run);
-    if filters.is_empty() && left_out > 0 {
-        println!("The {left_out} scenarios of the second tier did not run; `gobgp-testbed/run test --all` runs them.");
+    if options.is_whole_tier() && left_out > 0 {
+        println!("{left_out} other scenarios did not run; `gobgp-testbed/run test --all` runs them.");
+    }
+    if rules == Rules::Gate {
+        println!("Timing bounds were not enforced; --all enforces them.");
     }
     println!("\n{report}");
 
@@ -116,45 +110,27 @@ pub fn run_tests(arguments: &[&str]) -> Result<ExitCode> {
     Ok(if report.is_success() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-/// The scenarios that match a filter or, without filters, those of the tiers.
-fn select(options: &Options<'_>) -> Result<Vec<&'static Scenario>> {
-    let Options { tier, filters, .. } = options;
-    if filters.is_empty() {
-        return Ok(all().filter(|scenario| Tier::of(scenario.name) <= *tier).collect());
-    }
-    for filter in filters {
-        let is_known = all().any(|scenario| matches_filter(scenario.name, filter));
-        ensure!(is_known, "no scenario matches {filter:?}; see `testbed list`");
-    }
-    Ok(all().filter(|scenario| filters.iter().any(|filter| matches_filter(scenario.name, filter))).collect())
-}
-
-/// A filter that is a complete name selects only that scenario. Any other filter matches as a substring.
-fn matches_filter(name: &str, filter: &str) -> bool {
-    let is_complete_name = all().any(|scenario| scenario.name == filter);
-    if is_complete_name { name == filter } else { name.contains(filter) }
-}
-
 /// Decides how many scenarios run at once, and in which order.
 struct Scheduler {
     cpus: usize,
     max_workers: usize,
     verbosity: Verbosity,
+    rules: Rules,
     durations: Durations,
 }
 
 impl Scheduler {
-    fn new(max_workers: Option<usize>, verbosity: Verbosity) -> Self {
+    fn new(max_workers: Option<usize>, verbosity: Verbosity, rules: Rules) -> Self {
         let cpus = available_parallelism().map_or(1, usize::from);
         let max_workers = max_workers.unwrap_or(WORKERS_PER_CPU * cpus);
-        Self { cpus, max_workers, verbosity, durations: Durations::committed() }
+        Self { cpus, max_workers, verbosity, rules, durations: Durations::committed() }
     }
 
     /// Runs the jobs one phase after the other, and writes their logs to `dir`.
     fn run_phases(&self, dir: &Path, selected: &[Job]) -> Vec<Attempt> {
         let mut attempts = Vec::new();
         for phase in Phase::ALL {
-            let jobs: Vec<Job> = selected.iter().copied().filter(|job| Phase::of(job.scenario.name) == phase).collect();
+            let jobs: Vec<Job> = selected.iter().copied().filter(|job| job.scenario.tags.phase == phase).collect();
             if jobs.is_empty() {
                 continue;
             }
@@ -179,30 +155,6 @@ impl Scheduler {
 
     fn run_jobs(&self, dir: &Path, jobs: Vec<Job>, workers: usize) -> Vec<Attempt> {
         let plan = Plan::new(jobs, &self.durations, workers);
-        Pool::new(dir, plan, self.cpus, self.verbosity).run()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn selected(arguments: &[&str]) -> Result<Vec<&'static str>> {
-        let scenarios = select(&Options::parse(arguments)?)?;
-        Ok(scenarios.iter().map(|scenario| scenario.name).collect())
-    }
-
-    #[test]
-    fn the_second_tier_runs_with_all_or_by_name() {
-        let first_tier = selected(&[]).unwrap();
-        assert!(first_tier.contains(&"75-fabric-upgrade-latest"));
-        assert!(!first_tier.contains(&"82-metallb-vrf"));
-        assert_eq!(selected(&["--all"]).unwrap().len(), all().count());
-        assert_eq!(selected(&["82-metallb-vrf"]).unwrap(), ["82-metallb-vrf"]);
-    }
-
-    #[test]
-    fn a_mistyped_name_is_an_error_beside_a_correct_one() {
-        assert!(selected(&["03-kill", "03-kil1"]).is_err());
+        Pool::new(dir, plan, self.cpus, self.verbosity, self.rules).run()
     }
 }

@@ -10,7 +10,7 @@ use rustix::fs::{CWD, FileType, Mode, OFlags};
 use rustix::process::Signal;
 
 use super::expect::wait_equal;
-use super::{Run, Scenario, TIMEOUT};
+use super::{Area, Run, Scenario, TIMEOUT, Tags};
 use crate::events::event;
 use crate::parts::router::{Router, RouterConfig, RouterKind};
 use crate::parts::vipcast::VipcastSpec;
@@ -22,16 +22,19 @@ pub(super) const RUNTIME: &[Scenario] = &[
     Scenario {
         name: "13-full-pipe",
         description: "stdout and stderr are a full pipe: vipcast advertises, answers and shuts down",
+        tags: Tags::full(Area::Config),
         run: Run::Site(full_pipe),
     },
     Scenario {
         name: "13-read-only",
         description: "the control socket's directory is read-only, full or forbidden: status, drain and undrain work",
+        tags: Tags::full(Area::Config),
         run: Run::Site(read_only),
     },
     Scenario {
         name: "13-failed-start",
         description: "systemd receives no READY=1 from a start that fails",
+        tags: Tags::full(Area::Config),
         run: Run::Site(failed_start),
     },
 ];

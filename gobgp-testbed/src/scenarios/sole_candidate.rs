@@ -6,7 +6,7 @@ use anyhow::{Context, Result, ensure};
 
 use super::expect::{LO, VIP_ADDRESS, print_timing};
 use super::last_resort::wait_until_alone;
-use super::{Run, Scenario, TIMEOUT};
+use super::{Area, Run, Scenario, TIMEOUT, Tags};
 use crate::cluster::Cluster;
 use crate::lab::node_address;
 use crate::outcome::timing;
@@ -20,6 +20,7 @@ pub(super) const SOLE_CANDIDATE: Scenario = Scenario {
     name: "42-alone",
     description: "the leader's API server dies and only client-go candidates remain: it withdraws, releases the lease \
          and rejoins later",
+    tags: Tags::full(Area::Election),
     run: Run::Cluster(yields_to_client_go),
 };
 

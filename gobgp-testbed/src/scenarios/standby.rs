@@ -12,7 +12,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 
 use super::bfd::{FAST, direct_peer};
-use super::{Run, Scenario, TIMEOUT};
+use super::{Area, Run, Scenario, TIMEOUT, Tags};
 use crate::cluster::Cluster;
 use crate::lab::{VIP, node_address};
 use crate::parts::router::{BgpPath, Neighbor, Router, RouterConfig, RouterKind};
@@ -25,17 +25,20 @@ pub(super) const STANDBY: &[Scenario] = &[
         name: "46-standby-bird",
         description: "a standby serves immediately when the leader is killed, partitioned or loses its uplink; no \
              failback",
+        tags: Tags::gate(Area::Fencing).one_per_cpu(),
         run: Run::Cluster(|cluster| faults::run(cluster, RouterKind::Bird)),
     },
     Scenario {
         name: "46-standby-frr",
         description: "as above, with FRR",
+        tags: Tags::full(Area::Fencing).one_per_cpu(),
         run: Run::Cluster(|cluster| faults::run(cluster, RouterKind::Frr)),
     },
     Scenario {
         name: "46-standby-handover",
         description: "a leader restart with standbys loses no ping, always leaves a route and shows in status (BIRD \
              and FRR)",
+        tags: Tags::full(Area::Fencing).exclusive(),
         run: Run::Cluster(|cluster| {
             [RouterKind::Bird, RouterKind::Frr].into_iter().try_for_each(|kind| planned::shut_down(cluster, kind))
         }),
@@ -44,6 +47,7 @@ pub(super) const STANDBY: &[Scenario] = &[
         name: "46-standby-fabric",
         description: "leaf-spine: a standby in the other rack serves immediately when the leader is partitioned (BIRD \
              and FRR)",
+        tags: Tags::full(Area::Fencing).one_per_cpu(),
         run: Run::Cluster(|cluster| {
             [RouterKind::Bird, RouterKind::Frr].into_iter().try_for_each(|kind| fabric::run(cluster, kind))
         }),

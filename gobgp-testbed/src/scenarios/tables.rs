@@ -14,7 +14,7 @@ use serde_json::json;
 use self::daemons::{StartDaemon, start_bird, start_frr};
 use super::control::{Control, MASKED};
 use super::expect::print_timing;
-use super::{Run, Scenario, TIMEOUT};
+use super::{Area, Run, Scenario, TIMEOUT, Tags};
 use crate::cluster::Cluster;
 use crate::host::Host;
 use crate::lab::{Net, VIP, node_address};
@@ -30,17 +30,20 @@ pub(super) const TABLES: &[Scenario] = &[
         name: "72-table-bird",
         description: "a local BIRD advertises the route in table 198 while the API server is healthy; unrelated routes \
              are kept",
+        tags: Tags::quick(Area::Addresses),
         run: Run::Cluster(|cluster| with_unrelated_routes(cluster, start_bird)),
     },
     Scenario {
         name: "72-table-frr",
         description: "as above, with FRR, which prefers and advertises the connected address",
+        tags: Tags::full(Area::Addresses),
         run: Run::Cluster(|cluster| with_unrelated_routes(cluster, start_frr)),
     },
     Scenario {
         name: "72-table-local",
         description: "--tableID, --tableType 2 and --routingProtocol apply to IPv4 and IPv6 routes through status, \
              drain, undrain and SIGTERM",
+        tags: Tags::full(Area::Addresses),
         run: Run::Cluster(local_routes),
     },
 ];

@@ -11,7 +11,7 @@ use anyhow::{Context, Result, bail};
 
 use super::control::Control;
 use super::expect::print_timing;
-use super::{Run, Scenario, TIMEOUT};
+use super::{Area, Run, Scenario, TIMEOUT, Tags};
 use crate::events::event;
 use crate::lab::{management_address, node_address, node_numbers};
 use crate::outcome::SetupFailed;
@@ -26,11 +26,13 @@ pub(super) const WITHOUT_KUBERNETES: &[Scenario] = &[
     Scenario {
         name: "43-etcd",
         description: "election in etcd with client certificates: handover, failover, quorum loss and recovery",
+        tags: Tags::gate(Area::Stores),
         run: Run::Site(etcd_election_bgp),
     },
     Scenario {
         name: "43-members-bgp",
         description: "member election on three nodes: an unhealthy or drained leader hands over",
+        tags: Tags::quick(Area::Stores).one_per_cpu(),
         run: Run::Site(member_election_bgp),
     },
     etcd_migration::MIGRATION,

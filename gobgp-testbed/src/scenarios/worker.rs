@@ -22,9 +22,6 @@ use crate::outcome::{ERROR_PREFIX, Outcome, SetupFailed};
 use crate::paths;
 use crate::site::Site;
 
-/// Name prefixes of the scenarios that stall the machine themselves, which must not excuse their failures.
-const CAUSES_STALLS: &[&str] = &["60-many", "60-rtnl-held", "72-fast-steady"];
-
 /// A scenario that takes longer hangs. The slowest ones need a few minutes.
 const JOB_LIMIT: Duration = Duration::from_mins(15);
 
@@ -182,8 +179,7 @@ impl Environment {
 
         if let Some(stalls) = stalls {
             println!("  {stalls}");
-            let is_own_stall = CAUSES_STALLS.iter().any(|prefix| scenario.name.starts_with(prefix));
-            if stalls.is_starved() && !is_own_stall {
+            if stalls.is_starved() && !scenario.tags.causes_stalls {
                 outcome = outcome.after_stall();
             }
         }
@@ -219,12 +215,5 @@ mod tests {
         let error = worker.run("01-main-job").unwrap_err();
         assert!(error.to_string().contains("the scenario hangs"), "{error}");
         assert!(worker.child.try_wait().unwrap().is_some());
-    }
-
-    #[test]
-    fn every_prefix_matches_a_scenario() {
-        for prefix in CAUSES_STALLS {
-            assert!(all().any(|scenario| scenario.name.starts_with(prefix)), "{prefix}");
-        }
     }
 }

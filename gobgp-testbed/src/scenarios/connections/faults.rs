@@ -167,7 +167,7 @@ pub(super) fn return_path(cluster: &mut Cluster) -> Result<()> {
 }
 
 pub(super) fn upgrade(cluster: &mut Cluster) -> Result<()> {
-    let release = Release::Latest.program()?;
+    let release = Release::Format5.program()?;
     start_multipath_router(&mut cluster.site, RouterKind::Bird)?;
     let mut fixture = Fixture::new(cluster, &LAN_VIPS, ProxyMode::Nftables)?;
     let by_default =

@@ -57,10 +57,10 @@ pub(super) fn run(cluster: &mut Cluster, release: Release, fence: Fence) -> Resu
     run_on(cluster, Layout::THREE_RACKS, release, fence)
 }
 
-/// On iBGP, the latest release's LOCAL_PREF beats that of any successor.
+/// Starts from 17bd208. On iBGP, that release's LOCAL_PREF beats that of any successor.
 pub(super) fn with_ibgp(cluster: &mut Cluster) -> Result<()> {
     let layout = Layout { node_as: NodeAs::PerRack, ..Layout::THREE_RACKS };
-    run_on(cluster, layout, Release::Latest, Fence::Default)
+    run_on(cluster, layout, Release::Format5, Fence::Default)
 }
 
 fn run_on(cluster: &mut Cluster, layout: Layout, release: Release, fence: Fence) -> Result<()> {

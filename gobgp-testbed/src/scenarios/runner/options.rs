@@ -2,15 +2,17 @@
 
 use anyhow::{Context, Result, bail};
 
-use super::tier::Tier;
+use crate::scenarios::tags::{Area, Tier};
 
 /// The parsed command line.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Options<'a> {
-    /// The last tier that runs if there are no filters.
+    /// The last tier that runs if there are no filters or areas.
     pub(super) tier: Tier,
-    /// Scenario names or parts of them, which select from both tiers.
+    /// Scenario names or parts of them, which select from all tiers.
     pub(super) filters: Vec<&'a str>,
+    /// Areas, which select from all tiers too.
+    pub(super) areas: Vec<Area>,
     /// The default depends on the number of CPUs.
     pub(super) workers: Option<usize>,
     /// How often each scenario runs, without retries.
@@ -23,16 +25,22 @@ impl<'a> Options<'a> {
         let mut arguments = arguments.iter().copied();
         while let Some(argument) = arguments.next() {
             match argument {
-                "--all" => options.tier = Tier::Second,
+                "--all" => options.tier = Tier::Full,
+                "--quick" => options.tier = Tier::Quick,
+                "--area" => options.areas.push(arguments.next().unwrap_or_default().parse()?),
                 "--workers" => options.workers = Some(parse_count(argument, arguments.next())?),
                 "--repeat" => options.repeat = Some(parse_count(argument, arguments.next())?),
                 _ if argument.starts_with("--") => {
-                    bail!("test accepts --all, --workers N and --repeat N, got {argument:?}")
+                    bail!("test accepts --all, --quick, --area NAME, --workers N and --repeat N, got {argument:?}")
                 }
                 _ => options.filters.push(argument),
             }
         }
         Ok(options)
+    }
+
+    pub(super) const fn is_whole_tier(&self) -> bool {
+        self.filters.is_empty() && self.areas.is_empty()
     }
 }
 
@@ -49,12 +57,26 @@ mod tests {
 
     #[test]
     fn options_and_names_come_in_any_order() {
-        let parsed = Options::parse(&["72", "--repeat", "10", "bfd", "--all", "--workers", "1"]).unwrap();
+        let parsed =
+            Options::parse(&["72", "--repeat", "10", "bfd", "--all", "--area", "ARP", "--workers", "1"]).unwrap();
         assert_eq!(
             parsed,
-            Options { tier: Tier::Second, filters: vec!["72", "bfd"], workers: Some(1), repeat: Some(10) }
+            Options {
+                tier: Tier::Full,
+                areas: vec![Area::Arp],
+                filters: vec!["72", "bfd"],
+                workers: Some(1),
+                repeat: Some(10)
+            }
         );
-        for invalid in [&["--repeat"][..], &["--repeat", "0"], &["--workers", "bfd"], &["--often"]] {
+        for invalid in [
+            &["--repeat"][..],
+            &["--repeat", "0"],
+            &["--workers", "bfd"],
+            &["--often"],
+            &["--area"],
+            &["--area", "bpg"],
+        ] {
             assert!(Options::parse(invalid).is_err(), "{invalid:?}");
         }
     }

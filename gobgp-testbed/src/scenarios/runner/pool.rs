@@ -10,15 +10,16 @@ use anyhow::Result;
 use super::headroom::Headroom;
 use super::plan::{Job, Plan, WorkerKind};
 use super::report::{Attempt, cause, stall};
+use super::selection::Rules;
 use crate::clock;
-use crate::outcome::{Outcome, SKIP_PREFIX};
+use crate::outcome::{Outcome, SKIP_PREFIX, TIMING_PREFIX};
 use crate::process::Log;
 use crate::scenarios::worker::{Worker, log_path};
 
 /// Which scenario logs are printed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Verbosity {
-    /// Those of failed scenarios, and the reason for each skip.
+    /// Those of failed scenarios, the reason for each skip, and missed timing bounds.
     Failures,
     All,
 }
@@ -31,11 +32,12 @@ pub(super) struct Pool<'a> {
     plan: Mutex<Plan>,
     headroom: Headroom,
     verbosity: Verbosity,
+    rules: Rules,
 }
 
 impl<'a> Pool<'a> {
-    pub(super) const fn new(dir: &'a Path, plan: Plan, cpus: usize, verbosity: Verbosity) -> Self {
-        Self { dir, workers: plan.workers(), plan: Mutex::new(plan), headroom: Headroom::new(cpus), verbosity }
+    pub(super) const fn new(dir: &'a Path, plan: Plan, cpus: usize, verbosity: Verbosity, rules: Rules) -> Self {
+        Self { dir, workers: plan.workers(), plan: Mutex::new(plan), headroom: Headroom::new(cpus), verbosity, rules }
     }
 
     /// Runs all jobs. The attempts of a thread that panicked are missing from the result.
@@ -78,7 +80,7 @@ impl<'a> Pool<'a> {
         let log = log_path(self.dir, &label);
         let mut output = Log::at(log.clone()).text();
         let outcome = match result {
-            Ok(outcome) => outcome,
+            Ok(outcome) => self.rules.judge(outcome),
             Err(error) => {
                 output += &format!("  {error:#}\n");
                 Outcome::Failed
@@ -116,6 +118,6 @@ impl<'a> Pool<'a> {
         if self.verbosity == Verbosity::All || outcome.is_failure() {
             return output.to_owned();
         }
-        output.split_inclusive('\n').filter(|line| line.contains(SKIP_PREFIX)).collect()
+        output.split_inclusive('\n').filter(|line| line.contains(SKIP_PREFIX) || line.contains(TIMING_PREFIX)).collect()
     }
 }

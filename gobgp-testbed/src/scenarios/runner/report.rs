@@ -1,10 +1,11 @@
-//! The retry policy and the summary of a test run.
+//! The retries and the summary of a test run.
 
 use std::collections::BTreeMap;
 use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use super::selection::Rules;
 use crate::outcome::{ERROR_PREFIX, Outcome, STALL_PREFIX, TIMING_PREFIX};
 
 /// The summary quotes this many lines from each end of an error. The first name the step that failed, and the last are
@@ -78,8 +79,12 @@ pub(super) struct Report {
 
 impl Report {
     /// Completes a run by calling `retry` once, with the scenarios whose outcome allows it.
-    pub(super) fn with_retries(first: Vec<Attempt>, retry: impl FnOnce(&[&'static str]) -> Vec<Attempt>) -> Self {
-        let failures = first.iter().filter(|attempt| attempt.outcome.may_retry());
+    pub(super) fn with_retries(
+        first: Vec<Attempt>,
+        rules: Rules,
+        retry: impl FnOnce(&[&'static str]) -> Vec<Attempt>,
+    ) -> Self {
+        let failures = first.iter().filter(|attempt| rules.may_retry(attempt.outcome));
         let names: Vec<&'static str> = failures.map(|attempt| attempt.name).collect();
         let retries = retry(&names);
         Self { first, retries }
@@ -184,7 +189,7 @@ mod tests {
         };
         let first =
             ["a", "b", "c", "d", "e", "f"].into_iter().zip(first).map(|(name, outcome)| attempt(name, *outcome, ""));
-        Report::with_retries(first.collect(), |names| {
+        Report::with_retries(first.collect(), Rules::Full, |names| {
             names.iter().map(|name| attempt(*name, on_retry, "retry/")).collect()
         })
     }

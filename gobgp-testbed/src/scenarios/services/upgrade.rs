@@ -61,14 +61,9 @@ pub(super) fn one_lease(cluster: &mut Cluster) -> Result<()> {
     upgrade_and_roll_back(cluster, Release::Format2, |spec| spec)
 }
 
-/// Upgrades nodes that run with `--servicesElection`, from the release before placement.
-pub(super) fn with_election(cluster: &mut Cluster) -> Result<()> {
-    upgrade_and_roll_back(cluster, Release::Format2, |spec| spec.switch("servicesElection"))
-}
-
-/// Upgrades nodes that run with `--servicesElection`. The two releases read each other's plan.
-pub(super) fn from_latest(cluster: &mut Cluster) -> Result<()> {
-    upgrade_and_roll_back(cluster, Release::Latest, |spec| spec.switch("servicesElection"))
+/// Upgrades nodes that run with `--servicesElection`. Releases that have placement read each other's plan.
+pub(super) fn with_election(cluster: &mut Cluster, previous: Release) -> Result<()> {
+    upgrade_and_roll_back(cluster, previous, |spec| spec.switch("servicesElection"))
 }
 
 /// Restarts one node after the other with the current release, then with the previous one. `configure` adds flags to

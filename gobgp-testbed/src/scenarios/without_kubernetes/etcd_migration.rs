@@ -19,13 +19,14 @@ use crate::process::Process;
 use crate::scenarios::control::Control;
 use crate::scenarios::expect::{hosts_with, print_timing};
 use crate::scenarios::preflight::Verdict;
-use crate::scenarios::{Run, Scenario, TIMEOUT};
+use crate::scenarios::{Area, Run, Scenario, TIMEOUT, Tags};
 use crate::site::Site;
 use crate::{clock, lan, paths, wait};
 
 pub(super) const MIGRATION: Scenario = Scenario {
     name: "43-etcd-migration",
     description: "kube-vip and vipcast never both own the VIP, on an etcd with authentication and a separate HTTP port",
+    tags: Tags::full(Area::Upgrade),
     run: Run::Site(etcd_migration),
 };
 

@@ -13,11 +13,12 @@ use crate::parts::api::Api;
 use crate::parts::apiserver;
 use crate::scenarios::control::Control;
 use crate::scenarios::preflight::Verdict;
-use crate::scenarios::{Run, Scenario, TIMEOUT};
+use crate::scenarios::{Area, Run, Scenario, TIMEOUT, Tags};
 
 pub(super) const FAILURES: Scenario = Scenario {
     name: "44-lease-failures",
     description: "`status` and `check` report a hanging admission webhook; `status` reports an expired certificate",
+    tags: Tags::full(Area::Status),
     run: Run::Cluster(lease_failures),
 };
 

@@ -1,0 +1,197 @@
+//! What a scenario declares to the runner: its area, tier, phase and prerequisite.
+
+use std::fmt;
+use std::str::FromStr;
+
+use anyhow::{Context, Error, Result};
+
+use crate::parts::release::Release;
+
+/// When and how a scenario runs.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Tags {
+    pub(super) area: Area,
+    pub(super) tier: Tier,
+    pub(super) phase: Phase,
+    pub(super) prerequisite: Option<Prerequisite>,
+    /// The scenario stalls the machine itself, which must not excuse its failure.
+    pub(super) causes_stalls: bool,
+}
+
+impl Tags {
+    pub(super) const fn quick(area: Area) -> Self {
+        Self { tier: Tier::Quick, ..Self::full(area) }
+    }
+
+    pub(super) const fn gate(area: Area) -> Self {
+        Self { tier: Tier::Gate, ..Self::full(area) }
+    }
+
+    pub(super) const fn full(area: Area) -> Self {
+        Self { area, tier: Tier::Full, phase: Phase::Ordinary, prerequisite: None, causes_stalls: false }
+    }
+
+    pub(super) const fn one_per_cpu(self) -> Self {
+        Self { phase: Phase::OnePerCpu, ..self }
+    }
+
+    pub(super) const fn exclusive(self) -> Self {
+        Self { phase: Phase::Exclusive, ..self }
+    }
+
+    /// Such a scenario also runs alone.
+    pub(super) const fn causes_stalls(self) -> Self {
+        Self { causes_stalls: true, ..self.exclusive() }
+    }
+
+    /// Such a scenario also runs alone. With less than a CPU, emulated programs time out although no sentinel stalls.
+    pub(super) const fn needs_machine(self) -> Self {
+        self.exclusive().needs(Prerequisite::Machine)
+    }
+
+    pub(super) const fn needs_metallb(self) -> Self {
+        self.needs(Prerequisite::Metallb)
+    }
+
+    pub(super) const fn needs_release(self, release: Release) -> Self {
+        self.needs(Prerequisite::Release(release))
+    }
+
+    const fn needs(self, prerequisite: Prerequisite) -> Self {
+        assert!(self.prerequisite.is_none(), "a scenario can declare only one prerequisite");
+        Self { prerequisite: Some(prerequisite), ..self }
+    }
+}
+
+/// The part of vipcast that a scenario guards. `docs/CONTRIBUTING.md` maps the source directories to these.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Area {
+    Addresses,
+    Api,
+    Arp,
+    Balancer,
+    Bfd,
+    Bgp,
+    Config,
+    Connections,
+    Egress,
+    Election,
+    Failover,
+    Fencing,
+    Health,
+    Install,
+    Metallb,
+    Providers,
+    Services,
+    Status,
+    Stores,
+    Upgrade,
+}
+
+impl Area {
+    /// The areas of all scenarios, in alphabetical order.
+    pub(super) fn all() -> Vec<Self> {
+        let mut areas: Vec<Self> = super::all().map(|scenario| scenario.tags.area).collect();
+        areas.sort_by_cached_key(Self::to_string);
+        areas.dedup();
+        areas
+    }
+}
+
+impl fmt::Display for Area {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(&format!("{self:?}").to_lowercase())
+    }
+}
+
+impl FromStr for Area {
+    type Err = Error;
+
+    fn from_str(name: &str) -> Result<Self> {
+        let areas = Self::all();
+        let names: Vec<String> = areas.iter().map(Self::to_string).collect();
+        let area = areas.into_iter().find(|area| area.to_string().eq_ignore_ascii_case(name));
+        area.with_context(|| format!("--area takes one of {}, got {name:?}", names.join(", ")))
+    }
+}
+
+/// The smallest test run that includes a scenario. Each tier includes those before it.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Tier {
+    /// `test --quick`: one scenario per mode.
+    Quick,
+    /// `test`, which every change must pass. It asserts order and safety, and no speed.
+    #[default]
+    Gate,
+    /// `test --all`.
+    Full,
+}
+
+impl fmt::Display for Tier {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(match self {
+            Self::Quick => "quick",
+            Self::Gate => "gate",
+            Self::Full => "full",
+        })
+    }
+}
+
+/// The scenarios of a phase tolerate the same load beside them. Phases do not overlap.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Phase {
+    /// Scenarios with generous timeouts, on all workers.
+    Ordinary,
+    /// Scenarios that measure time, or run BFD with short timers.
+    OnePerCpu,
+    /// Scenarios that count lost packets, measure milliseconds or need all CPUs.
+    Exclusive,
+}
+
+impl Phase {
+    pub(super) const ALL: [Self; 3] = [Self::Ordinary, Self::OnePerCpu, Self::Exclusive];
+
+    /// How many scenarios of this phase may run at once.
+    pub(super) fn workers(self, max_workers: usize, cpus: usize) -> usize {
+        let limit = match self {
+            Self::Ordinary => max_workers,
+            Self::OnePerCpu => cpus,
+            Self::Exclusive => 1,
+        };
+        limit.min(max_workers)
+    }
+}
+
+impl fmt::Display for Phase {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Ordinary => "ordinary",
+            Self::OnePerCpu => "one-per-CPU",
+            Self::Exclusive => "exclusive",
+        })
+    }
+}
+
+/// Programs that take long to build, so that `gobgp-testbed/run` builds them only for a run that needs them.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Prerequisite {
+    /// The Debian packages and pinned Go programs that any scenario outside the gate may use.
+    FullSuite,
+    /// QEMU and Debian's kernel.
+    Machine,
+    /// MetalLB's controller and speaker, with its CRDs and chart.
+    Metallb,
+    Release(Release),
+}
+
+/// The word that `build_prerequisites` in `gobgp-testbed/tests.sh` reads.
+impl fmt::Display for Prerequisite {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::FullSuite => f.write_str("full-suite"),
+            Self::Machine => f.write_str("machine"),
+            Self::Metallb => f.write_str("metallb"),
+            Self::Release(release) => write!(f, "release-{}", release.commit()),
+        }
+    }
+}
