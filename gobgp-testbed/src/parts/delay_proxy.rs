@@ -1,12 +1,13 @@
-//! A TCP proxy that delays API responses until a fixed time after the request. TLS passes through unchanged.
+//! A TCP proxy that delays everything a server sends, which adds that delay to each round trip. TLS passes through
+//! unchanged, and the streams of an HTTP/2 connection do not wait for each other.
 //!
-//! The helper runs inside the node's namespace, and nftables redirects connections for port 6443 to it.
+//! The helper runs inside a host's namespace, and nftables redirects connections to it.
 
 use std::fs;
-use std::io::{Read, Write};
+use std::io::{self, Read, Write};
 use std::net::{Ipv4Addr, Shutdown, TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::mpsc::{Receiver, sync_channel};
 use std::thread::{self, sleep};
 use std::time::Duration;
 
@@ -17,6 +18,7 @@ use super::apiserver;
 use super::helper::{LISTENING, replace_control_file, start_server};
 use crate::clock;
 use crate::host::Host;
+use crate::lab::{Net, OPS_HOST};
 use crate::process::Process;
 
 /// The proxy's port.
@@ -25,34 +27,60 @@ const PORT: u16 = 16443;
 const MARK: u32 = 0x51;
 /// The read buffer size.
 const BUFFER_SIZE: usize = 64 * 1024;
+/// How many reads of one connection can wait. The server is then slowed down.
+const QUEUE_DEPTH: usize = 4096;
+/// The line that the helper prints for each connection.
+const ACCEPTED: &str = "accepted";
+/// Matches the first SYN of a connection.
+const NEW_CONNECTION: &str = "tcp flags & (syn|ack) == syn";
 
-/// A delaying proxy between a node and the API.
+/// A delaying proxy between clients and a server.
 #[derive(Debug)]
 pub struct DelayProxy {
-    _process: Process,
-    /// The file from which the helper reads the delay in milliseconds, for each request.
+    process: Process,
+    /// The file from which the helper reads the delay in milliseconds, for each read.
     control_file: PathBuf,
 }
 
 impl DelayProxy {
-    /// Redirects all new connections through the proxy, initially without a delay.
+    /// Redirects the node's new connections to API servers through the proxy, initially without a delay.
     ///
     /// # Errors
     /// If the helper cannot be started.
     pub fn start(node: &Host) -> Result<Self> {
-        let control_file = node.file("delay-proxy.control");
+        Self::redirect(node, &["output"], &format!("tcp dport {}", apiserver::PORT))
+    }
+
+    /// Like [`Self::start`], for everybody's new connections to the server on `host`, except for the testbed's own.
+    ///
+    /// # Errors
+    /// If the helper cannot be started.
+    pub fn before_server(host: &Host, address: Ipv4Addr, port: u16) -> Result<Self> {
+        let ops = Net::Management.v4(OPS_HOST);
+        let selector = format!("ip saddr != {ops} ip daddr {{ 127.0.0.1, {address} }} tcp dport {port}");
+        Self::redirect(host, &["output", "prerouting"], &selector)
+    }
+
+    fn redirect(host: &Host, hooks: &[&str], selector: &str) -> Result<Self> {
+        let control_file = host.file("delay-proxy.control");
         fs::write(&control_file, "0")?;
-        let process = start_server(node, "delay-proxy", |command| {
+        let process = start_server(host, "delay-proxy", |command| {
             command.arg(&control_file);
         })?;
 
-        // Redirect the first SYN of each connection to the API, except for the proxy's own connections.
-        node.nft(&format!(
-            "table ip delay_proxy {{ chain out {{ type nat hook output priority -100; tcp dport {} \
-             tcp flags & (syn|ack) == syn meta mark != {MARK} redirect to :{PORT}; }}; }}",
-            apiserver::PORT
-        ))?;
-        Ok(Self { _process: process, control_file })
+        for hook in hooks {
+            host.nft(&format!(
+                "table ip delay_proxy {{ chain {hook} {{ type nat hook {hook} priority -100; \
+                 {selector} {NEW_CONNECTION} meta mark != {MARK} redirect to :{PORT}; }}; }}"
+            ))?;
+        }
+        Ok(Self { process, control_file })
+    }
+
+    /// How many connections the proxy has accepted.
+    #[must_use]
+    pub fn connections(&self) -> usize {
+        self.process.output().lines().filter(|line| *line == ACCEPTED).count()
     }
 
     /// Sets the delay between each request and its response.
@@ -73,6 +101,7 @@ pub fn helper(control_file: &str) -> Result<()> {
     println!("{LISTENING}");
     for stream in listener.incoming() {
         let stream = stream?;
+        println!("{ACCEPTED}");
         let control_file = PathBuf::from(control_file);
         // A failed connection affects only its client and server.
         thread::spawn(move || drop(forward(stream, &control_file)));
@@ -80,22 +109,10 @@ pub fn helper(control_file: &str) -> Result<()> {
     Ok(())
 }
 
-/// When the response to a connection's pending request may be forwarded. It is empty while no request is pending.
-#[derive(Clone, Default)]
-struct ResponseDeadline(Arc<Mutex<Option<Duration>>>);
-
-impl ResponseDeadline {
-    /// Starts the delay, unless it is running. A request may arrive in several segments, and only the first counts.
-    fn start(&self, delay: Duration) {
-        let mut deadline = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if deadline.is_none() {
-            *deadline = Some(clock::now() + delay);
-        }
-    }
-
-    fn take(&self) -> Option<Duration> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).take()
-    }
+/// What one read from the server has returned.
+struct Chunk {
+    due_at: Duration,
+    data: Vec<u8>,
 }
 
 /// Connects to the server that the client wanted to reach before nftables redirected it.
@@ -107,52 +124,39 @@ fn connect_to_original_destination(client: &TcpStream) -> Result<TcpStream> {
     Ok(socket.into())
 }
 
-/// Proxies one connection, with a thread for each direction.
+/// Proxies one connection. Its threads end when it closes.
 fn forward(client: TcpStream, control_file: &Path) -> Result<()> {
-    let server = connect_to_original_destination(&client)?;
+    let mut server = connect_to_original_destination(&client)?;
     client.set_nodelay(true)?;
     server.set_nodelay(true)?;
 
-    let deadline = ResponseDeadline::default();
-    let from_server = server.try_clone()?;
-    let to_client = client.try_clone()?;
-    let shared_deadline = deadline.clone();
-    // This thread ends when the connection closes.
-    thread::spawn(move || drop(forward_responses(from_server, to_client, &shared_deadline)));
-    forward_requests(client, server, &deadline, control_file)
-}
+    let mut from_client = client.try_clone()?;
+    let mut to_server = server.try_clone()?;
+    thread::spawn(move || {
+        // The server must also learn of a client that has reset the connection.
+        let _ = io::copy(&mut from_client, &mut to_server);
+        to_server.shutdown(Shutdown::Write)
+    });
+    let (queue, chunks) = sync_channel(QUEUE_DEPTH);
+    thread::spawn(move || deliver(chunks, client));
 
-/// Forwards the client's data at once, and notes when each response is due.
-fn forward_requests(
-    mut client: TcpStream,
-    mut server: TcpStream,
-    deadline: &ResponseDeadline,
-    control_file: &Path,
-) -> Result<()> {
-    let mut buffer = vec![0; BUFFER_SIZE];
-    loop {
-        let length = client.read(&mut buffer)?;
-        if length == 0 {
-            return Ok(server.shutdown(Shutdown::Write)?);
-        }
-        let delay_millis = fs::read_to_string(control_file)?.parse()?;
-        deadline.start(Duration::from_millis(delay_millis));
-        server.write_all(buffer.get(..length).unwrap_or_default())?;
-    }
-}
-
-/// Forwards the server's data, delaying the start of each response until it is due.
-fn forward_responses(mut server: TcpStream, mut client: TcpStream, deadline: &ResponseDeadline) -> Result<()> {
     let mut buffer = vec![0; BUFFER_SIZE];
     loop {
         let length = server.read(&mut buffer)?;
         if length == 0 {
-            return Ok(client.shutdown(Shutdown::Both)?);
+            return Ok(());
         }
-        // Data that answers no pending request, such as the rest of a response, is not delayed.
-        if let Some(due_at) = deadline.take() {
-            sleep(due_at.saturating_sub(clock::now()));
-        }
-        client.write_all(buffer.get(..length).unwrap_or_default())?;
+        let delay = Duration::from_millis(fs::read_to_string(control_file)?.parse()?);
+        let data = buffer.get(..length).unwrap_or_default().to_vec();
+        queue.send(Chunk { due_at: clock::now() + delay, data })?;
     }
+}
+
+/// Passes each chunk to the client when it is due.
+fn deliver(chunks: Receiver<Chunk>, mut client: TcpStream) -> io::Result<()> {
+    for chunk in chunks {
+        sleep(chunk.due_at.saturating_sub(clock::now()));
+        client.write_all(&chunk.data)?;
+    }
+    client.shutdown(Shutdown::Both)
 }
