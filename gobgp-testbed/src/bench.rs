@@ -22,6 +22,7 @@ mod start;
 mod statistics;
 mod table;
 mod usage;
+pub mod weak;
 
 use std::path::Path;
 use std::process::Command;

@@ -31,7 +31,7 @@ const SERVERS: u8 = 3;
 /// The name of the API servers' own Service, Endpoints and EndpointSlice.
 const API_SERVICE: &str = "kubernetes";
 /// The host number of the external etcd on the management network.
-const ETCD_HOST: u8 = 5;
+pub(crate) const ETCD_HOST: u8 = 5;
 
 /// A site with etcd and one API server per node.
 #[derive(Debug)]

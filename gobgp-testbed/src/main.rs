@@ -36,6 +36,8 @@ Benchmarks (reports go to target/bench/; published results are in docs/benchmark
   bench failover --redraw       Regenerate the report and chart from target/bench/failover.csv
   bench lan [--speaker NAME] [--case NAME] [--runs N]
                                 Compare ARP failover with keepalived, kube-vip and MetalLB (70 minutes)
+  bench weak [--program NAME] [--mode NAME] [--case NAME]
+                                Compare availability on a slow cluster with kube-vip's (50 minutes)
   bench connections             Count the connections that survive planned moves, beside MetalLB and kube-vip (3 minutes)
   bench balancer                Compare the load balancer with HAProxy (4 minutes)
   bench chart                   Draw docs/failover.svg from the tables in docs/benchmarks.md
@@ -94,6 +96,7 @@ fn run_suite_command(args: &[&str]) -> Result<ExitCode> {
         ["test", arguments @ ..] => return scenarios::run_tests(arguments),
         ["bench", "failover", options @ ..] => bench::failover::run(options)?,
         ["bench", "lan", options @ ..] => bench::lan::run(options)?,
+        ["bench", "weak", options @ ..] => bench::weak::run(options)?,
         ["bench", "connections"] => bench::connections::run()?,
         ["bench", "chart"] => bench::chart::run()?,
         ["bench", "balancer"] => bench::balancer::run()?,

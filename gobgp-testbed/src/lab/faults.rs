@@ -104,6 +104,21 @@ impl Lab {
         self.switch.nft(&format!("add element bridge lab {FROM_SET} {ports}; add element bridge lab {TO_SET} {ports}"))
     }
 
+    /// Limits the link to a host to this many kilobits per second, behind a queue of 200 kB. `None` ends the limit.
+    ///
+    /// # Errors
+    /// If `tc` fails.
+    pub fn limit_rate(&self, host: &Host, net: Net, kilobits: Option<u32>) -> Result<()> {
+        for port in self.ports(host, net) {
+            let command = match kilobits {
+                Some(rate) => format!("qdisc replace dev {port} root tbf rate {rate}kbit burst 2k limit 200k"),
+                None => format!("qdisc del dev {port} root"),
+            };
+            self.switch.exec("tc", &command.split(' ').collect::<Vec<_>>())?;
+        }
+        Ok(())
+    }
+
     /// Undoes all cuts, partitions and packet loss.
     ///
     /// # Errors

@@ -23,7 +23,7 @@ pub(crate) const START_TIMEOUT: Duration = Duration::from_secs(30);
 /// The user in the client certificate.
 const CLIENT_USER: &str = "etcd-client";
 const ETCDCTL: &str = "/usr/bin/etcdctl";
-const CLIENT_PORT: u16 = 2379;
+pub(crate) const CLIENT_PORT: u16 = 2379;
 /// The port of the health endpoint, which needs no client certificate.
 const METRICS_PORT: u16 = 2381;
 

@@ -26,7 +26,7 @@ const SIZES: [usize; 3] = [1428, 1448, 5000];
 const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
 
 // The client's requests, of one octet each. The first three last for the rest of the connection.
-const ECHO: u8 = 0;
+pub(crate) const ECHO: u8 = 0;
 const DOWNLOAD: u8 = 1;
 const HOST_NAME: u8 = 2;
 const GET_BLOCK: u8 = 3;
