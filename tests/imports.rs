@@ -112,6 +112,8 @@ const PURE: &[&str] = &[
     "src/daemon/status/table.rs",
     "src/daemon/status/timestamps.rs",
     "src/host/net/egress/plan.rs",
+    "src/integrations/kube/policy",
+    "src/integrations/kube/policy.rs",
     "src/integrations/provider/annotations",
     "src/integrations/provider/annotations.rs",
     "src/integrations/provider/metal/error.rs",

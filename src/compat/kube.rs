@@ -21,6 +21,7 @@ use crate::compat::channel;
 pub use crate::integrations::http::json::{
     JsonClient as Https, JsonError as HttpsError, JsonRequest as HttpsRequest, JsonResponse as HttpsAnswer,
 };
+use crate::integrations::kube::policy::Class;
 use crate::integrations::kube::{BackendProber, EndpointSettings, HttpProber, ProbeTarget, initial_endpoints};
 pub use crate::integrations::kube::{
     CallError, CredentialsError, Endpoint, EndpointUpdater as Keeper, Endpoints, ProbeError as Trouble,
@@ -78,6 +79,13 @@ impl Endpoints {
     #[must_use]
     pub fn new(settings: Settings) -> (Self, Keeper) {
         Keeper::new(settings.into_internal())
+    }
+
+    /// Creates a route for one caller, whose late requests are copied to another server. `purpose` appears in its log
+    /// lines.
+    #[must_use]
+    pub fn route(&self, purpose: &'static str) -> Route {
+        self.route_in_class(purpose, Class::Lease)
     }
 }
 

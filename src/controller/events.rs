@@ -51,7 +51,7 @@ impl ServiceWriter {
     /// Reports each change in the state of a Service, until the process exits.
     pub(crate) async fn report(self, reporting: Reporting, mut inputs: DiagnosisInputs) {
         let mut watch = self.watch_view(&reporting);
-        let mut route = self.api.route("member survey");
+        let mut route = self.api.background_route("member survey");
         let mut publisher = Publisher::new(&inputs.findings);
         let mut diagnosis = Diagnosis::default();
         let mut scheduler = EventScheduler::default();

@@ -260,7 +260,7 @@ async fn watch_services(
     convert: fn(Service) -> WatchedService,
     queue: mpsc::Sender<Update>,
 ) {
-    let services = Watcher::new(api.route("services"), scope, REQUEST_TIMEOUT);
+    let services = Watcher::new(api.background_route("services"), scope, REQUEST_TIMEOUT);
     let mut updates = services.into_converted(Some("LoadBalancer Services are not reconciled"), convert);
     while let Some(update) = updates.next().await {
         // The watcher logs its errors and lists again.
@@ -287,7 +287,7 @@ impl EndpointApi {
     }
 
     fn watch(self, api: &Endpoints, scope: &WatchScope) -> Updates<Update> {
-        let route = api.route(self.resource());
+        let route = api.background_route(self.resource());
         let scope = scope.clone();
         let updates = match self {
             Self::Slices => Watcher::new(route, scope, REQUEST_TIMEOUT).into_converted(None, EndpointObject::of_slice),

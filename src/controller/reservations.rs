@@ -31,7 +31,7 @@ use crate::host::net::{Link, Links, gateways, is_routable};
 use crate::integrations::kube::follow::{ListError, Updates};
 use crate::integrations::kube::inventory::Inventory;
 use crate::integrations::kube::partial::{metadata, resource};
-use crate::integrations::kube::{CallError, Endpoints, Selector, WatchScope, WatchUpdate, Watcher};
+use crate::integrations::kube::{CallError, Endpoints, Retry, Selector, WatchScope, WatchUpdate, Watcher};
 use crate::ownership::election::names::candidate_lease;
 use crate::ownership::election::store::LeaseStore;
 use crate::ownership::election::store::kubernetes::KubernetesStore;
@@ -47,7 +47,6 @@ const RENEW_INTERVAL: Duration = Duration::from_secs(3600);
 const LIFETIME: SignedDuration = SignedDuration::from_hours(24);
 /// The minimum time between two reads of the host, whose links change with every pod.
 const MIN_INTERVAL: Duration = Duration::from_secs(1);
-const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 /// The maximum length of each list in a record.
 const MAX_ITEMS: usize = 256;
 
@@ -96,7 +95,8 @@ pub(super) fn publish_host(
     inputs: &ControllerInputs,
 ) -> impl Future<Output = ()> + use<> {
     let name = lease_name(election, &config.node_name);
-    let mut store = OwnedStore::new(KubernetesStore::new(api.clone()).session("reserved addresses"), owners.clone());
+    let mut store =
+        OwnedStore::new(KubernetesStore::background_session(api.clone(), "reserved addresses"), owners.clone());
     let mut links = inputs.links.clone();
     let mut peers = inputs.sessions.clone();
     let mut vips = inputs.vips.clone();
@@ -104,6 +104,7 @@ pub(super) fn publish_host(
         let mut stored = None;
         let mut stored_owner = None;
         let mut renew_at = now();
+        let mut retry = Retry::new(rand::random());
         let mut log_throttle = LogThrottle::default();
         let mut routers = BTreeSet::new();
         loop {
@@ -123,7 +124,7 @@ pub(super) fn publish_host(
                         tracing::warn!(reason, event = "reservation_failed", "cannot write Lease {name}; {impact}");
                     }
                     stored = None;
-                    sleep_until(now() + RETRY_INTERVAL).await;
+                    sleep_until(retry.after_failure(now())).await;
                     continue;
                 }
                 stored = Some(record);
@@ -258,11 +259,11 @@ const SERVICE_CIDR_WATCH: usize = 0;
 
 fn start_watches(own_namespace: &str, api: &Endpoints) -> Vec<Updates<WatchUpdate<(String, Entry)>>> {
     // A denial is not logged, because it is normal: Kubernetes has ServiceCIDRs only since 1.33.
-    let service_cidrs = Watcher::of_cluster(api.route("servicecidrs"), Selector::All, REQUEST_TIMEOUT);
+    let service_cidrs = Watcher::of_cluster(api.background_route("servicecidrs"), Selector::All, REQUEST_TIMEOUT);
     let mut watches = vec![service_cidrs.into_converted(None, Entry::of_service_cidr)];
     for namespace in BTreeSet::from([own_namespace, STATIC_POD_NAMESPACE]) {
         let scope = WatchScope { namespace: namespace.to_owned(), select: Selector::Labels(RESERVED.to_owned()) };
-        let leases = Watcher::new(api.route("reserved addresses"), scope, REQUEST_TIMEOUT);
+        let leases = Watcher::new(api.background_route("reserved addresses"), scope, REQUEST_TIMEOUT);
         let impact = "the addresses, routers and control-plane VIPs that vipcast publishes there are not reserved";
         watches.push(leases.into_converted(Some(impact), Entry::of_lease));
     }

@@ -46,7 +46,8 @@ const CONDITIONS: &str = "/status/conditions";
 impl ServiceWriter {
     /// Updates Service statuses until the process exits.
     pub(crate) async fn write_statuses(self, reporting: Reporting) -> io::Result<()> {
-        let mut idle_routes: Vec<Route> = (0..CONCURRENCY).map(|_| self.api.route("status of Services")).collect();
+        let mut idle_routes: Vec<Route> =
+            (0..CONCURRENCY).map(|_| self.api.background_route("status of Services")).collect();
         let mut in_flight = FuturesUnordered::new();
         let mut timer = Timer::new()?;
         let mut inputs = self.watch_view(&reporting);

@@ -1,7 +1,7 @@
 //! Hedged requests: one call sends copies of its request to several servers, and the first response wins.
 //!
 //! A request to a server that has just died gets no error, so waiting for one would use up a leader's renew deadline.
-//! The caller's [`Policy`] chooses the servers.
+//! The caller's [`Policy`] chooses the servers. Requests to the Kubernetes API follow `kube::policy` instead.
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -34,9 +34,6 @@ pub(crate) trait Policy<S> {
 
     /// Decides how the call goes on after `server` has failed. `has_pending` tells whether other copies are in flight.
     fn on_failure(&mut self, server: &S, error: &CallError, has_pending: bool) -> Next<S>;
-
-    /// Records that `server` has asked for no further requests during `delay`.
-    fn on_retry_after(&mut self, _server: &S, _delay: Duration) {}
 }
 
 /// What a call does after a server has failed.
@@ -48,21 +45,6 @@ pub(crate) enum Next<S> {
     Wait,
     /// Returns the failure.
     GiveUp,
-}
-
-/// Why one copy of a request did not succeed.
-#[derive(Debug)]
-pub(crate) struct AttemptError {
-    /// The failure of this copy.
-    pub(crate) error: CallError,
-    /// How long the server has asked the client to wait before its next request.
-    pub(crate) retry_after: Option<Duration>,
-}
-
-impl From<CallError> for AttemptError {
-    fn from(error: CallError) -> Self {
-        Self { error, retry_after: None }
-    }
 }
 
 /// The result that ended a call, and the server that it came from.
@@ -84,7 +66,7 @@ pub(crate) async fn call<S, T, F>(
 where
     S: Clone,
     T: Send + 'static,
-    F: Future<Output = Result<T, AttemptError>> + Send + 'static,
+    F: Future<Output = Result<T, CallError>> + Send + 'static,
 {
     let mut deadline = pin!(tokio::time::sleep(timeout));
     let mut in_flight = FuturesUnordered::new();
@@ -106,13 +88,10 @@ where
                 continue;
             }
         };
-        let AttemptError { error, retry_after } = match result {
+        let error = match result {
             Ok(value) => return Some(Response { server, result: Ok(value) }),
             Err(error) => error,
         };
-        if let Some(delay) = retry_after {
-            policy.on_retry_after(&server, delay);
-        }
 
         let error = match error {
             // The write may have conflicted with its own copy, so its outcome is unknown.
@@ -138,14 +117,14 @@ where
 
 /// Runs one copy in its own task. Cancelling it would close the connection, and reconnecting to a slow server may take
 /// longer than one call.
-fn spawn_attempt<S, T, F>(server: S, request: F) -> impl Future<Output = (S, Result<T, AttemptError>)>
+fn spawn_attempt<S, T, F>(server: S, request: F) -> impl Future<Output = (S, Result<T, CallError>)>
 where
     T: Send + 'static,
-    F: Future<Output = Result<T, AttemptError>> + Send + 'static,
+    F: Future<Output = Result<T, CallError>> + Send + 'static,
 {
     let task = tokio::spawn(request);
     async move {
-        let result = task.await.unwrap_or_else(|error| Err(CallError::Failed(error.to_string()).into()));
+        let result = task.await.unwrap_or_else(|error| Err(CallError::Failed(error.to_string())));
         (server, result)
     }
 }

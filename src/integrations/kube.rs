@@ -1,9 +1,9 @@
 //! The Kubernetes client: credentials, API server discovery and failover, watches and Events.
 //!
-//! [`EndpointUpdater::new`] returns the server list and the [`EndpointUpdater`] that maintains it. Each caller uses its
-//! own [`Route`], which bounds a call by a timeout and fails over to the next server. One call may send its request
-//! more than once: to further servers if the first is slow, and again to confirm a 401 or 403. Writes must therefore be
-//! idempotent or conditional; see [`Rejection::Doubled`]. Retrying a failed call is up to the caller.
+//! [`EndpointUpdater::new`] returns the server list and the [`EndpointUpdater`] that maintains it. Each task calls
+//! through its own [`Route`], and all routes share one table of servers; see [`policy`]. One call may send its request
+//! more than once: to another server if the first fails, and again to confirm a 401 or 403. Writes must therefore be
+//! idempotent or conditional; see [`Rejection::Doubled`]. The caller repeats a failed call when its [`Retry`] is due.
 
 mod auth;
 mod backend_probe;
@@ -23,8 +23,10 @@ pub(crate) mod local;
 pub(crate) mod mock;
 pub(crate) mod nodes;
 pub(crate) mod partial;
+pub(crate) mod policy;
 pub(crate) mod rbac;
 mod route;
+mod servers;
 mod staleness;
 mod startup;
 mod throttle;
@@ -39,6 +41,7 @@ pub use fault::{CallError, Rejection};
 pub use follow::{Selector, WATCH_IDLE_TIMEOUT, WatchScope, WatchUpdate, Watcher};
 pub use health_check::ProbeError;
 pub(crate) use health_check::{HttpProber, ProbeTarget};
+pub(crate) use policy::Retry;
 pub use route::Route;
 pub(crate) use validity::locate;
 pub use validity::{Validity, validity};

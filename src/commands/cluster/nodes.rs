@@ -18,7 +18,7 @@ use super::api::{self, Api, get};
 use super::data::NodeResponse;
 use super::discovery::{self, Instance};
 use crate::daemon::status::document::NodeStatus;
-use crate::integrations::hedge::{self, AttemptError, Next, Policy};
+use crate::integrations::hedge::{self, Next, Policy};
 use crate::integrations::http::Client;
 use crate::integrations::kube::CallError;
 
@@ -168,14 +168,14 @@ pub(super) async fn first_success<T: Send + 'static>(
 
 /// Starts an attempt, with the error type that [`hedge::call`] expects. The policy yields only valid indexes, so
 /// `attempt` is never `None`.
-fn start_attempt<T>(attempt: Option<&Attempt<T>>) -> impl Future<Output = Result<T, AttemptError>> + use<T> {
+fn start_attempt<T>(attempt: Option<&Attempt<T>>) -> impl Future<Output = Result<T, CallError>> + use<T> {
     let request = attempt.map(|attempt| attempt());
     async move {
         let result = match request {
             Some(request) => request.await,
             None => Err(NodeError::NoAddress),
         };
-        result.map_err(|error| AttemptError::from(CallError::Failed(error.to_string())))
+        result.map_err(|error| CallError::Failed(error.to_string()))
     }
 }
 

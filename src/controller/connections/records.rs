@@ -58,7 +58,8 @@ pub(super) type Records = Option<BTreeMap<String, Record>>;
 pub(super) async fn watch(api: Endpoints, namespace: String, output: publish::Sender<Records>) {
     let scope = WatchScope { namespace, select: Selector::Labels(CONNECTIONS.to_owned()) };
     // Placement reports a missing permission for Leases.
-    let mut updates = Watcher::new(api.route("open connections"), scope, REQUEST_TIMEOUT).into_converted(None, parse);
+    let mut updates =
+        Watcher::new(api.background_route("open connections"), scope, REQUEST_TIMEOUT).into_converted(None, parse);
     let mut records = BTreeMap::new();
     while let Some(update) = updates.next().await {
         match update {

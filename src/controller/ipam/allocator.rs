@@ -38,8 +38,6 @@ use crate::settings::ServicesConfig;
 const WRITE_TIMEOUT: Duration = Duration::from_secs(2);
 /// A new leader waits this long before it lists Services, so that the previous leader's last write can complete.
 const TAKEOVER_DELAY: Duration = Duration::from_secs(6);
-/// Delay after a failed allocation.
-const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The task that allocates pool addresses to Services, and its inputs.
 #[derive(Debug)]
@@ -83,7 +81,7 @@ impl Allocator {
         let mut timer = Timer::new()?;
         let nodes = Nodes::Holder(self.lease.clone());
         let mut state = AllocatorState {
-            route: self.writer.api.route("addresses for Services"),
+            route: self.writer.api.background_route("addresses for Services").with_strict_timeout(),
             ledger: Ledger::default(),
             pools: self.source.get_and_update(),
             term: None,
@@ -112,7 +110,7 @@ impl Allocator {
             self.errors.set(state.ledger.errors.clone());
             let wake_at = match outcome {
                 Ok(()) => state.ledger.next_expiry(),
-                Err(error) => Some(retry_time(&error, &mut log_throttle)),
+                Err(error) => Some(retry_time(&mut state.route, &error, &mut log_throttle)),
             };
             tokio::select! {
                 Ok(()) = self.writer.desired.changed() => {}
@@ -329,7 +327,7 @@ fn record_write(
 }
 
 /// Logs a failed round, and returns when the next one is due.
-fn retry_time(error: &CallError, log_throttle: &mut LogThrottle) -> Instant {
+fn retry_time(route: &mut Route, error: &CallError, log_throttle: &mut LogThrottle) -> Instant {
     // A conflict means only that the Service has changed.
     if *error != CallError::Answer(Rejection::Conflict) && log_throttle.should_log(now(), &error.to_string()) {
         tracing::warn!(
@@ -338,7 +336,7 @@ fn retry_time(error: &CallError, log_throttle: &mut LogThrottle) -> Instant {
             "failed to allocate Service addresses; retrying"
         );
     }
-    now() + RETRY_INTERVAL
+    route.back_off()
 }
 
 /// The deadline and term of this node's authority to allocate. During a handover it belongs to the successor.

@@ -25,10 +25,6 @@ use crate::integrations::kube::events::{Notice, Subject};
 use crate::integrations::kube::{CallError, Rejection, Route};
 use crate::protocols::dhcp::DhcpClient;
 
-/// The retry delay after a failed Service update.
-const RETRY_INTERVAL: Duration = Duration::from_secs(5);
-/// The retry delay after an update conflict, which only needs a fresh read.
-const CONFLICT_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// Gives all nodes time to unbind an address before its lease is released.
 const RELEASE_DELAY: Duration = Duration::from_secs(10);
 
@@ -199,7 +195,7 @@ async fn maintain_lease(
     subject: Subject,
     mut removed: oneshot::Receiver<()>,
 ) {
-    let mut route = writer.api.route("DHCP address allocation");
+    let mut route = writer.api.background_route("DHCP address allocation");
     // The UID distinguishes Services of the same name in other clusters on this LAN.
     let name = format!("{} {}", spec.service, spec.uid);
     let dhcp_client = DhcpClient::new(Some(&spec.interface), &name, &spec.hostname, spec.is_v6, initial_address);
@@ -207,7 +203,7 @@ async fn maintain_lease(
     let mut last_error = None;
     loop {
         // Set if the annotation could not be written. Otherwise the DHCP client decides when to continue.
-        let mut retry_delay = None;
+        let mut retry_at = None;
         match dhcp_client.ensure_recorded_lease(|| recorded_address(&writer, &spec)).await {
             Ok(address) => match write_annotation(&mut route, &spec, Some(address)).await {
                 Ok(is_changed) => {
@@ -216,7 +212,10 @@ async fn maintain_lease(
                         report_assignment(&writer, &spec, &subject, address);
                     }
                 }
-                Err(error) => retry_delay = Some(write_retry_delay(&spec, address, &error)),
+                Err(error) => {
+                    log_write_failure(&spec, address, &error);
+                    retry_at = Some(route.back_off());
+                }
             },
             Err(error) => {
                 // Nodes announce the address for as long as it is in the annotation.
@@ -232,7 +231,7 @@ async fn maintain_lease(
         }
 
         tokio::select! {
-            () = sleep_until(now() + retry_delay.unwrap_or_else(|| dhcp_client.next_attempt_in())) => {}
+            () = sleep_until(retry_at.unwrap_or_else(|| now() + dhcp_client.next_attempt_in())) => {}
             _ = &mut removed => break,
         }
     }
@@ -254,10 +253,10 @@ fn report_assignment(writer: &ServiceWriter, spec: &LeaseSpec, subject: &Subject
     writer.notice(Notice::normal(subject.clone(), "AddressAssigned", text));
 }
 
-/// Logs a failed write unless it was a conflict, and returns the delay before the next one.
-fn write_retry_delay(spec: &LeaseSpec, address: IpAddr, error: &CallError) -> Duration {
+/// Logs a failed write unless it was a conflict.
+fn log_write_failure(spec: &LeaseSpec, address: IpAddr, error: &CallError) {
     if *error == CallError::Answer(Rejection::Conflict) {
-        return CONFLICT_RETRY_INTERVAL;
+        return;
     }
     tracing::warn!(
         service = %spec.service,
@@ -266,7 +265,6 @@ fn write_retry_delay(spec: &LeaseSpec, address: IpAddr, error: &CallError) -> Du
         event = "dhcp_write_failed",
         "failed to record the DHCP address in the Service; retrying"
     );
-    RETRY_INTERVAL
 }
 
 /// The address in the Service's annotations, which another node may have written.

@@ -62,7 +62,7 @@ pub(crate) async fn watch_pool(
     notices: mpsc::Sender<Notice>,
 ) {
     let scope = WatchScope { namespace: name.namespace.clone(), select: Selector::Named(name.name.clone()) };
-    let maps = Watcher::<ConfigMap>::new(api.route("pool"), scope, REQUEST_TIMEOUT);
+    let maps = Watcher::<ConfigMap>::new(api.background_route("pool"), scope, REQUEST_TIMEOUT);
     let mut updates = maps.into_updates(Some("the address pool cannot be read"));
     let mut reported = Findings::new();
     while let Some(update) = updates.next().await {

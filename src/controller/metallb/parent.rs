@@ -2,15 +2,10 @@
 //!
 //! A watch reports both alike. The second must not withdraw anything, because nobody has asked to remove that object.
 
-use std::time::Duration;
-
 use super::object::{Kind, Object};
 use super::watch::REQUEST_TIMEOUT;
-use crate::base::clock::{now, sleep_until};
+use crate::base::clock::sleep_until;
 use crate::integrations::kube::{CallError, Rejection, Route};
-
-/// The delay after a failed request.
-const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The state of a CRD or namespace, whose deletion deletes its objects.
 pub(super) enum Parent {
@@ -36,7 +31,7 @@ impl Parent {
                 Ok(_) | Err(CallError::Answer(Rejection::NotFound(_))) => return Self::Gone,
                 // The route logs the missing permission.
                 Err(CallError::Denied(_) | CallError::Answer(_)) => return Self::Unknown,
-                Err(CallError::Failed(_)) => sleep_until(now() + RETRY_INTERVAL).await,
+                Err(CallError::Failed(_)) => sleep_until(route.back_off()).await,
             }
         }
     }

@@ -28,8 +28,6 @@ use crate::integrations::kube::{CallError, Endpoints, Rejection, Route};
 
 /// How often the objects are listed, which repairs failed writes and foreign changes.
 const LIST_INTERVAL: Duration = Duration::from_secs(60);
-/// The delay after a server failure.
-const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// The pause after each object, so that a failover of many Services leaves the API server to the Leases.
 const WRITE_INTERVAL: Duration = Duration::from_millis(50);
 /// After this time, one write tests whether an upgrade of the CRD has added the dropped fields.
@@ -93,7 +91,7 @@ impl StatusWriter {
             match error {
                 // A rejection concerns one object, whose write is repeated after the next list.
                 CallError::Answer(_) => continue,
-                CallError::Failed(_) => list_at = now() + RETRY_INTERVAL,
+                CallError::Failed(_) => list_at = client.route.back_off(),
                 // Without the permission, all writes pause until the next regular list.
                 CallError::Denied(_) => {}
             }
@@ -194,7 +192,7 @@ impl StatusClient {
         // `hash_with` is the same in every process. With an empty object name it depends on the node alone.
         let node_hash = ObjectName::new("", "").hash_with(node);
         Self {
-            route: api.route("MetalLB status"),
+            route: api.background_route("MetalLB status"),
             namespace,
             writer_id: format!("{node_hash:x}"),
             support: CrdSupport::default(),

@@ -61,7 +61,7 @@ pub(crate) struct Inputs {
 pub(crate) fn start(tasks: &mut Tasks, inputs: Inputs) -> publish::Receiver<Option<Model>> {
     let (model, receiver) = publish::channel(None);
     let watch = ObjectWatch {
-        route: inputs.api.route("MetalLB definitions"),
+        route: inputs.api.background_route("MetalLB definitions"),
         object_findings: Publisher::new(&inputs.findings),
         peer_findings: Publisher::new(&inputs.findings),
         inputs,
@@ -139,7 +139,7 @@ impl ObjectWatch {
             _ => (Selector::All, "if the CRD is missing, `vipcast manifest crds` prints it"),
         };
         let scope = WatchScope { namespace: self.inputs.namespace.clone(), select };
-        let route = self.inputs.api.route("MetalLB objects");
+        let route = self.inputs.api.background_route("MetalLB objects");
         let watcher = Watcher::with_api(route, scope, REQUEST_TIMEOUT, kind.plural().to_owned(), api_of(kind));
         watcher.into_updates(Some(impact)).map(move |update| (kind, update)).boxed()
     }

@@ -25,8 +25,6 @@ use crate::settings::Config;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval between reads of the labels.
 const RESYNC_INTERVAL: Duration = Duration::from_secs(60);
-/// Delay after a failed request.
-const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The label for control-plane VIPs.
 const HAS_IP: &str = "kube-vip.io/has-ip";
@@ -66,7 +64,7 @@ pub(crate) fn watch(
     if !config.labels_node {
         return None;
     }
-    let route = kubernetes?.api.route("labels");
+    let route = kubernetes?.api.background_route("labels");
     let (all_removed, all_removed_rx) = publish::channel(true);
 
     let managed = ManagedLabels { control_plane: !config.vips.is_empty(), services: config.services.is_some() };
@@ -109,7 +107,7 @@ async fn reconcile(
         match outcome {
             Ok(()) => cached_labels = Some(desired_labels),
             Err(error) => {
-                next_read = now() + RETRY_INTERVAL;
+                next_read = route.back_off();
                 let should_log = log_throttle.should_log(now(), &error.to_string());
                 if should_log {
                     tracing::warn!(

@@ -6,12 +6,10 @@ use std::sync::Arc;
 use http::header::{HeaderValue, USER_AGENT};
 use http::request::Parts;
 use http::uri::PathAndQuery;
-use http::{Request, StatusCode};
+use http::{Request, StatusCode, Uri};
 use http_body_util::Full;
 use hyper::body::{Bytes, Incoming};
-use hyper_rustls::{DefaultServerNameResolver, FixedServerNameResolver, HttpsConnector, ResolveServerName};
-use hyper_util::client::legacy;
-use hyper_util::rt::TokioExecutor;
+use hyper_rustls::{DefaultServerNameResolver, FixedServerNameResolver, ResolveServerName};
 use tokio::sync::Mutex;
 use tokio_rustls::rustls::ClientConfig;
 use tokio_rustls::rustls::pki_types::ServerName;
@@ -19,6 +17,7 @@ use tower::BoxError;
 
 use super::auth::{Authenticator, Secrets};
 use super::connector::{Connector, Vips};
+use super::pool::{Pool, Usage};
 use super::response::Response;
 use super::tls::{self, Identity, Trust};
 use super::url::{self, BaseUrl};
@@ -39,14 +38,13 @@ pub(crate) struct ClientOptions {
     pub(crate) proxy: Option<BaseUrl>,
     /// Supplies the credentials of each request. `None` sends anonymous requests.
     pub(crate) auth: Option<Arc<dyn Authenticator>>,
-    /// Whether connections use TCP [keepalive](super::keepalive).
-    pub(crate) has_keepalive: bool,
+    pub(crate) usage: Usage,
 }
 
 impl ClientOptions {
     /// Options for an anonymous, direct connection.
     pub(crate) const fn new(url: BaseUrl, trust: Trust) -> Self {
-        Self { url, trust, server_name: None, aliases: Vec::new(), proxy: None, auth: None, has_keepalive: false }
+        Self { url, trust, server_name: None, aliases: Vec::new(), proxy: None, auth: None, usage: Usage::Simple }
     }
 
     /// The name that the server's certificate is verified against.
@@ -81,10 +79,34 @@ impl Client {
     /// A client whose server name never resolves to one of `vips`. Blocks if it reads the system's CAs.
     pub(crate) fn avoiding(options: ClientOptions, vips: Vips) -> Result<Self, SetupError> {
         let connector = Connector::new(&options, vips)?;
-        let ClientOptions { url, trust, server_name, aliases, auth, .. } = options;
+        let ClientOptions { url, trust, server_name, aliases, auth, usage, .. } = options;
         let tls = tls::anonymous_config(&trust, aliases)?;
-        let transport = Transport { base: url.to_string(), connector, tls, server_name, auth, pool: Mutex::new(None) };
+        let transport = Transport {
+            base: url.to_string(),
+            server: url.uri(),
+            usage,
+            connector,
+            tls,
+            server_name,
+            auth,
+            pool: Mutex::new(None),
+        };
         Ok(Self(Arc::new(transport)))
+    }
+
+    /// A client with the same settings that shares no connection with this one.
+    pub(crate) fn with_new_connections(&self) -> Self {
+        let transport = &*self.0;
+        Self(Arc::new(Transport {
+            base: transport.base.clone(),
+            server: transport.server.clone(),
+            usage: transport.usage,
+            connector: transport.connector.clone(),
+            tls: transport.tls.clone(),
+            server_name: transport.server_name.clone(),
+            auth: transport.auth.clone(),
+            pool: Mutex::new(None),
+        }))
     }
 
     /// Sends a request whose URI is a path, and reads the body up to about `limit` bytes.
@@ -94,7 +116,7 @@ impl Client {
     }
 
     /// Sends a request whose URI is a path, and returns once the response head has arrived. Dropping the unread body
-    /// closes the connection.
+    /// closes an HTTP/1.1 connection.
     pub(crate) async fn stream(&self, request: Request<Bytes>) -> Result<http::Response<Incoming>, BoxError> {
         let transport = &*self.0;
         let (mut head, body) = request.into_parts();
@@ -119,22 +141,21 @@ impl Client {
 struct Transport {
     /// The server's URL without a trailing slash. The path of each request is appended to it.
     base: String,
+    server: Uri,
+    usage: Usage,
     connector: Connector,
     /// The TLS settings without a client certificate, which each [`Pool`] adds.
     tls: ClientConfig,
     server_name: Option<ServerName<'static>>,
     auth: Option<Arc<dyn Authenticator>>,
     /// `None` until the first request.
-    pool: Mutex<Option<Pool>>,
+    pool: Mutex<Option<IdentifiedPool>>,
 }
 
-/// hyper's client, which keeps idle connections for reuse.
-type HyperClient = legacy::Client<HttpsConnector<Connector>, Full<Bytes>>;
-
 /// The open connections, and the client certificate that they presented.
-struct Pool {
+struct IdentifiedPool {
     identity: Option<Identity>,
-    connections: HyperClient,
+    connections: Arc<Pool>,
 }
 
 impl Transport {
@@ -146,28 +167,24 @@ impl Transport {
     ) -> Result<http::Response<Incoming>, BoxError> {
         head.headers.extend(secrets.headers.clone());
         let connections = self.connections_for(secrets.identity.as_ref()).await;
-        Ok(connections.request(Request::from_parts(head, Full::new(body))).await?)
+        connections.send(Request::from_parts(head, Full::new(body))).await
     }
 
-    /// Returns the client whose connections present `identity`.
-    async fn connections_for(&self, identity: Option<&Identity>) -> HyperClient {
+    /// Returns the pool whose connections present `identity`.
+    async fn connections_for(&self, identity: Option<&Identity>) -> Arc<Pool> {
         let mut pool = self.pool.lock().await;
         // A certificate is presented only in the handshake, so a renewed one needs new connections.
         pool.take_if(|pool| pool.identity.as_ref() != identity);
         pool.get_or_insert_with(|| self.new_pool(identity)).connections.clone()
     }
 
-    fn new_pool(&self, identity: Option<&Identity>) -> Pool {
+    fn new_pool(&self, identity: Option<&Identity>) -> IdentifiedPool {
         let name: Arc<dyn ResolveServerName + Send + Sync> = match &self.server_name {
             Some(name) => Arc::new(FixedServerNameResolver::new(name.clone())),
             None => Arc::new(DefaultServerNameResolver::default()),
         };
         let tls = tls::with_identity(self.tls.clone(), identity);
-        let force_https = false;
-        let connector = HttpsConnector::new(self.connector.clone(), tls, force_https, name);
-        Pool {
-            identity: identity.cloned(),
-            connections: legacy::Client::builder(TokioExecutor::new()).build(connector),
-        }
+        let pool = Pool::new(self.server.clone(), self.usage, self.connector.clone(), tls, name);
+        IdentifiedPool { identity: identity.cloned(), connections: Arc::new(pool) }
     }
 }

@@ -21,7 +21,7 @@ use tower::{BoxError, Service, ServiceExt as _};
 
 use super::tls::{self, TlsError};
 use super::url::{BaseUrl, Login};
-use super::{ClientOptions, auth, keepalive};
+use super::{ClientOptions, Usage, auth, keepalive};
 use crate::base::publish;
 use crate::protocols::dns;
 
@@ -64,7 +64,7 @@ impl Connector {
             Some(url) => Some(Proxy { url: url.clone(), tls: Arc::new(tls::client_config(&options.trust, None)?) }),
             None => None,
         };
-        Ok(Self { vips, proxy, has_keepalive: options.has_keepalive })
+        Ok(Self { vips, proxy, has_keepalive: options.usage == Usage::Persistent })
     }
 
     /// Sets the TCP options of the connection to the server or to the proxy.
@@ -77,6 +77,7 @@ impl Connector {
             tcp.set_keepalive(Some(keepalive::INTERVAL));
             tcp.set_keepalive_interval(Some(keepalive::INTERVAL));
             tcp.set_keepalive_retries(Some(keepalive::PROBES));
+            tcp.set_tcp_user_timeout(Some(keepalive::TIMEOUT));
         }
     }
 }

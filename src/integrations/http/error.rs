@@ -1,16 +1,18 @@
 //! The errors of the HTTP client.
 
 use std::error::Error;
+use std::sync::Arc;
 use std::{fmt, io};
 
+use hyper_util::client::legacy;
 use tower::BoxError;
 
 use super::connector::ResolvesToVip;
 use super::tls::TlsError;
 use super::url::UrlError;
 
-/// Marks any failure to open a connection in an [`error_chain`].
-pub(crate) const CONNECT_FAILED: &str = "no connection";
+/// Describes any failure to open a connection in an [`error_chain`].
+const CONNECT_FAILED: &str = "no connection";
 /// The texts of kube and hyper that name only a layer of the client, each with its replacement.
 const CLIENT_LAYERS: [(&str, &str); 3] =
     [("ServiceError: ", ""), ("client error (SendRequest): ", ""), ("client error (Connect)", CONNECT_FAILED)];
@@ -22,6 +24,34 @@ pub(crate) enum SetupError {
     Url(#[from] UrlError),
     #[error(transparent)]
     Tls(#[from] TlsError),
+}
+
+/// Why a connection could not be opened. All requests that waited for it share the error.
+#[derive(Clone, Debug)]
+pub(super) struct ConnectError(Arc<dyn Error + Send + Sync>);
+
+impl ConnectError {
+    pub(super) fn new(cause: BoxError) -> Self {
+        Self(cause.into())
+    }
+}
+
+impl fmt::Display for ConnectError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(CONNECT_FAILED)
+    }
+}
+
+impl Error for ConnectError {
+    fn source(&self) -> Option<&(dyn Error + 'static)> {
+        Some(&*self.0)
+    }
+}
+
+/// Whether a request was not sent, because no connection could be opened.
+pub(crate) fn is_connect_error(error: &(dyn Error + 'static)) -> bool {
+    let mut causes = std::iter::successors(Some(error), |&error| error.source());
+    causes.any(|cause| cause.is::<ConnectError>() || cause.downcast_ref().is_some_and(legacy::Error::is_connect))
 }
 
 /// Why a request got no complete response.
@@ -64,7 +94,13 @@ impl RequestError {
 
 impl fmt::Display for RequestError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.details().trim_start_matches(&format!("{CONNECT_FAILED}: ")))
+        match self {
+            // The outermost error says only that there is no connection.
+            Self::Send(error) if is_connect_error(&**error) => {
+                f.write_str(&error_chain(error.source().unwrap_or(&**error)))
+            }
+            Self::Send(_) | Self::Body(_) => f.write_str(&self.details()),
+        }
     }
 }
 

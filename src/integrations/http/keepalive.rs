@@ -13,6 +13,8 @@ use tokio::net::TcpStream;
 pub(super) const INTERVAL: Duration = Duration::from_secs(1);
 /// The connection fails after this many unanswered probes, which is 4 s after the server's last packet.
 pub(super) const PROBES: u32 = 3;
+/// The same limit for unacknowledged data, during which the kernel sends no probe.
+pub(super) const TIMEOUT: Duration = INTERVAL.saturating_mul(PROBES + 1);
 
 /// Enables keepalive on an open connection.
 pub(crate) fn enable(stream: &TcpStream) -> io::Result<()> {

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use http::{Request, Response, StatusCode};
+use http_body_util::BodyExt as _;
 use hyper::body::{Bytes, Incoming};
 use kube::client::Body;
 use tokio::sync::Mutex;
@@ -11,31 +12,65 @@ use tower::BoxError;
 
 use super::startup::{self, Operation, Phase, READYZ, Rejections};
 use super::throttle;
-use crate::base::clock;
+use crate::base::{clock, publish};
 use crate::integrations::http::response::read_text;
-use crate::integrations::http::{Client, ClientOptions, SetupError, Vips};
+use crate::integrations::http::{Client, ClientOptions, SetupError, StreamGuard, Usage, Vips};
+
+/// The start of the path of every request for Leases.
+const LEASE_API: &str = "/apis/coordination.k8s.io/";
+
+/// Which connection a request uses.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Connection {
+    Open,
+    /// A new one, which replaces the open one if it gets an answer. A load balancer may give it another backend.
+    New,
+}
+
+tokio::task_local! {
+    /// Applies to the requests within its scope. The `kube` crate builds them, and has no parameter for this.
+    pub(super) static CONNECTION: Connection;
+}
 
 /// Builds a client with this default namespace. Blocks if it reads the system's CAs.
 pub(super) fn api_client(options: ClientOptions, namespace: &str, vips: Vips) -> Result<kube::Client, SetupError> {
-    let options = ClientOptions { has_keepalive: true, ..options };
+    // kube-apiserver closes an HTTP/2 connection after each anonymous request.
+    let anonymous = ClientOptions { auth: None, usage: Usage::Simple, ..options.clone() };
+    let options = ClientOptions { usage: Usage::Persistent, ..options };
     let transport = Arc::new(ApiTransport {
-        anonymous: Client::avoiding(ClientOptions { auth: None, ..options.clone() }, vips.clone())?,
-        authenticated: Client::avoiding(options, vips)?,
+        anonymous: Client::avoiding(anonymous, vips.clone())?,
+        leases: publish::Sender::new(Client::avoiding(options.clone(), vips.clone())?),
+        other_objects: publish::Sender::new(Client::avoiding(options, vips)?),
         rejections: Mutex::default(),
     });
     let service = tower::service_fn(move |request| {
         let transport = transport.clone();
         async move {
             let response = transport.call(request).await?;
-            throttle::fail_if_throttled(response).await
+            throttle::fail_if_throttled(response).await.map(tie_stream_to_body)
         }
     });
     Ok(kube::Client::new(service, namespace))
 }
 
+/// Counts a stream as open until its body is dropped. The `kube` crate drops the head of a response at once.
+fn tie_stream_to_body(
+    mut response: Response<Incoming>,
+) -> Response<impl hyper::body::Body<Data = Bytes, Error = hyper::Error>> {
+    let guard = response.extensions_mut().remove::<StreamGuard>();
+    response.map(|body| {
+        body.map_frame(move |frame| {
+            let _open_stream = &guard;
+            frame
+        })
+    })
+}
+
 /// Passes a 401 or 403 on only if it comes from a server that has finished starting.
 struct ApiTransport {
-    authenticated: Client,
+    /// Leases have their own connection, so that no large list delays a renewal. Probes open it and test it.
+    leases: publish::Sender<Client>,
+    other_objects: publish::Sender<Client>,
     /// Requests `/readyz` if the server rejects the credentials.
     anonymous: Client,
     /// Decides whether a rejection can be trusted if `/readyz` is rejected too.
@@ -43,11 +78,33 @@ struct ApiTransport {
 }
 
 impl ApiTransport {
-    /// Sends a request. After a 401 or 403 it probes the server, and repeats the request if the server has started.
+    /// Chooses the connection, and sends a request.
     async fn call(&self, request: Request<Body>) -> Result<Response<Incoming>, BoxError> {
         let (head, body) = request.into_parts();
         let request = Request::from_parts(head, body.collect_bytes().await?);
-        let response = match self.authenticated.stream(request.clone()).await {
+        let path = request.uri().path();
+        let is_for_leases = path.starts_with(LEASE_API) || path == READYZ;
+        let open_client = if is_for_leases { &self.leases } else { &self.other_objects };
+        let connection = CONNECTION.try_with(|connection| *connection).unwrap_or(Connection::Open);
+        if connection == Connection::Open {
+            return self.send(&open_client.get(), request).await;
+        }
+
+        let client = open_client.get().with_new_connections();
+        let response = self.send(&client, request).await?;
+        if !response.status().is_server_error() {
+            open_client.send(client);
+            // The other connection may lead to the failed backend too.
+            if is_for_leases {
+                self.other_objects.send(self.other_objects.get().with_new_connections());
+            }
+        }
+        Ok(response)
+    }
+
+    /// Sends a request. After a 401 or 403 it probes the server, and repeats the request if the server has started.
+    async fn send(&self, client: &Client, request: Request<Bytes>) -> Result<Response<Incoming>, BoxError> {
+        let response = match client.stream(request.clone()).await {
             Ok(response) => response,
             Err(error) => {
                 self.rejections.lock().await.record_connection_failure();
@@ -66,11 +123,11 @@ impl ApiTransport {
             _ if request.uri().path() == READYZ => return Ok(response),
             // Credentials that the server does not accept would fail the probe too.
             StatusCode::UNAUTHORIZED => &self.anonymous,
-            StatusCode::FORBIDDEN => &self.authenticated,
+            StatusCode::FORBIDDEN => client,
             // Any other status means the same during startup.
             _ => return Ok(response),
         };
-        // Dropping an unread body would close the connection.
+        // Dropping an unread body would close an HTTP/1.1 connection.
         read_text(response.into_body()).await;
         let phase = probe_startup_phase(prober).await?;
         let is_trusted = self.rejections.lock().await.record(clock::now(), operation, phase);
@@ -79,7 +136,7 @@ impl ApiTransport {
         }
 
         // The startup may have ended after the rejection. A rejected write has no effect, so it is safe to repeat.
-        self.authenticated.stream(request).await
+        client.stream(request).await
     }
 }
 

@@ -9,13 +9,13 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::StreamExt as _;
-use futures::stream::FuturesUnordered;
 use kube::Client;
 use tokio::sync::Notify;
 
 use super::local;
+use super::policy::Class;
 use super::route::Route;
+use super::servers::Servers;
 use super::staleness::Staleness;
 use super::startup::READYZ;
 use crate::base::publish;
@@ -84,8 +84,10 @@ pub struct Endpoints {
     kubernetes_addr: Option<BaseUrl>,
     /// Lets a route request a new list after a failed call.
     trigger: RefreshTrigger,
-    /// Lets a route warn the watches of all other routes about a failed server.
+    /// Lets a route warn the watches of all other routes about an etcd restore.
     staleness: Staleness,
+    /// What all routes know about the servers.
+    servers: Servers,
 }
 
 /// Requests a refresh from the [`EndpointUpdater`].
@@ -111,20 +113,6 @@ impl Endpoint {
     }
 }
 
-/// Probes all `servers` at once, and returns the first to pass `/readyz` within `timeout`.
-pub(super) async fn first_ready(servers: Vec<&Endpoint>, timeout: Duration) -> Option<Endpoint> {
-    let mut probes = FuturesUnordered::new();
-    for server in servers {
-        probes.push(async move { (server, server.is_ready(timeout).await) });
-    }
-    while let Some((server, is_ready)) = probes.next().await {
-        if is_ready {
-            return Some(server.clone());
-        }
-    }
-    None
-}
-
 /// The initial endpoint list, without discovery.
 pub(crate) async fn initial_endpoints(settings: EndpointSettings) -> Result<Vec<Endpoint>, UpdateError> {
     let (endpoints, mut updater) = EndpointUpdater::new(settings);
@@ -139,6 +127,7 @@ impl Endpoints {
         // The sender is dropped, so that `changed` fails instead of waiting forever.
         let (_, list) = publish::channel(list);
         Self {
+            servers: Servers::new(list.clone()),
             list,
             local: publish::constant(None),
             kubernetes_addr: None,
@@ -199,10 +188,13 @@ impl Endpoints {
         self.list.changed().await
     }
 
-    /// Creates a route for one caller. `purpose` appears in its log lines.
-    #[must_use]
-    pub fn route(&self, purpose: &'static str) -> Route {
-        Route::new(purpose, self.list.clone(), self.trigger.clone(), self.staleness.clone())
+    /// Creates a route for requests that can wait. `purpose` appears in its log lines.
+    pub(crate) fn background_route(&self, purpose: &'static str) -> Route {
+        self.route_in_class(purpose, Class::Background)
+    }
+
+    pub(crate) fn route_in_class(&self, purpose: &'static str, class: Class) -> Route {
+        Route::new(purpose, class, self.servers.clone(), self.trigger.clone(), self.staleness.clone())
     }
 }
 

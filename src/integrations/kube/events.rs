@@ -25,8 +25,6 @@ const COMPONENT: &str = "vipcast";
 const MIN_INTERVAL: Duration = Duration::from_millis(100);
 /// Capacity of the queue. Further Events are dropped.
 const QUEUE_DEPTH: usize = 500;
-/// Delay after a failed write.
-const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// Timeout of one API request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a denied access review is cached.
@@ -165,7 +163,7 @@ pub fn writer(api: Endpoints, node: String) -> (mpsc::Sender<Notice>, impl Futur
 /// Writes the queued Events. A failed one moves to the back, so that a broken webhook in one namespace blocks no
 /// others.
 async fn write_events(api: Endpoints, node: String, mut queue: mpsc::Receiver<Notice>) {
-    let mut route = api.route("Events");
+    let mut route = api.background_route("Events");
     let mut permissions = Permissions::default();
     let mut retry_queue = VecDeque::new();
     let mut retry_at = now();
@@ -185,7 +183,7 @@ async fn write_events(api: Endpoints, node: String, mut queue: mpsc::Receiver<No
             Err(error) => {
                 tracing::debug!(reason = %error, event = "event_write_failed", "failed to create an Event; retrying");
                 retry_queue.push_back(pending);
-                retry_at = now() + RETRY_INTERVAL;
+                retry_at = route.back_off();
             }
         }
         sleep_until(now() + MIN_INTERVAL).await;

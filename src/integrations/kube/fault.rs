@@ -4,18 +4,18 @@
 //! the usual terms, [`CallError::Answer`] is a rejected request, [`CallError::Failed`] is an unavailable server,
 //! [`CallError::Denied`] is 403 Forbidden, and [`Rejection::Doubled`] is a write whose outcome is unknown.
 //!
-//! For the same reason `Failed` cannot carry an error kind, only a message. Two predicates therefore recognize a kind
-//! by a marker in that message. They affect only the delay of retries and the rate of log lines, never a failover.
+//! For the same reason `Failed` carries only a message. [`classify`] yields its kind as a separate [`Fault`].
 
 use std::time::Duration;
 
 use kube::core::Status;
 
-use super::rbac;
-use super::startup::{NOT_READY, NOT_READY_REASON};
-use crate::integrations::http::{CONNECT_FAILED, error_chain, is_certificate_error};
+use super::policy::Fault;
+use super::startup::NOT_READY_REASON;
+use super::{rbac, throttle};
+use crate::integrations::http::{error_chain, is_certificate_error, is_connect_error};
 
-/// Marks the message for a 401, which [`status_error`] starts with this text.
+/// The start of the message for a 401.
 const AUTHENTICATION_FAILED: &str =
     "authentication failed; renew the token or client certificate (kubeadm certs renew)";
 
@@ -70,23 +70,22 @@ impl CallError {
     pub(crate) fn timeout(limit: Duration) -> Self {
         Self::Failed(format!("timed out after {limit:?}"))
     }
+}
 
-    /// Whether the server is down or starting, so that a retry causes it no work.
-    pub(super) fn is_server_down(&self) -> bool {
-        let Self::Failed(message) = self else { return false };
-        let is_unreachable = message.contains(CONNECT_FAILED);
-        let is_starting = message.starts_with(NOT_READY);
-        is_unreachable || is_starting
-    }
-
-    /// Whether the server rejected the account (401 or 403), which only an administrator can fix.
-    pub(super) fn is_account_error(&self) -> bool {
-        match self {
-            Self::Denied(_) => true,
-            Self::Failed(message) => message.starts_with(AUTHENTICATION_FAILED),
-            Self::Answer(_) => false,
-        }
-    }
+/// The error for the caller, and what it shows about the server unless it is a [`CallError::Answer`].
+pub(super) fn classify(error: kube::Error) -> (CallError, Fault) {
+    let fault = match (&error, throttle::requested_delay(&error)) {
+        (_, Some(delay)) => Fault::Throttled(delay),
+        (kube::Error::Api(status), None) => match (status.code, status.reason.as_str()) {
+            (401 | 403, _) => Fault::Account,
+            (429, _) => Fault::Throttled(Duration::ZERO),
+            (503, NOT_READY_REASON) => Fault::Starting,
+            (_, _) => Fault::Other,
+        },
+        (error, None) if is_connect_error(error) => Fault::Unreachable,
+        (_, None) => Fault::Other,
+    };
+    (error.into(), fault)
 }
 
 impl From<kube::Error> for CallError {

@@ -1,14 +1,15 @@
 //! List-and-watch of Kubernetes objects, with API server failover and backoff.
 //!
 //! kube-runtime's watcher is bound to one client and has a fixed idle timeout. Leader election needs a watch that moves
-//! to another API server, and relists, as soon as one lease duration passes without an event.
+//! to another API server as soon as one lease duration passes without an event.
 //!
 //! ```text
 //! List ──► Open ──► Watching ──► Open, if the watch has reached its server-side timeout
-//!  ▲        │          │
-//!  └────────┴──────────┘ any error, an idle watch, a failover or an etcd restore
+//!           ▲          │
+//!           └─ Resume ◄┘ a broken or idle watch, or a failover
 //! ```
 //!
+//! An expired version, an etcd restore and any step that fails lead back to `List`.
 //! After an etcd restore, `List` alternates with `Trial` until the server's watches can be trusted.
 
 mod fallback;
@@ -16,6 +17,7 @@ mod list;
 mod relist;
 mod request;
 mod restore;
+mod resume;
 mod retries;
 mod scope;
 mod stream;
@@ -33,7 +35,6 @@ use kube::api::{Api, Resource};
 
 use super::route::Route;
 use crate::base::publish;
-use request::RequestPolicy;
 use restore::{Cache, Replay};
 use retries::Retries;
 use stream::Watch;
@@ -58,9 +59,11 @@ pub struct Watcher<K> {
     plural: String,
     /// Returns the API of the resource for a server's client and a namespace.
     api: fn(Client, &str) -> Api<K>,
-    /// The timeout of each request, and whether a slow list may exceed it.
-    policy: RequestPolicy,
+    /// How long a request waits for a server that is down.
+    timeout: Duration,
     stage: Stage<K>,
+    /// Cleared from a resumption until the watch proves to work, so that lists replace watches that never do.
+    may_resume: bool,
     /// Delays the next list after a failure.
     retries: Retries,
     /// What stops working if the list is denied, for the log. `None` if the caller reports denials.
@@ -81,6 +84,8 @@ enum Stage<K> {
     List,
     /// Test a watch that starts at this `resourceVersion`.
     Trial { from: String },
+    /// Check that etcd has not gone back behind this `resourceVersion`.
+    Resume { from: String },
     /// Open a watch that starts at this `resourceVersion`.
     Open { from: String },
     /// Receive the next event of an open watch.
@@ -92,6 +97,7 @@ impl<K> Debug for Stage<K> {
         f.write_str(match self {
             Self::List => "List",
             Self::Trial { .. } => "Trial",
+            Self::Resume { .. } => "Resume",
             Self::Open { .. } => "Open",
             Self::Watching(_) => "Watching",
         })
@@ -109,6 +115,7 @@ impl<K> Watcher<K> {
     ) -> Self {
         Self {
             restores: route.staleness().restores(),
+            retries: Retries::new(timeout, route.table()),
             revision: None,
             cache: Cache::Trusted,
             replay: None,
@@ -116,9 +123,9 @@ impl<K> Watcher<K> {
             scope,
             plural,
             api,
-            policy: RequestPolicy { timeout, allows_slow: false },
+            timeout,
+            may_resume: true,
             stage: Stage::List,
-            retries: Retries::new(timeout),
             impact: Some(RETRYING),
         }
     }
@@ -157,7 +164,7 @@ where
     K::DynamicType: Default,
 {
     /// Waits for the next list result or event, retrying on failure. A watch that is idle for `idle_timeout` is
-    /// replaced by a list from another server. Cancelling the wait loses no change, but the next call may relist.
+    /// moved to another server. Cancelling the wait loses no change, but the next call may relist.
     pub async fn next(&mut self, idle_timeout: Duration) -> WatchUpdate<K> {
         loop {
             // A failed list has been logged, and the next one waits for the backoff.
@@ -167,8 +174,8 @@ where
         }
     }
 
-    /// Converts the watch into a stream for a consumer that has no deadline: slow lists are awaited, and failed lists
-    /// are yielded before they are retried. A denied list is logged with `impact`, if given.
+    /// Converts the watch into a stream that also yields failed lists, before they are retried. A denied list is
+    /// logged with `impact`, if given.
     pub(crate) fn into_updates(self, impact: Option<&'static str>) -> Updates<WatchUpdate<K>> {
         self.into_converted(impact, identity)
     }
@@ -180,7 +187,6 @@ where
         impact: Option<&'static str>,
         convert: impl Fn(K) -> T + Send + Sync + 'static,
     ) -> Updates<WatchUpdate<T>> {
-        self.policy.allows_slow = true;
         self.impact = impact;
         let updates = futures::stream::unfold((self, convert), |(mut watcher, convert)| async move {
             let update = watcher.try_next(WATCH_IDLE_TIMEOUT, &convert).await;
@@ -200,6 +206,7 @@ where
             match std::mem::replace(&mut self.stage, Stage::List) {
                 Stage::List => return self.list(convert).await,
                 Stage::Trial { from } => self.run_trial(&from).await,
+                Stage::Resume { from } => self.resume(from).await,
                 Stage::Open { from } => self.open(from).await,
                 Stage::Watching(watch) => {
                     if let Some(update) = self.receive(watch, idle_timeout).await {

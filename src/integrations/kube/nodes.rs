@@ -226,7 +226,7 @@ impl WatchTask {
 
 /// Watches the selected Nodes. A denied list is logged with `denial_impact`, if there is one.
 fn open_watch(api: &Endpoints, select: Selector, denial_impact: Option<&'static str>) -> Updates<WatchUpdate<Node>> {
-    Watcher::<Node>::of_cluster(api.route("nodes"), select, REQUEST_TIMEOUT).into_updates(denial_impact)
+    Watcher::<Node>::of_cluster(api.background_route("nodes"), select, REQUEST_TIMEOUT).into_updates(denial_impact)
 }
 
 /// The channels for the state of all Nodes. Both hold `None` until the first list has succeeded or been denied.

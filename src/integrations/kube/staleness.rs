@@ -1,43 +1,19 @@
-//! Passes evidence that watches are stale from the requests that find it to all watches.
+//! Passes evidence of an etcd restore from the requests that find it to all watches.
 //!
-//! A stale watch is silent, like an idle one. TCP keepalive finds a dead host, but not a frozen server, a dead server
-//! behind a proxy, a server that has lost etcd, or a restored etcd. Only other requests notice those.
+//! After a restore a watch is silent, like an idle one. Only other requests notice it.
 
-use std::collections::BTreeSet;
-use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::broadcast;
-
-use super::endpoints::{Endpoint, first_ready};
 use crate::base::clock::now;
 use crate::base::publish;
 use crate::base::time::Instant;
 
-/// How long a suspected server may take to pass `/readyz`. An API with 2 s of latency is still usable.
-const PROBE_TIMEOUT: Duration = Duration::from_millis(2500);
-/// Unread failovers per watch. A watch that misses one receives another after the next failed request.
-const QUEUE_DEPTH: usize = 8;
 /// How long a report of a restore or of a stale cache applies. A Lease watcher tests its cache again within this time.
 const REPORT_LIFETIME: Duration = Duration::from_secs(5);
 
-/// A server is not ready, and another one is.
-#[derive(Clone, Debug)]
-pub(super) struct Failover {
-    /// The name of the failed endpoint.
-    pub(super) from: String,
-    /// The server that has passed `/readyz`.
-    pub(super) to: Endpoint,
-}
-
-/// The channels on which requests warn watches of a failed server or an etcd restore. All routes of one endpoint list
-/// share them.
-#[derive(Clone, Debug)]
+/// The channels on which requests warn watches of an etcd restore. All routes of one endpoint list share them.
+#[derive(Clone, Debug, Default)]
 pub(super) struct Staleness {
-    /// The names of the endpoints that are being probed.
-    suspects: publish::Sender<BTreeSet<String>>,
-    /// Tells the watches on a failed server where to move.
-    failovers: broadcast::Sender<Failover>,
     /// Changes each time an etcd restore is detected.
     restores: publish::Sender<()>,
     /// When that last happened.
@@ -46,48 +22,7 @@ pub(super) struct Staleness {
     stale_cache_seen_at: publish::Sender<Option<Instant>>,
 }
 
-impl Default for Staleness {
-    fn default() -> Self {
-        Self {
-            suspects: publish::Sender::default(),
-            failovers: broadcast::Sender::new(QUEUE_DEPTH),
-            restores: publish::Sender::default(),
-            restore_seen_at: publish::Sender::default(),
-            stale_cache_seen_at: publish::Sender::default(),
-        }
-    }
-}
-
 impl Staleness {
-    /// Probes a server after a request to it was slow or failed. Its watches move if it is not ready and another server
-    /// is, so they stay if all servers are slow.
-    pub(super) fn suspect(&self, suspect: Endpoint, servers: Arc<Vec<Endpoint>>) {
-        // A probe is useful only if there is a watch to move, and another server to move it to.
-        let has_watch = self.failovers.receiver_count() > 0;
-        let has_other_server = servers.len() > 1;
-        if !has_watch || !has_other_server {
-            return;
-        }
-        // One probe per server is enough, however many requests have failed.
-        let is_new = self.suspects.update_if(|suspects| suspects.insert(suspect.name.clone()));
-        if is_new {
-            tokio::spawn(self.clone().probe(suspect, servers));
-        }
-    }
-
-    /// Announces a failover if `suspect` is not ready and another server is.
-    async fn probe(self, suspect: Endpoint, servers: Arc<Vec<Endpoint>>) {
-        // Limits the rate of probes if the server responds or refuses at once.
-        let cooldown = tokio::time::sleep(PROBE_TIMEOUT);
-        let is_ready = suspect.is_ready(PROBE_TIMEOUT).await;
-        if !is_ready && let Some(to) = find_replacement(&suspect, &servers).await {
-            // The last watch may have ended meanwhile.
-            let _ = self.failovers.send(Failover { from: suspect.name.clone(), to });
-        }
-        cooldown.await;
-        self.suspects.update_if(|suspects| suspects.remove(&suspect.name));
-    }
-
     /// Reports that a `resourceVersion` went back, as it does when etcd is restored from a snapshot.
     pub(super) fn report_restore(&self) {
         tracing::warn!(
@@ -119,11 +54,6 @@ impl Staleness {
         self.has_stale_cache() || is_recent(*self.restore_seen_at.get())
     }
 
-    /// Subscribes to later failovers. Servers are probed only while a subscription exists.
-    pub(super) fn failovers(&self) -> broadcast::Receiver<Failover> {
-        self.failovers.subscribe()
-    }
-
     /// Subscribes to later restores.
     pub(super) fn restores(&self) -> publish::Receiver<()> {
         self.restores.subscribe()
@@ -132,10 +62,4 @@ impl Staleness {
 
 fn is_recent(reported_at: Option<Instant>) -> bool {
     reported_at.is_some_and(|at| now() < at + REPORT_LIFETIME)
-}
-
-/// The first other server to pass `/readyz`.
-async fn find_replacement(failed: &Endpoint, servers: &[Endpoint]) -> Option<Endpoint> {
-    let other_servers = servers.iter().filter(|server| server.name != failed.name).collect();
-    first_ready(other_servers, PROBE_TIMEOUT).await
 }

@@ -14,8 +14,6 @@ use crate::base::time::Instant;
 pub(super) const READYZ: &str = "/readyz";
 /// The `reason` of the Status that replaces a rejection by a starting server.
 pub(super) const NOT_READY_REASON: &str = "ServerNotReady";
-/// The start of its message.
-pub(super) const NOT_READY: &str = "the API server is not ready";
 
 /// Rejections count after this long even if `/readyz` is rejected too, because the account may have no access to it.
 const GRACE: Duration = Duration::from_secs(15);
@@ -133,7 +131,7 @@ impl Rejections {
 
 /// The error that replaces a starting server's response. `symptom` describes that response.
 pub(super) fn not_ready(symptom: &str) -> kube::Error {
-    let message = format!("{NOT_READY} and may be starting ({symptom})");
+    let message = format!("the API server is not ready and may be starting ({symptom})");
     let status = Status::failure(&message, NOT_READY_REASON).with_code(StatusCode::SERVICE_UNAVAILABLE.as_u16());
     kube::Error::Api(status.boxed())
 }

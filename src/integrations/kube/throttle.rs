@@ -1,6 +1,5 @@
-//! `Retry-After` (RFC 9110 §10.2.3): passes it on in API errors, and tracks when each server may be called again.
+//! `Retry-After` (RFC 9110 §10.2.3): passes it on in API errors.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use http::{Response, StatusCode};
@@ -8,7 +7,6 @@ use hyper::body::Incoming;
 use kube::core::Status;
 use tower::BoxError;
 
-use crate::base::time::Instant;
 use crate::integrations::http::response::{read_text, retry_after};
 
 /// The longest delay that is honoured, so that one bad header cannot disable a server until the next restart.
@@ -40,20 +38,4 @@ pub(super) fn requested_delay(error: &kube::Error) -> Option<Duration> {
         return None;
     }
     Some(Duration::from_secs(seconds.into()).min(MAX_DELAY))
-}
-
-/// When each server's `Retry-After` ends for one caller, by endpoint name.
-#[derive(Debug, Default)]
-pub(super) struct Throttle(BTreeMap<String, Instant>);
-
-impl Throttle {
-    pub(super) fn record(&mut self, now: Instant, server: &str, delay: Duration) {
-        self.0.retain(|_, until| *until > now);
-        self.0.insert(server.to_owned(), now + delay);
-    }
-
-    /// How long the caller must still wait before it calls `server`.
-    pub(super) fn remaining(&self, now: Instant, server: &str) -> Duration {
-        self.0.get(server).map(|until| until.saturating_since(now)).unwrap_or_default()
-    }
 }

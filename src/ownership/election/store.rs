@@ -38,7 +38,7 @@ pub(crate) type Call<'a, T> = BoxFuture<'a, Result<T, CallError>>;
 
 /// Reads, writes and watches Leases. `timeout` bounds one request, including endpoint failover.
 pub(crate) trait LeaseStore: Debug + Send + Sync {
-    /// Opens a handle with its own endpoint failover state. `purpose` identifies it in the log.
+    /// Opens a handle for one task. `purpose` identifies it in the log.
     fn session(&self, purpose: &'static str) -> Box<dyn LeaseStore>;
 
     /// Reads a Lease linearizably. Returns `None` if it does not exist.
@@ -49,8 +49,8 @@ pub(crate) trait LeaseStore: Debug + Send + Sync {
     /// conflict after the request was sent more than once.
     fn put(&mut self, lease: Lease, timeout: Duration) -> Call<'_, Lease>;
 
-    /// Lists the Leases in `scope`, then streams their changes. The stream never ends: it lists again after an error,
-    /// and after `idle` without an event.
+    /// Lists the Leases in `scope`, then streams their changes. The stream never ends: it resumes or lists again after an
+    /// error, and after `idle` without an event.
     fn watch(
         self: Box<Self>,
         scope: WatchScope,

@@ -1,6 +1,7 @@
 use std::fs;
 use std::net::IpAddr;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use kube::Client;
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
@@ -11,7 +12,9 @@ use crate::base::publish;
 use crate::integrations::http::error_chain;
 use crate::integrations::http::tls::Trust;
 use crate::integrations::http::url::BaseUrl;
-use crate::integrations::kube::{CallError, Endpoint, credentials};
+use crate::integrations::kube::fault::classify;
+use crate::integrations::kube::policy::Fault;
+use crate::integrations::kube::{CallError, Endpoint, Endpoints, credentials};
 
 /// A temporary directory.
 pub(in crate::integrations::kube) struct Dir(pub PathBuf);
@@ -217,8 +220,8 @@ async fn a_rejection_by_a_ready_server_counts_at_once() {
     let server = Server::start(|_, head| if head.contains("Bearer") { "401 Unauthorized" } else { "200 OK" }).await;
     let dir = Dir::new("expired");
     let request = Request::get("/lease").body(Vec::new()).unwrap();
-    let error = CallError::from(client(&dir, &server.url, "token: old").request_text(request).await.unwrap_err());
-    assert!(error.is_account_error(), "{error}");
+    let (error, fault) = classify(client(&dir, &server.url, "token: old").request_text(request).await.unwrap_err());
+    assert_eq!(fault, Fault::Account, "{error}");
 }
 
 #[tokio::test]
@@ -227,6 +230,30 @@ async fn a_refused_connection_means_that_the_server_is_down() {
     let client = anonymous(&format!("http://{}", listener.local_addr().unwrap()), Vec::new());
     drop(listener);
     let request = Request::get("/version").body(Vec::new()).unwrap();
-    let error = CallError::from(client.request_text(request).await.unwrap_err());
-    assert!(error.is_server_down(), "{error}");
+    let (error, fault) = classify(client.request_text(request).await.unwrap_err());
+    assert_eq!(fault, Fault::Unreachable, "{error}");
+}
+
+#[tokio::test]
+async fn a_lease_call_leaves_a_load_balancers_failed_backend_for_good() {
+    let listener = TcpListener::bind(("127.0.0.1", 0)).await.unwrap();
+    let name = format!("http://{}", listener.local_addr().unwrap());
+    let backends = [Server::start(|_, _| "500 X").await, Server::start(|_, _| "200 OK").await];
+    let addresses = backends.each_ref().map(|backend| backend.url.replace("http://", ""));
+    // Only the first connection leads to the failed backend.
+    tokio::spawn(async move {
+        let mut address = &addresses[0];
+        while let Ok((mut near, _)) = listener.accept().await {
+            let mut far = tokio::net::TcpStream::connect(address.as_str()).await.unwrap();
+            tokio::spawn(async move { tokio::io::copy_bidirectional(&mut near, &mut far).await });
+            address = &addresses[1];
+        }
+    });
+
+    let endpoint = Endpoint { client: anonymous(&name, Vec::new()), name, another: false };
+    let mut route = Endpoints::fixed(vec![endpoint]).route("test");
+    for _ in 0..3 {
+        route.call(Duration::from_secs(60), |client| async move { get(&client).await }).await.unwrap();
+    }
+    assert_eq!(backends.map(|backend| backend.requests().len()), [1, 3]);
 }

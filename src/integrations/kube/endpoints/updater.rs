@@ -18,6 +18,8 @@ use crate::integrations::http::{ClientOptions, SetupError, Vips};
 use crate::integrations::kube::client::api_client;
 use crate::integrations::kube::credentials::{self, Credentials, CredentialsError};
 use crate::integrations::kube::local::{self, Resolved, SERVER_NAME, is_own};
+use crate::integrations::kube::policy::{Class, Operation};
+use crate::integrations::kube::servers::Servers;
 use crate::integrations::kube::staleness::Staleness;
 use crate::integrations::kube::{Route, discovery, rbac};
 
@@ -40,6 +42,7 @@ pub struct EndpointUpdater {
     trigger: RefreshTrigger,
     /// Shared by all routes, including the one for discovery.
     staleness: Staleness,
+    servers: Servers,
     /// The address of this node's API server, once it is known.
     local: publish::Sender<Option<SocketAddr>>,
     /// Whether the local API server has ever accepted a connection.
@@ -59,9 +62,11 @@ pub struct EndpointUpdater {
 impl EndpointUpdater {
     /// Returns the handle on the list, and the task that maintains it. The list is empty until that task runs.
     pub(crate) fn new(settings: EndpointSettings) -> (Endpoints, Self) {
+        let list = publish::Sender::new(Vec::new());
         let updater = Self {
             settings,
-            list: publish::Sender::new(Vec::new()),
+            servers: Servers::new(list.subscribe()),
+            list,
             trigger: RefreshTrigger::default(),
             staleness: Staleness::default(),
             local: publish::Sender::new(None),
@@ -78,6 +83,7 @@ impl EndpointUpdater {
             kubernetes_addr: updater.settings.kubernetes_addr.clone(),
             trigger: updater.trigger.clone(),
             staleness: updater.staleness.clone(),
+            servers: updater.servers.clone(),
         };
         (endpoints, updater)
     }
@@ -85,8 +91,13 @@ impl EndpointUpdater {
     /// Maintains the list forever. Failures are logged and retried.
     pub async fn run(mut self) {
         // A failed discovery call must not trigger another refresh.
-        let mut route =
-            Route::new("endpoint list", self.list.subscribe(), RefreshTrigger::default(), self.staleness.clone());
+        let mut route = Route::new(
+            "endpoint list",
+            Class::Background,
+            self.servers.clone(),
+            RefreshTrigger::default(),
+            self.staleness.clone(),
+        );
         loop {
             match self.refresh(&mut route).await {
                 Ok(()) => self.wait_for_next_refresh().await,
@@ -128,8 +139,9 @@ impl EndpointUpdater {
     async fn refresh(&mut self, route: &mut Route) -> Result<(), UpdateError> {
         self.publish().await?;
         self.last_error = None;
+        let listing = route.send(Operation::Collection, self.settings.call_limit, discovery::api_servers);
         // The route logs a failure, and the known servers are kept.
-        let Ok(listed) = route.call(self.settings.call_limit, discovery::api_servers).await else { return Ok(()) };
+        let Ok(listed) = listing.await else { return Ok(()) };
         let has_changed = self.discovered.update(clock::now(), &listed);
         if has_changed {
             self.publish().await?;
@@ -185,11 +197,26 @@ impl EndpointUpdater {
         }
         let targets = source.targets.clone();
         let vips = self.settings.vips.clone();
-        let list = spawn_blocking(move || build_endpoints(&credentials, &targets, &vips)).await??;
+        let mut list = spawn_blocking(move || build_endpoints(&credentials, &targets, &vips)).await??;
+        self.keep_connections(&source, &mut list);
         tracing::info!(endpoints = ?list, event = "api_endpoints", "API endpoints updated");
         self.published_source = source;
         self.list.send(list);
         Ok(())
+    }
+
+    /// Gives each server that stays its previous client, unless the credentials have changed.
+    fn keep_connections(&self, source: &ListSource, list: &mut [Endpoint]) {
+        if source.fingerprint != self.published_source.fingerprint {
+            return;
+        }
+        let previous_list = self.list.get();
+        for (target, endpoint) in source.targets.iter().zip(list) {
+            let mut previous = self.published_source.targets.iter().zip(previous_list.iter());
+            if let Some((_, kept)) = previous.find(|(old, _)| old.url == target.url && old.origin == target.origin) {
+                endpoint.client = kept.client.clone();
+            }
+        }
     }
 
     /// Loads the credentials to use: those of the kubeconfig, or `super-admin.conf` while they are not sufficient.
@@ -276,7 +303,7 @@ pub(crate) enum UpdateError {
     Task(#[from] JoinError),
 }
 
-/// What a list is built from. Rebuilding it closes the connections, so that happens only if this changes.
+/// What a list is built from. It is rebuilt only if this changes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct ListSource {
     targets: Vec<Target>,

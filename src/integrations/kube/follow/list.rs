@@ -10,7 +10,8 @@ use kube::Client;
 use kube::api::{Api, ListParams};
 use serde::de::DeserializeOwned;
 
-use super::request::RequestPolicy;
+use super::request;
+use crate::integrations::kube::policy::Operation;
 use crate::integrations::kube::{CallError, Route};
 
 /// Objects per page, as in client-go.
@@ -36,42 +37,40 @@ pub(crate) async fn list_all<K>(
 where
     K: Clone + Debug + DeserializeOwned + Send + 'static,
 {
-    let policy = RequestPolicy { timeout, allows_slow: true };
-    match policy.list(route, ListParams::default(), api, identity).await {
+    match list_pages(route, Operation::Collection, timeout, ListParams::default(), api, identity).await {
         Ok((_, items)) => Ok(items),
         Err(ListError::Denied(error) | ListError::Transient(error)) => Err(error),
     }
 }
 
-impl RequestPolicy {
-    /// Returns the `resourceVersion` and the objects of all pages. A partial list is never returned.
-    ///
-    /// Each page is converted before the next is requested, so only one page of API objects is in memory.
-    pub(super) async fn list<K, T>(
-        self,
-        route: &mut Route,
-        params: ListParams,
-        api: impl Fn(Client) -> Api<K>,
-        convert: impl Fn(K) -> T,
-    ) -> Result<(String, Vec<T>), ListError>
-    where
-        K: Clone + Debug + DeserializeOwned + Send + 'static,
-    {
-        let mut params = params.limit(PAGE_SIZE);
-        let mut items = Vec::new();
-        loop {
-            let page = self.send(route, |client| {
-                let api = api(client);
-                let params = params.clone();
-                async move { api.list(&params).await }.boxed()
-            });
-            let page = page.await?;
-            items.extend(page.items.into_iter().map(&convert));
+/// Returns the `resourceVersion` and the objects of all pages. A partial list is never returned.
+///
+/// Each page is converted before the next is requested, so only one page of API objects is in memory.
+pub(super) async fn list_pages<K, T>(
+    route: &mut Route,
+    operation: Operation,
+    timeout: Duration,
+    params: ListParams,
+    api: impl Fn(Client) -> Api<K>,
+    convert: impl Fn(K) -> T,
+) -> Result<(String, Vec<T>), ListError>
+where
+    K: Clone + Debug + DeserializeOwned + Send + 'static,
+{
+    let mut params = params.limit(PAGE_SIZE);
+    let mut items = Vec::new();
+    loop {
+        let page = request::send(route, operation, timeout, |client| {
+            let api = api(client);
+            let params = params.clone();
+            async move { api.list(&params).await }.boxed()
+        });
+        let page = page.await?;
+        items.extend(page.items.into_iter().map(&convert));
 
-            params.continue_token = page.metadata.continue_.filter(|token| !token.is_empty());
-            if params.continue_token.is_none() {
-                return Ok((page.metadata.resource_version.unwrap_or_default(), items));
-            }
+        params.continue_token = page.metadata.continue_.filter(|token| !token.is_empty());
+        if params.continue_token.is_none() {
+            return Ok((page.metadata.resource_version.unwrap_or_default(), items));
         }
     }
 }

@@ -10,8 +10,9 @@ use futures::FutureExt as _;
 use k8s_openapi::serde::de::DeserializeOwned;
 use kube::api::{ListParams, Resource};
 
+use super::list::list_pages;
 use super::restore::{Cache, revision, went_back};
-use super::{ListError, RETRYING, Selector, Stage, WATCH_IDLE_TIMEOUT, WatchUpdate, Watcher};
+use super::{ListError, RETRYING, Selector, Stage, WATCH_IDLE_TIMEOUT, WatchUpdate, Watcher, request};
 use crate::base::clock::now;
 
 /// The shortest interval between lists while the watch cache is ahead of etcd.
@@ -66,10 +67,12 @@ where
         let label_selector = self.scope.select.label_selector();
         let params = ListParams { field_selector, label_selector, ..ListParams::default() };
         let api = self.api;
+        let operation = self.scope.select.operation();
         let namespace = &self.scope.namespace;
         let started_at = now();
         let (version, items) =
-            self.policy.list(&mut self.route, params, |client| api(client, namespace), convert).await?;
+            list_pages(&mut self.route, operation, self.timeout, params, |client| api(client, namespace), convert)
+                .await?;
 
         let list_revision = revision(&version);
         // A list that is older than an earlier result reveals an etcd restore.
@@ -77,6 +80,7 @@ where
             self.route.report_restore();
         }
         self.revision = list_revision;
+        self.may_resume = true;
 
         // A watch from a cache that is ahead of etcd would miss changes; see `restore`.
         let has_newer_events = replay.is_some_and(|replay| replay.is_ahead_of(list_revision));
@@ -109,9 +113,15 @@ where
         };
         // `match_any` lets the server answer from its cache, without reading etcd.
         let params = ListParams::default().fields(&format!("metadata.name={name}")).match_any();
+        self.fetch_revision(params).await
+    }
+
+    /// The `resourceVersion` of a list with these parameters.
+    pub(super) async fn fetch_revision(&mut self, params: ListParams) -> Result<Option<u64>, ListError> {
         let api = self.api;
+        let operation = self.scope.select.operation();
         let namespace = &self.scope.namespace;
-        let list = self.policy.send(&mut self.route, |client| {
+        let list = request::send(&mut self.route, operation, self.timeout, |client| {
             let api = api(client, namespace);
             let params = params.clone();
             async move { api.list(&params).await }.boxed()

@@ -1,28 +1,36 @@
-//! When a watcher lists again after a failure, and which failures it logs.
+//! When a watcher tries again after a failure, and which failures it logs.
 
 use std::time::Duration;
 
 use super::ListError;
 use crate::base::clock::{now, sleep_until};
+use crate::base::publish;
 use crate::base::time::Instant;
 use crate::integrations::kube::fault::{CallError, Rejection};
+use crate::integrations::kube::policy::{Retry, Table};
 
-/// The first retry delay.
-const MIN_BACKOFF: Duration = Duration::from_millis(250);
-/// The longest delay after a denial, which only an administrator can fix.
-const MAX_DENIED_BACKOFF: Duration = Duration::from_secs(16);
-/// Retries at [`MIN_BACKOFF`] before the delay grows: each one goes to another API server.
-const FAILOVER_RETRIES: u32 = 3;
+/// The longest delay while all servers are down, so that the watch returns with the first one.
+const MAX_OUTAGE_BACKOFF: Duration = Duration::from_secs(1);
+
+/// A backoff that the recovery of any server ends.
+#[derive(Clone, Copy, Debug)]
+struct Pause {
+    until: Instant,
+    /// [`Table::recoveries`] at its start.
+    recoveries: u64,
+}
 
 /// The backoff of one watcher.
 #[derive(Debug)]
 pub(super) struct Retries {
     /// The longest delay after a transient failure.
     max_backoff: Duration,
-    /// Failures since the last stable watch.
-    failures: u32,
-    /// Earliest time of the next list. It is stored, so that cancelling a wait does not skip the backoff.
-    retry_at: Option<Instant>,
+    retry: Retry,
+    table: publish::Receiver<Table>,
+    /// It is stored, so that cancelling a wait does not skip the backoff.
+    pause: Option<Pause>,
+    /// The end of a `Retry-After` or of a polling interval.
+    not_before: Option<Instant>,
     /// The last error that was logged.
     last_logged_error: Option<ListError>,
 }
@@ -30,20 +38,29 @@ pub(super) struct Retries {
 impl Retries {
     /// The delays scale with the request timeout, so that a Lease watch recovers from an outage within its renew
     /// deadline.
-    pub(super) fn new(request_timeout: Duration) -> Self {
+    pub(super) fn new(request_timeout: Duration, table: publish::Receiver<Table>) -> Self {
         Self {
-            max_backoff: (request_timeout / 2).max(MIN_BACKOFF),
-            failures: 0,
-            retry_at: None,
+            max_backoff: request_timeout / 2,
+            retry: Retry::new(rand::random()),
+            table,
+            pause: None,
+            not_before: None,
             last_logged_error: None,
         }
     }
 
-    /// Waits until the next list is due. Cancel safe.
+    /// Waits until the next request is due. Cancel safe.
     pub(super) async fn wait(&mut self) {
-        if let Some(retry_at) = self.retry_at {
-            sleep_until(retry_at).await;
-            self.retry_at = None;
+        if let Some(not_before) = self.not_before {
+            sleep_until(not_before).await;
+            self.not_before = None;
+        }
+        if let Some(Pause { until, recoveries }) = self.pause {
+            tokio::select! {
+                () = sleep_until(until) => {}
+                Ok(_) = self.table.wait_for(|table| table.recoveries() != recoveries) => {}
+            }
+            self.pause = None;
         }
     }
 
@@ -55,12 +72,11 @@ impl Retries {
             ListError::Transient(CallError::Answer(rejection)) => *rejection != Rejection::Expired,
             ListError::Transient(CallError::Failed(_) | CallError::Denied(_)) => false,
         };
-        if matches!(error, ListError::Transient(error) if error.is_server_down()) {
-            // Keep the delay short, so that the watch returns with the server.
-            self.failures = self.failures.min(FAILOVER_RETRIES);
+        if is_permanent {
+            self.not_before = self.not_before.max(Some(self.retry.after_failure(now())));
+        } else {
+            self.back_off();
         }
-        let max_delay = if is_permanent { MAX_DENIED_BACKOFF } else { self.max_backoff };
-        self.back_off_up_to(max_delay);
 
         let is_repeated = self.last_logged_error.as_ref() == Some(error);
         if !is_permanent || is_repeated {
@@ -70,24 +86,17 @@ impl Retries {
         true
     }
 
-    /// Schedules the retry after a watch has ended early.
+    /// Schedules the retry after a transient failure.
     pub(super) fn back_off(&mut self) {
-        self.back_off_up_to(self.max_backoff);
-    }
-
-    fn back_off_up_to(&mut self, max: Duration) {
-        self.failures = self.failures.saturating_add(1);
-        self.schedule_after(backoff(self.failures, max));
+        let table = self.table.get();
+        let max = if table.is_api_down() { self.max_backoff.min(MAX_OUTAGE_BACKOFF) } else { self.max_backoff };
+        let until = self.retry.after_failure_within(now(), max);
+        self.pause = Some(Pause { until, recoveries: table.recoveries() });
     }
 
     /// Schedules the next list without counting a failure. A longer wait that is already scheduled stays.
     pub(super) fn schedule_after(&mut self, delay: Duration) {
-        self.retry_at = self.retry_at.max(Some(now() + delay));
-    }
-
-    /// Adds a delay that the server has requested to the scheduled retry.
-    pub(super) fn postpone(&mut self, delay: Duration) {
-        self.retry_at = self.retry_at.map(|retry_at| retry_at + delay);
+        self.not_before = self.not_before.max(Some(now() + delay));
     }
 
     /// The permissions work, so an error that recurs is logged again.
@@ -97,15 +106,6 @@ impl Retries {
 
     /// Restarts the backoff.
     pub(super) const fn record_stable_watch(&mut self) {
-        self.failures = 0;
+        self.retry.reset();
     }
-}
-
-/// The jittered delay after this many consecutive failures.
-pub(super) fn backoff(failures: u32, max: Duration) -> Duration {
-    let factor = 2_u32.saturating_pow(failures.saturating_sub(FAILOVER_RETRIES));
-    let delay = (MIN_BACKOFF * factor).min(max);
-    // All nodes lose their watches together, and must not list at the same moment.
-    let jitter = rand::random_range(0.5..=1.0);
-    delay.mul_f64(jitter)
 }

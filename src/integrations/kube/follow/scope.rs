@@ -1,5 +1,7 @@
 //! What a watch selects, and what it yields.
 
+use crate::integrations::kube::policy::Operation;
+
 /// The objects to watch.
 #[derive(Clone, Debug)]
 pub struct WatchScope {
@@ -21,6 +23,13 @@ pub enum Selector {
 }
 
 impl Selector {
+    pub(super) const fn operation(&self) -> Operation {
+        match self {
+            Self::Named(_) => Operation::NamedCollection,
+            Self::Labels(_) | Self::All => Operation::Collection,
+        }
+    }
+
     /// The `fieldSelector` of a request.
     pub(super) fn field_selector(&self) -> Option<String> {
         match self {

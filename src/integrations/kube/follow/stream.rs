@@ -5,24 +5,22 @@ use std::time::Duration;
 
 use futures::stream::BoxStream;
 use futures::{FutureExt as _, StreamExt};
+use http::StatusCode;
 use k8s_openapi::serde::de::DeserializeOwned;
 use kube::api::{Resource, WatchEvent, WatchParams};
 use kube::core::Status;
-use tokio::sync::broadcast;
 
 use super::restore::revision;
-use super::{Stage, WATCH_IDLE_TIMEOUT, WatchUpdate, Watcher};
+use super::{Stage, WATCH_IDLE_TIMEOUT, WatchUpdate, Watcher, request};
 use crate::base::clock::now;
 use crate::base::time::Instant;
-use crate::integrations::kube::staleness::Failover;
 
 /// Server-side timeout of a watch.
 const WATCH_TIMEOUT_SECONDS: u32 = 290;
 /// How much earlier than that a watch may end and still count as having timed out.
 const TIMEOUT_TOLERANCE_SECONDS: u64 = 10;
-/// A watch that ends sooner is not resumed. Its server has stopped, possibly for an etcd restore, and a server accepts
-/// a `resourceVersion` that is ahead of etcd and then stays silent.
-const RESUMABLE_AFTER: Duration = Duration::from_secs(WATCH_TIMEOUT_SECONDS as u64 - TIMEOUT_TOLERANCE_SECONDS);
+/// The server of a watch that ends sooner may have stopped for an etcd restore; see `resume`.
+const TIMED_OUT_AFTER: Duration = Duration::from_secs(WATCH_TIMEOUT_SECONDS as u64 - TIMEOUT_TOLERANCE_SECONDS);
 /// A watch that lasts this long resets the backoff.
 pub(super) const STABLE_AFTER: Duration = Duration::from_secs(1);
 
@@ -35,10 +33,6 @@ pub(super) struct Watch<K> {
     /// The `resourceVersion` to resume from.
     version: String,
     opened_at: Instant,
-    /// The name of the endpoint that serves the watch.
-    server: Option<String>,
-    /// The servers that other requests find unavailable.
-    failovers: broadcast::Receiver<Failover>,
 }
 
 impl<K> Watcher<K>
@@ -49,9 +43,7 @@ where
     /// Opens a watch. If that fails, the next step is another list.
     pub(super) async fn open(&mut self, from: String) {
         let Some(events) = self.request_watch(&from, WATCH_TIMEOUT_SECONDS).await else { return };
-        let server = self.route.server();
-        let failovers = self.route.staleness().failovers();
-        self.stage = Stage::Watching(Watch { events, version: from, opened_at: now(), server, failovers });
+        self.stage = Stage::Watching(Watch { events, version: from, opened_at: now() });
     }
 
     /// Requests a watch that the server ends after `seconds`. A failure is logged, and delays the next list.
@@ -61,8 +53,9 @@ where
         let timeout = Some(seconds);
         let params = WatchParams { bookmarks: true, field_selector, label_selector, timeout, ..WatchParams::default() };
         let api = self.api;
+        let operation = self.scope.select.operation();
         let namespace = &self.scope.namespace;
-        let events = self.policy.send(&mut self.route, |client| {
+        let events = request::send(&mut self.route, operation, self.timeout, |client| {
             let api = api(client, namespace);
             let params = params.clone();
             let from = from.to_owned();
@@ -101,8 +94,13 @@ where
                 self.cache.mark_suspect();
                 return None;
             }
-            failover = wait_for_failover(watch.server.as_deref(), &mut watch.failovers) => {
-                self.route.follow_failover(failover);
+            () = self.route.server_abandoned() => {
+                self.route.leave_stale("another request found the server unavailable");
+                // The ready server may be throttling this watcher, which then returns to the same one.
+                if now() < watch.opened_at + STABLE_AFTER {
+                    self.retries.back_off();
+                }
+                self.plan_resumption(watch.version);
                 return None;
             }
             next_event = tokio::time::timeout(idle_timeout, watch.events.next()) => next_event,
@@ -113,21 +111,33 @@ where
         }
 
         let Ok(next_event) = next_event else {
-            // The server may have stopped delivering events, so the next list goes to another one.
+            // The server may have stopped delivering events, so the watch moves to another one.
             self.route.leave_stale(&format!("no watch event for {idle_timeout:?}"));
+            self.route.suspect();
+            self.plan_resumption(watch.version);
             return None;
         };
         match next_event {
             Some(Ok(event)) => return self.apply_event(watch, event),
-            Some(Err(error)) => {
+            // A resumed watch would deliver the same unreadable event.
+            Some(Err(error @ kube::Error::SerdeError(_))) => {
                 self.route.leave(&format!("watch failed: {error}"));
                 self.retries.back_off();
+                return None;
+            }
+            Some(Err(error)) => {
+                self.route.leave(&format!("watch failed: {error}"));
+                self.route.suspect();
             }
             // The server has ended the watch at its timeout, so no change has been missed.
-            None if now() >= watch.opened_at + RESUMABLE_AFTER => self.stage = Stage::Open { from: watch.version },
-            // It has ended early, and cannot be resumed; see `RESUMABLE_AFTER`.
-            None => self.retries.back_off(),
+            None if now() >= watch.opened_at + TIMED_OUT_AFTER => {
+                self.stage = Stage::Open { from: watch.version };
+                return None;
+            }
+            None => {}
         }
+        self.retries.back_off();
+        self.plan_resumption(watch.version);
         None
     }
 
@@ -140,37 +150,29 @@ where
             WatchEvent::Bookmark(bookmark) => (bookmark.metadata.resource_version, None),
             WatchEvent::Error(status) => {
                 self.back_off_after_error_event(&status);
+                if status.code != StatusCode::GONE {
+                    self.plan_resumption(watch.version);
+                }
                 return None;
             }
         };
         self.revision = revision(&version);
+        self.may_resume = true;
         self.stage = Stage::Watching(Watch { version, ..watch });
         update
     }
 
-    /// Delays the next list after the server has ended a watch with an error.
+    /// Delays the next request after the server has ended a watch with an error.
     pub(super) fn back_off_after_error_event(&mut self, status: &Status) {
         tracing::debug!(reason = %status.message, event = "watch_failed", "watch ended with an error");
         self.retries.back_off();
         // An error inside the stream carries its Retry-After in the Status, not in a header.
         let seconds = status.details.as_ref().map_or(0, |details| details.retry_after_seconds);
         let retry_after = Duration::from_secs(seconds.into()).min(WATCH_IDLE_TIMEOUT);
-        self.retries.postpone(retry_after);
+        self.retries.schedule_after(retry_after);
     }
 }
 
 fn resource_version(object: &impl Resource) -> String {
     object.meta().resource_version.clone().unwrap_or_default()
-}
-
-/// Waits until another request finds `server` unavailable.
-async fn wait_for_failover(server: Option<&str>, failovers: &mut broadcast::Receiver<Failover>) -> Failover {
-    loop {
-        match failovers.recv().await {
-            Ok(failover) if Some(failover.from.as_str()) == server => return failover,
-            // A missed failover is repeated after the next failed request.
-            Ok(_) | Err(broadcast::error::RecvError::Lagged(_)) => {}
-            Err(broadcast::error::RecvError::Closed) => std::future::pending().await,
-        }
-    }
 }

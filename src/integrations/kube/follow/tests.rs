@@ -7,7 +7,6 @@ use serde_json::{Value, json};
 
 use super::*;
 use crate::base::publish;
-use crate::integrations::kube::follow::retries::backoff;
 use crate::integrations::kube::follow::stream::STABLE_AFTER;
 use crate::integrations::kube::mock::{Etcd, ServerMode};
 use crate::integrations::kube::{Endpoint, Endpoints};
@@ -25,7 +24,7 @@ async fn listed(follow: &mut Watcher<Lease>) -> (String, Vec<Lease>) {
 }
 
 #[tokio::test]
-async fn an_idle_watch_relists_and_an_unavailable_api_yields_nothing() {
+async fn a_watch_that_stays_idle_relists_and_an_unavailable_api_yields_nothing() {
     let etcd = Etcd::new();
     etcd.put(json!({
         "apiVersion": "coordination.k8s.io/v1", "kind": "Lease",
@@ -146,15 +145,6 @@ async fn retry_after_in_a_watch_error_is_honoured_even_if_the_wait_is_cancelled(
     assert_eq!(requests.lock().unwrap().len(), 2);
 }
 
-#[test]
-fn backoff_is_jittered_and_doubles_up_to_the_maximum() {
-    for (failures, full) in [(1, 250), (3, 250), (4, 500), (7, 4000), (8, 5000), (u32::MAX, 5000)] {
-        let delays: Vec<_> = (0..100).map(|_| backoff(failures, Duration::from_secs(5)).as_millis()).collect();
-        assert!(delays.iter().all(|delay| (full / 2..=full).contains(delay)), "{failures}: {delays:?}");
-        assert_ne!(delays.iter().min(), delays.iter().max());
-    }
-}
-
 fn list_at(version: u64) -> (u16, Value) {
     (200, json!({"metadata": {"resourceVersion": version.to_string()}, "items": []}))
 }
@@ -169,6 +159,7 @@ fn kind(query: &str) -> &'static str {
         _ if query.contains("timeoutSeconds=1&") => "trial",
         _ if query.contains("watch=true") => "watch",
         _ if query.contains("resourceVersion=0") => "cache",
+        _ if query.ends_with("limit=1") => "check",
         _ => "list",
     }
 }
@@ -184,8 +175,8 @@ async fn after_a_restore_lists_replace_the_watch_until_etcd_has_caught_up_with_t
         (0, _) => list_at(50),
         // Restored. The next watch would replay an event that the restore undid.
         (2, _) => list_at(10),
-        (1 | 3, _) | (_, "trial") => event_at(60),
-        (5, _) => list_at(11),
+        (1, _) | (_, "trial") => event_at(60),
+        (4, _) => list_at(11),
         (_, "cache") => list_at(60),
         (_, "list") => list_at(61),
         _ => event_at(62),
@@ -200,9 +191,42 @@ async fn after_a_restore_lists_replace_the_watch_until_etcd_has_caught_up_with_t
     // The lists repeat until the report of the stale cache has expired.
     let repeats = versions.iter().filter(|version| *version == "list 61").count();
     versions.dedup();
-    assert_eq!(versions, ["list 50", "event 60", "list 10", "list 11", "list 61", "event 62"]);
+    assert_eq!(versions, ["list 50", "event 60", "list 11", "list 61", "event 62"]);
     let polls = "trial cache list ".repeat(repeats);
-    assert_eq!(kinds(&requests).join(" "), format!("list watch list watch cache list {polls}watch"));
+    assert_eq!(kinds(&requests).join(" "), format!("list watch check cache list {polls}watch"));
+}
+
+/// The requests up to the third update.
+async fn requests_of(select: Selector, respond: fn(usize, &str) -> (u16, Value)) -> String {
+    let (mut watcher, requests) = scripted(Duration::ZERO, respond);
+    watcher.scope.select = select;
+    for _ in 0..3 {
+        watcher.next(LIMIT).await;
+    }
+    kinds(&requests).join(" ")
+}
+
+#[tokio::test]
+async fn a_broken_watch_resumes_from_its_last_event() {
+    let respond = |_, uri: &str| match kind(uri) {
+        "list" => list_at(10),
+        "check" => list_at(20),
+        _ if uri.contains("resourceVersion=10") => event_at(11),
+        _ if uri.contains("resourceVersion=11") => event_at(12),
+        _ => failure(400),
+    };
+    assert_eq!(requests_of(Selector::All, respond).await, "list watch check watch");
+    assert_eq!(requests_of(Selector::Named("a".to_owned()), respond).await, "list watch list");
+}
+
+#[tokio::test]
+async fn a_list_follows_an_expired_version_an_outage_and_a_resumption_without_progress() {
+    let expired = requests_of(Selector::All, |_, uri| replaying(uri, watch_error(410))).await;
+    assert_eq!(expired, "list watch list watch list");
+    let outage = |_, uri: &str| if kind(uri) == "check" { failure(503) } else { replaying(uri, event_at(10)) };
+    assert_eq!(requests_of(Selector::All, outage).await, "list watch check list");
+    let failing = requests_of(Selector::All, |_, uri| replaying(uri, watch_error(500))).await;
+    assert_eq!(failing, "list watch check watch list watch check watch list");
 }
 
 /// A server whose etcd and cache are at revision 10, and whose watches return `event`.
@@ -277,16 +301,17 @@ async fn moves_with_another_request(other_server: ServerMode) -> bool {
     let servers = vec![first.serve(modes).await, second.serve(publish::channel(other_server).1).await];
     let endpoints = Endpoints::fixed(servers);
     let scope = WatchScope { namespace: "kube-system".to_owned(), select: Selector::All };
-    let mut updates = Watcher::<Lease>::new(endpoints.route("watch"), scope, LIMIT).into_updates(None);
+    let mut updates = Watcher::<Lease>::new(endpoints.background_route("watch"), scope, LIMIT).into_updates(None);
     updates.next().await.unwrap().unwrap();
     let next = tokio::spawn(async move { updates.next().await });
     while !first.requests().iter().any(|request| request.contains("watch=true")) {
         tokio::task::yield_now().await;
     }
 
+    second.put(json!({"metadata": {"name": "only-on-the-second-server"}}));
     mode.send(ServerMode::Hangs);
     let get = |client: Client| async move { Api::<Lease>::namespaced(client, "kube-system").get("a").await };
-    endpoints.route("other").call(LIMIT / 3, get).await.unwrap_err();
+    endpoints.background_route("other").call(LIMIT / 3, get).await.unwrap_err();
     tokio::time::timeout(LIMIT * 2, next).await.is_ok()
 }
 

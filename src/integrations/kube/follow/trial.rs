@@ -26,7 +26,7 @@ where
     /// Records what a watch that starts at `from` receives. The next list shows whether etcd has those revisions.
     pub(super) async fn run_trial(&mut self, from: &str) {
         let Some(events) = self.request_watch(from, TRIAL_SECONDS).await else { return };
-        let timeout = Duration::from_secs(TRIAL_SECONDS.into()) + self.policy.timeout;
+        let timeout = Duration::from_secs(TRIAL_SECONDS.into()) + self.timeout;
         match tokio::time::timeout(timeout, read_replay(events)).await {
             Ok(Ok(replay)) => self.replay = Some(replay),
             Ok(Err(kube::Error::Api(status))) => self.back_off_after_error_event(&status),

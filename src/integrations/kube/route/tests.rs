@@ -5,7 +5,7 @@ use tokio::net::TcpListener;
 
 use super::*;
 use crate::integrations::kube::client::tests::Server;
-use crate::integrations::kube::{Endpoints, Rejection};
+use crate::integrations::kube::{Endpoint, Endpoints};
 
 /// The timeout of one call.
 const LIMIT: Duration = Duration::from_secs(3);
@@ -51,7 +51,7 @@ async fn route_with_third_server(response: &'static str) -> (Route, TcpListener)
 async fn a_hedged_request_finds_the_ready_server_and_stays_with_it() {
     let (mut route, _open) = route_with_third_server(OK).await;
     assert_eq!(route.call(LIMIT, get_root).await, Ok("ok".to_owned()));
-    assert_eq!(route.current.as_deref(), Some("ready"));
+    assert_eq!(route.next_server().as_deref(), Some("ready"));
 }
 
 #[tokio::test]
@@ -78,7 +78,7 @@ const THROTTLED: &str = "429 Too Many Requests\r\nRetry-After: 200";
 async fn a_throttled_route_waits_and_other_routes_do_not() {
     let server = Server::start(|count, _| if count == 0 { THROTTLED } else { "200 OK" }).await;
     let endpoints = Endpoints::fixed(vec![server.endpoint()]);
-    let mut list = endpoints.route("list");
+    let mut list = endpoints.background_route("list");
     assert!(list.call(LIMIT * 10, get_root).await.unwrap_err().to_string().contains("429 Too Many Requests"));
     let error = list.call(LIMIT / 100, get_root).await.unwrap_err().to_string();
     assert_eq!(error, "throttled by the API server; waiting for Retry-After to pass");
@@ -90,55 +90,39 @@ async fn a_throttled_route_waits_and_other_routes_do_not() {
 async fn a_request_is_sent_once_retry_after_has_passed() {
     let server = Server::start(|count, _| if count == 0 { "503 X\r\nRetry-After: 1" } else { "200 OK" }).await;
     let mut route = Endpoints::fixed(vec![server.endpoint()]).route("test");
-    let start = clock::now();
+    let start = now();
     route.call(LIMIT * 10, get_root).await.unwrap_err();
     assert_eq!(route.call(LIMIT * 10, get_root).await, Ok("ok".to_owned()));
-    assert!(clock::now() - start >= Duration::from_secs(1));
+    assert!(now() - start >= Duration::from_secs(1));
 }
 
 #[tokio::test]
 async fn failover_skips_a_throttled_server() {
     let busy = Server::start(|_, _| THROTTLED).await;
     let failing = Server::start(|_, _| "500 X").await;
-    let mut route = Endpoints::fixed(vec![busy.endpoint(), failing.endpoint()]).route("test");
+    let mut route = Endpoints::fixed(vec![busy.endpoint(), failing.endpoint()]).background_route("test");
     for _ in 0..4 {
         route.call(LIMIT * 10, get_root).await.unwrap_err();
     }
-    assert_eq!((busy.requests().len(), failing.requests().len()), (1, 3));
-}
-
-#[tokio::test]
-async fn retry_after_is_shortened_only_while_a_lease_can_be_saved() {
-    let server = Server::start(|count, _| if count == 0 { "200 OK" } else { THROTTLED }).await;
-    let endpoints = Endpoints::fixed(vec![server.endpoint()]);
-    let limit = LIMIT * 10;
-    let [mut leader, mut follower] = ["leader", "follower"].map(|name| endpoints.route(name).for_lease_renewal());
-    leader.call(limit, get_root).await.unwrap();
-    leader.call(limit, get_root).await.unwrap_err();
-    follower.call(limit, get_root).await.unwrap_err();
-    let wait = |route: &Route| route.throttle.remaining(clock::now(), &server.url);
-    assert!(!wait(&leader).is_zero() && wait(&leader) <= limit / 4);
-    assert!(wait(&follower) > limit);
-}
-
-#[tokio::test]
-async fn lease_calls_honour_retry_after_for_up_to_ten_seconds() {
-    let server = Server::start(|count, _| if count == 0 { "429 X\r\nRetry-After: 8" } else { THROTTLED }).await;
-    for expected in [8, 10].map(Duration::from_secs) {
-        let mut route = Endpoints::fixed(vec![server.endpoint()]).route("test").for_leases();
-        let start = clock::now();
-        route.call(LIMIT * 10, get_root).await.unwrap_err();
-        let remaining = |at| route.throttle.remaining(at, &server.url);
-        assert!((remaining(clock::now())..=remaining(start)).contains(&expected));
-    }
+    let calls =
+        [busy, failing].map(|server| server.requests().iter().filter(|head| head.starts_with("GET / ")).count());
+    assert_eq!(calls, [1, 3]);
 }
 
 #[test]
 fn an_outage_does_not_delay_the_report_of_a_missing_permission() {
     let mut log = ErrorLog::default();
-    let now = clock::now();
-    let refused = CallError::Failed("refused".to_owned());
-    let denied = CallError::Denied("not permitted".to_owned());
-    let logged = [&refused, &denied, &denied, &refused].map(|error| log.should_log(now, error));
+    let now = now();
+    let faults = [Fault::Unreachable, Fault::Account, Fault::Account, Fault::Unreachable];
+    let logged = faults.map(|fault| log.should_log(now, fault, "reason"));
     assert_eq!(logged, [true, true, false, false]);
+}
+
+#[tokio::test]
+async fn a_write_is_not_sent_if_its_strict_timeout_has_passed_while_it_waited() {
+    let (_list, empty) = publish::channel(Vec::new());
+    let route =
+        Route::new("test", Class::Background, Servers::new(empty), RefreshTrigger::default(), Staleness::default());
+    let limit = LIMIT / 100;
+    assert_eq!(route.with_strict_timeout().call(limit, get_root).await, Err(CallError::timeout(limit)));
 }

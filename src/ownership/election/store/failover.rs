@@ -11,7 +11,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use futures::stream::{self, BoxStream};
-use futures::{FutureExt as _, StreamExt as _, TryFutureExt as _};
+use futures::{FutureExt as _, StreamExt as _};
 use k8s_openapi::api::coordination::v1::Lease;
 use tokio::time::{Sleep, sleep};
 
@@ -19,7 +19,7 @@ use super::DEFAULT_PURPOSE;
 use crate::base::backoff::{Backoff, Jitter};
 use crate::base::time::LogThrottle;
 use crate::base::{clock, publish};
-use crate::integrations::hedge::{self, AttemptError, Next, Policy, Response};
+use crate::integrations::hedge::{self, Next, Policy, Response};
 use crate::integrations::kube::{CallError, Rejection, WatchUpdate};
 
 /// Caps the backoff of a failed watch. A node without a watch misses handover offers.
@@ -84,7 +84,7 @@ impl<E: Clone + Display + Send + Sync + 'static> Failover<E> {
     {
         let first_index = self.current;
         let mut policy = InOrder::new(self, timeout);
-        let attempt = move |target: Target<E>| request(target.endpoint).map_err(AttemptError::from);
+        let attempt = move |target: Target<E>| request(target.endpoint);
         let response = match policy.take_target() {
             Some(target) => hedge::call(&mut policy, target, timeout, attempt).await,
             // Without an endpoint nothing can respond.

@@ -11,6 +11,7 @@ use kube::api::{Api, PostParams};
 use super::{Call, DEFAULT_PURPOSE, LeaseStore, RENEWALS, name_of};
 use crate::base::publish;
 use crate::base::vip::ObjectName;
+use crate::integrations::kube::policy::Class;
 use crate::integrations::kube::{CallError, Endpoints, Rejection, Route, WatchScope, WatchUpdate, Watcher};
 
 /// A [`LeaseStore`] on the Kubernetes API.
@@ -33,7 +34,12 @@ struct SeenVersion {
 
 impl KubernetesStore {
     pub(crate) fn new(endpoints: Endpoints) -> Self {
-        Self { route: endpoints.route(DEFAULT_PURPOSE).for_leases(), endpoints, last_seen: None }
+        Self { route: endpoints.route_in_class(DEFAULT_PURPOSE, Class::Lease), endpoints, last_seen: None }
+    }
+
+    /// A session for Leases that no failover waits for.
+    pub(crate) fn background_session(endpoints: Endpoints, purpose: &'static str) -> Box<dyn LeaseStore> {
+        Box::new(Self { route: endpoints.background_route(purpose), endpoints, last_seen: None })
     }
 
     /// Detects an etcd restore, which leaves watches silent. Reads and writes are linearizable, so nothing else lowers
@@ -52,7 +58,7 @@ impl KubernetesStore {
 
 impl LeaseStore for KubernetesStore {
     fn session(&self, purpose: &'static str) -> Box<dyn LeaseStore> {
-        let route = self.endpoints.route(purpose).for_leases();
+        let route = self.endpoints.route_in_class(purpose, Class::Lease);
         // Renewals cannot wait out a long `Retry-After`, because the leader would have to withdraw the VIP.
         let route = if purpose == RENEWALS { route.for_lease_renewal() } else { route };
         Box::new(Self { endpoints: self.endpoints.clone(), route, last_seen: None })

@@ -1,0 +1,154 @@
+//! The HTTP/2 connections to one server. Cancelling a request resets its stream, and leaves the connection open.
+//!
+//! hyper-util's pool is not used for them. It starts a handshake for each waiting request, cancels it with that
+//! request, and queues requests behind watches once a connection has no stream left.
+
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use futures::FutureExt as _;
+use futures::future::{BoxFuture, Shared};
+use http::{Request, Response, StatusCode};
+use http_body_util::Full;
+use hyper::body::{Bytes, Incoming};
+use hyper::client::conn::http2::{Builder, SendRequest};
+use hyper::rt::{Read, Write};
+use hyper_util::rt::{TokioExecutor, TokioTimer};
+use tokio::sync::Mutex;
+use tower::BoxError;
+
+use super::error::ConnectError;
+
+/// The time for TCP, a proxy and TLS together.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(15);
+/// A connection with open streams sends a ping after this long without a frame. TCP keepalive ends at a proxy.
+const PING_INTERVAL: Duration = Duration::from_secs(3);
+const PING_TIMEOUT: Duration = Duration::from_secs(7);
+/// The streams of one connection, unless the server allows fewer. RFC 9113 §6.5.2 recommends that it allows 100.
+const MAX_STREAMS: u32 = 64;
+/// How much of one response may be unread. The connection's window covers all streams, so that none blocks another.
+const STREAM_WINDOW: u32 = 1 << 20;
+
+/// Opens a transport. It yields `None` if the server does not offer HTTP/2.
+type Dial<T> = Box<dyn Fn() -> BoxFuture<'static, Result<Option<T>, BoxError>> + Send + Sync>;
+
+/// Counts as an open stream while it exists. It is an extension of the response, and must live as long as the body.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct StreamGuard(Arc<()>);
+
+/// The result of a handshake.
+#[derive(Clone)]
+enum Negotiated {
+    Http2(SendRequest<Full<Bytes>>),
+    Http1,
+}
+
+/// A connection that is open or being opened. Each clone counts as one stream.
+#[derive(Clone)]
+struct Connection {
+    handshake: Shared<BoxFuture<'static, Result<Negotiated, ConnectError>>>,
+    streams: StreamGuard,
+    max_streams: Arc<AtomicUsize>,
+}
+
+impl Connection {
+    fn is_closed(&self) -> bool {
+        match self.handshake.peek() {
+            None | Some(Ok(Negotiated::Http1)) => false,
+            Some(Ok(Negotiated::Http2(sender))) => sender.is_closed(),
+            Some(Err(_)) => true,
+        }
+    }
+
+    fn has_free_stream(&self) -> bool {
+        // The list of connections holds one reference.
+        Arc::strong_count(&self.streams.0) <= self.max_streams.load(Ordering::Relaxed)
+    }
+}
+
+/// Sends requests over as few connections of type `T` as possible.
+pub(super) struct Multiplexer<T> {
+    dial: Dial<T>,
+    connections: Mutex<Vec<Connection>>,
+}
+
+impl<T: Read + Write + Send + Unpin + 'static> Multiplexer<T> {
+    pub(super) fn new(dial: Dial<T>) -> Self {
+        Self { dial, connections: Mutex::default() }
+    }
+
+    /// Sends a request. Returns `None`, without sending it, if the server does not offer HTTP/2.
+    pub(super) async fn send(&self, request: &Request<Full<Bytes>>) -> Result<Option<Response<Incoming>>, BoxError> {
+        let mut may_reconnect = true;
+        loop {
+            let Connection { handshake, streams, .. } = self.reserve_stream().await;
+            let Negotiated::Http2(mut sender) = handshake.await? else { return Ok(None) };
+            match sender.try_send_request(request.clone()).await {
+                Ok(mut response) => {
+                    // kube-apiserver sends GOAWAY after a 401, which the repeated request must not race with.
+                    if response.status() == StatusCode::UNAUTHORIZED {
+                        self.retire(&streams).await;
+                    }
+                    response.extensions_mut().insert(streams);
+                    return Ok(Some(response));
+                }
+                // The connection has closed or received GOAWAY, and the request was not sent.
+                Err(error) if error.message().is_some() && may_reconnect => {
+                    self.retire(&streams).await;
+                    may_reconnect = false;
+                }
+                Err(error) => return Err(error.into_error().into()),
+            }
+        }
+    }
+
+    async fn reserve_stream(&self) -> Connection {
+        let mut connections = self.connections.lock().await;
+        connections.retain(|connection| !connection.is_closed());
+        if let Some(connection) = connections.iter().find(|connection| connection.has_free_stream()) {
+            return connection.clone();
+        }
+
+        let max_streams = Arc::new(AtomicUsize::new(MAX_STREAMS as usize));
+        let handshake = connect((self.dial)(), max_streams.clone());
+        let handshake = handshake.map(|result| result.map_err(ConnectError::new)).boxed().shared();
+        // The handshake outlives this request. Otherwise a slow server would never be reached.
+        tokio::spawn(handshake.clone());
+        let connection = Connection { handshake, streams: StreamGuard::default(), max_streams };
+        connections.push(connection.clone());
+        connection
+    }
+
+    /// Starts no further stream on a connection. It closes when its last stream ends.
+    async fn retire(&self, streams: &StreamGuard) {
+        self.connections.lock().await.retain(|connection| !Arc::ptr_eq(&connection.streams.0, &streams.0));
+    }
+}
+
+/// Opens a connection, and starts the task that drives it and follows the server's limit on streams.
+async fn connect<T: Read + Write + Send + Unpin + 'static>(
+    transport: BoxFuture<'static, Result<Option<T>, BoxError>>,
+    max_streams: Arc<AtomicUsize>,
+) -> Result<Negotiated, BoxError> {
+    let Ok(transport) = tokio::time::timeout(HANDSHAKE_TIMEOUT, transport).await else {
+        return Err(format!("the handshake timed out after {HANDSHAKE_TIMEOUT:?}").into());
+    };
+    let Some(transport) = transport? else { return Ok(Negotiated::Http1) };
+
+    let mut builder = Builder::new(TokioExecutor::new());
+    builder.timer(TokioTimer::new()).keep_alive_interval(PING_INTERVAL).keep_alive_timeout(PING_TIMEOUT);
+    builder.initial_stream_window_size(STREAM_WINDOW).initial_connection_window_size(STREAM_WINDOW * MAX_STREAMS);
+    let (sender, mut connection) = builder.handshake(transport).await?;
+    // Each request reports the connection's error.
+    tokio::spawn(poll_fn(move |cx| {
+        let allowed = connection.current_max_send_streams().clamp(1, MAX_STREAMS as usize);
+        max_streams.store(allowed, Ordering::Relaxed);
+        connection.poll_unpin(cx)
+    }));
+    Ok(Negotiated::Http2(sender))
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,261 @@
+//! One call, from the choice of its server to an answer or the timeout.
+//!
+//! A request to a server that has just lost power gets no error. A late call therefore has the servers probed. A lease
+//! request is then copied, once. Any other request stays where it is until the table abandons that server.
+
+use std::time::Duration;
+
+use super::table::{Server, Tier};
+use super::{Caller, Class, Fault, Table};
+use crate::base::time::Instant;
+
+/// A lease request is late after this fraction of its timeout, unless its server has been slow before.
+const LATE_DIVISOR: u32 = 9;
+/// A request is not late before this many times its server's usual latency.
+const LATENCY_FACTOR: u32 = 2;
+/// A lease request that takes this fraction of its timeout limits the background requests.
+const STRAIN_DIVISOR: u32 = 3;
+/// How often a late call renews its suspicion. The table limits the rate of probes.
+const SUSPICION_INTERVAL: Duration = Duration::from_millis(500);
+/// How often a lease request may take a new connection to the only server, and how often a list may.
+const LEASE_RECONNECT_INTERVAL: Duration = Duration::from_secs(2);
+const LIST_RECONNECT_INTERVAL: Duration = Duration::from_secs(10);
+/// The timeout of a list: just above kube-apiserver's default `--request-timeout`.
+const LIST_TIMEOUT: Duration = Duration::from_secs(65);
+
+/// What a call requests.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Operation {
+    /// A read or write of an object.
+    Object,
+    /// A list, or the start of a watch. It takes no slot and is never copied. It may exceed the timeout while its
+    /// server is alive, because starting again would add to the load.
+    Collection,
+    /// The same for one named object. For a Lease the timeout applies, because an election waits for it.
+    NamedCollection,
+}
+
+/// What the driver does next.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Step {
+    /// Send the request to this server.
+    Send(String),
+    /// Send the request to this server on a new connection.
+    Reconnect(String),
+    /// Cancel what is in flight, and send the request to this server.
+    Move(String),
+    /// Poll again at this time, or after a response or a change of the table.
+    Wait(Instant),
+    /// Cancel what is in flight. This server has not answered within this time.
+    TimedOut(String, Duration),
+    /// Return the last failure.
+    GiveUp,
+}
+
+#[derive(Clone, Debug)]
+struct Attempt {
+    server: String,
+    sent_at: Instant,
+    late_at: Instant,
+}
+
+/// The state of one call.
+#[derive(Clone, Debug)]
+pub(crate) struct Call {
+    operation: Operation,
+    /// Whether it is a renewal, a claim or the like.
+    is_urgent: bool,
+    started_at: Instant,
+    timeout: Duration,
+    /// The table's current server at the start.
+    initial_server: Option<String>,
+    in_flight: Vec<Attempt>,
+    /// The servers that have had an attempt, in order.
+    tried: Vec<String>,
+    /// How many servers may have received the request.
+    deliveries: usize,
+    last_fault: Option<Fault>,
+}
+
+impl Call {
+    pub(crate) fn new(now: Instant, table: &Table, caller: &Caller, operation: Operation, timeout: Duration) -> Self {
+        Self {
+            operation,
+            is_urgent: caller.class() == Class::Lease && operation == Operation::Object,
+            started_at: now,
+            timeout,
+            initial_server: table.current().map(str::to_owned),
+            in_flight: Vec::new(),
+            tried: Vec::new(),
+            deliveries: 0,
+            last_fault: None,
+        }
+    }
+
+    /// Whether several servers may have received the request, so that a write can conflict with itself.
+    pub(crate) const fn is_duplicated(&self) -> bool {
+        self.deliveries > 1
+    }
+
+    /// The next step. Early and repeated calls are harmless.
+    pub(crate) fn poll(&mut self, now: Instant, table: &mut Table, caller: &mut Caller) -> Step {
+        let Some(oldest) = self.in_flight.first().cloned() else { return self.start_attempt(now, table, caller) };
+
+        let strain_at = self.started_at + self.timeout / STRAIN_DIVISOR;
+        if self.is_urgent && now >= strain_at {
+            table.record_strain(now);
+        }
+        let timeout = self.timeout_at_server(table, caller, &oldest.server);
+        let deadline = self.started_at + timeout;
+        if now >= deadline {
+            table.suspect(now);
+            // A lease request has had its copy, and stays with the connection that is open.
+            if !self.is_urgent {
+                caller.avoid(now, &oldest.server);
+            }
+            return Step::TimedOut(oldest.server, timeout);
+        }
+
+        let next_at = if now < strain_at { strain_at } else { deadline };
+        if now < oldest.late_at && !table.is_abandoned(&oldest.server) {
+            return Step::Wait(next_at.min(oldest.late_at));
+        }
+        table.suspect(now);
+        if now >= strain_at
+            && let Some(step) = self.copy_to_new_connection(now, table)
+        {
+            return step;
+        }
+        self.rescue(now, table, caller).unwrap_or(Step::Wait(next_at.min(now + SUSPICION_INTERVAL)))
+    }
+
+    /// Records the result or rejection that ends the call.
+    pub(crate) fn record_answer(&self, now: Instant, table: &mut Table, caller: &mut Caller, server: &str) {
+        caller.record_answer(now, server);
+        if !self.is_urgent {
+            return table.record_answer(server);
+        }
+        if let Some(attempt) = self.in_flight.iter().find(|attempt| attempt.server == server) {
+            table.record_lease_answer(now, server, now - attempt.sent_at);
+        }
+        // A late answer must not undo a newer choice.
+        if table.current() == self.initial_server.as_deref() {
+            table.fail_over(now, server);
+        }
+        table.probe_standby(now, server);
+    }
+
+    pub(crate) fn record_failure(
+        &mut self,
+        now: Instant,
+        table: &mut Table,
+        caller: &mut Caller,
+        server: &str,
+        fault: Fault,
+    ) {
+        if let Some(position) = self.in_flight.iter().rposition(|attempt| attempt.server == server) {
+            self.in_flight.remove(position);
+        }
+        self.last_fault = Some(fault);
+        if fault == Fault::Unreachable {
+            self.deliveries = self.deliveries.saturating_sub(1);
+        }
+        if self.is_urgent && matches!(fault, Fault::Throttled(_)) {
+            table.record_strain(now);
+        }
+        caller.record_failure(now, server, fault, self.timeout);
+        table.record_failure(now, server, fault);
+    }
+
+    /// Sends the request for the first time, or after a failure.
+    fn start_attempt(&mut self, now: Instant, table: &mut Table, caller: &Caller) -> Step {
+        table.probe_for_failback(now);
+        let worst_tier = match self.last_fault {
+            None => Tier::Down,
+            Some(_) if now >= self.started_at + self.timeout => return Step::GiveUp,
+            // No server has received the request, so this is no copy.
+            Some(Fault::Unreachable) if self.deliveries == 0 => Tier::Impaired,
+            Some(Fault::Account) => return Step::GiveUp,
+            Some(_) if self.may_copy() => Tier::Usable,
+            Some(_) => return Step::GiveUp,
+        };
+        if self.last_fault == Some(Fault::Other)
+            && let Some(step) = self.copy_to_new_connection(now, table)
+        {
+            return step;
+        }
+        let Some(server) = self.best_untried(now, table, caller, |server| server.tier() <= worst_tier) else {
+            return Step::GiveUp;
+        };
+        let server = self.add_attempt(now, server);
+
+        // A watcher that has to return to the server that it has left avoids at least the connection.
+        let is_returning = self.operation != Operation::Object && caller.failed_at(now, &server).is_some();
+        if is_returning && table.try_reconnect(now, &server, LIST_RECONNECT_INTERVAL) {
+            return Step::Reconnect(server);
+        }
+        Step::Send(server)
+    }
+
+    /// Copies a lease request to the same server, if there is no other.
+    fn copy_to_new_connection(&mut self, now: Instant, table: &mut Table) -> Option<Step> {
+        let name = self.tried.last()?.clone();
+        if !self.may_copy() || !table.try_reconnect(now, &name, LEASE_RECONNECT_INTERVAL) {
+            return None;
+        }
+        Some(Step::Reconnect(self.add_attempt(now, table.server(&name)?)))
+    }
+
+    /// Finds another server for a late request.
+    fn rescue(&mut self, now: Instant, table: &Table, caller: &Caller) -> Option<Step> {
+        let mut target = self.best_untried(now, table, caller, Server::is_confirmed);
+        if self.may_copy() {
+            // A server can fail `/readyz` and still serve Leases, and etcd drops proposals while its leader changes.
+            let is_last_chance = now >= self.started_at + self.timeout / 2;
+            if target.is_none() && is_last_chance {
+                target = self.best_untried(now, table, caller, |server| server.tier() == Tier::Impaired);
+            }
+            return Some(Step::Send(self.add_attempt(now, target?)));
+        }
+
+        let target = target?;
+        if !self.in_flight.iter().all(|attempt| table.is_abandoned(&attempt.server)) {
+            return None;
+        }
+        self.in_flight.clear();
+        Some(Step::Move(self.add_attempt(now, target)))
+    }
+
+    const fn may_copy(&self) -> bool {
+        self.is_urgent && !self.is_duplicated()
+    }
+
+    fn best_untried<'a>(
+        &self,
+        now: Instant,
+        table: &'a Table,
+        caller: &Caller,
+        is_eligible: impl Fn(&Server) -> bool,
+    ) -> Option<&'a Server> {
+        table.best(now, caller, |server| !self.tried.contains(&server.name) && is_eligible(server))
+    }
+
+    fn add_attempt(&mut self, now: Instant, server: &Server) -> String {
+        // A slow server can die too, so the last third of the timeout is left for finding another.
+        let patience = (server.latency() * LATENCY_FACTOR).clamp(self.timeout / LATE_DIVISOR, self.timeout * 2 / 3);
+        self.in_flight.push(Attempt { server: server.name.clone(), sent_at: now, late_at: now + patience });
+        self.tried.push(server.name.clone());
+        self.deliveries += 1;
+        server.name.clone()
+    }
+
+    fn timeout_at_server(&self, table: &Table, caller: &Caller, name: &str) -> Duration {
+        let is_down = table.server(name).is_none_or(|server| server.tier() == Tier::Down);
+        let may_be_slow = match self.operation {
+            Operation::Object => false,
+            Operation::Collection => true,
+            Operation::NamedCollection => caller.class() == Class::Background,
+        };
+        if may_be_slow && !is_down { self.timeout.max(LIST_TIMEOUT) } else { self.timeout }
+    }
+}
