@@ -98,6 +98,11 @@ fn simulate(seed: u64, topology: Topology, level: Level, faults: impl FnOnce(Dur
     while world.checker.violation.is_none() && (world.now.since_boot() < end || !world.checker.is_settled()) {
         world.run_for(CHECK_INTERVAL);
     }
+
+    // This exception outlasts the cool-down, and what it has excused must end with it.
+    if world.checker.violation.is_none() && world.checker.exceptions.contains(&Exception::LostRecord) {
+        world.run_for(cool_down);
+    }
     Run::new(world, faults)
 }
 

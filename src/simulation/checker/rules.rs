@@ -135,13 +135,30 @@ impl Rules<'_> {
     /// Whether the last term and the set of stale routes may be lost. Members lose them if one restarts, and
     /// forms a majority with one that has missed a write.
     pub(super) fn may_have_lost_record(&self, now: Duration) -> bool {
-        let restarts = self.faults.iter().filter(|fault| {
-            matches!(fault.kind, FaultKind::Kill(_) | FaultKind::PowerLoss(_) | FaultKind::Shutdown(_))
-        });
-        if self.topology.store == LeaseStore::Members {
-            return self.topology.schedule == Schedule::Storm && restarts.count() > 0;
+        let is_member_storm = self.topology.store == LeaseStore::Members && self.topology.schedule == Schedule::Storm;
+        self.faults.iter().any(|fault| {
+            let is_restart =
+                matches!(fault.kind, FaultKind::Kill(_) | FaultKind::PowerLoss(_) | FaultKind::Shutdown(_));
+            let is_lost = if self.topology.store == LeaseStore::Members {
+                is_member_storm && is_restart
+            } else {
+                self.loses_record(fault.kind) && now >= fault.end()
+            };
+            is_lost && now < self.repaired_at(fault)
+        })
+    }
+
+    /// When a new record must have replaced a lost one. The nodes take a lease duration and a retry period to notice
+    /// the loss, and as long to elect a holder. A further fault in that time can delay both, or leave a stale route.
+    fn repaired_at(&self, loss: &Fault) -> Duration {
+        let repair_time = (self.lease_duration() + self.retry_period()) * 2;
+        let mut calm_from = loss.end();
+        for fault in self.faults {
+            if fault.start < calm_from + repair_time {
+                calm_from = calm_from.max(fault.end());
+            }
         }
-        self.faults.iter().any(|fault| self.loses_record(fault.kind) && now >= fault.end())
+        calm_from + repair_time
     }
 
     /// Whether the node may still rely on a deadline from before its clock stopped.

@@ -241,6 +241,23 @@ fn two_leaders_overlap_only_briefly_after_their_own_lease_is_deleted() {
 }
 
 #[test]
+fn a_lost_record_excuses_nothing_after_twelve_calm_seconds() {
+    let members = Topology { store: LeaseStore::Members, schedule: Schedule::Storm, ..ARP };
+    let deletion = (FaultKind::Deletion(DeletedLease::Plan), 1000, 1000);
+    for (topology, faults, end) in [
+        (ARP, vec![deletion], 13_000),
+        (ARP, vec![deletion, (FaultKind::Pause(1), 12_000, 20_000)], 32_000),
+        (ARP, vec![deletion, (FaultKind::Pause(1), 13_000, 20_000)], 13_000),
+        (members, vec![(FaultKind::Kill(1), 1000, 3000)], 15_000),
+    ] {
+        let falls_at =
+            |at| outcome(checker_with(topology, &faults), SERVICE, &[(0, held_by(0, 7)), (at, held_by(0, 6))]);
+        assert_eq!(falls_at(end - 1), Outcome::Excused(Exception::LostRecord));
+        assert_eq!(falls_at(end), Outcome::Violated(Property::TermsIncrease));
+    }
+}
+
+#[test]
 fn a_term_falls_only_after_the_loss_of_its_own_record() {
     let falls_after = |topology, kind, address| {
         let checker = checker_with(topology, &[(kind, 1000, 1000)]);
