@@ -12,6 +12,8 @@
 mod api;
 #[cfg(test)]
 mod bootstrap;
+#[cfg(test)]
+mod capacity;
 mod checker;
 mod clock;
 pub(crate) mod command;
