@@ -42,15 +42,13 @@ pub(super) const RECOVERY: &[Scenario] = &[
         name: "06-api-restart-arp",
         description: "--arp: the only API server restarts; no lease or address moves, and no permission advice is \
              logged",
-        // One API server serves all nodes. With less than half a CPU, their requests keep it overloaded.
-        tags: Tags::full(Area::Api).one_per_cpu(),
+        tags: Tags::full(Area::Api),
         run: Run::Cluster(restart::restart_arp),
     },
     Scenario {
         name: "06-api-restart-bgp",
         description: "the same with --bgp",
-        // One API server serves all nodes. With less than half a CPU, their requests keep it overloaded.
-        tags: Tags::full(Area::Api).one_per_cpu(),
+        tags: Tags::full(Area::Api),
         run: Run::Cluster(restart::restart_bgp),
     },
     Scenario {
@@ -143,8 +141,6 @@ fn fixture_with(cluster: &mut Cluster, leader: u8, configure: fn(VipcastSpec) ->
     }
     for vipcast in &vipcasts {
         vipcast.wait_log(&knows_all_servers, TIMEOUT)?;
-        // The watchdog resets a session whose withdrawal is 100 ms late. Busy API servers can hold the CPUs for longer.
-        vipcast.prefer_realtime();
     }
 
     let log_marks = vipcasts.iter().map(|vipcast| vipcast.log().mark()).collect();
@@ -171,7 +167,6 @@ impl Fixture {
         for router in [&self.gobgpd, &self.bird] {
             router.wait_established(node_address(number), TIMEOUT)?;
         }
-        vipcast.prefer_realtime();
         let index = node_index(number)?;
         *self.log_marks.get_mut(index).context("no such node")? = vipcast.log().mark();
         *self.vipcasts.get_mut(index).context("no such node")? = vipcast;
