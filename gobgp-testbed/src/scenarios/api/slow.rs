@@ -2,11 +2,10 @@
 
 use std::time::Duration;
 
-use anyhow::{Result, bail};
+use anyhow::Result;
 
 use super::{LEADER, LEADER_NAME, MAX_GAP, expect_same_leader, fixture, fixture_with};
 use crate::cluster::Cluster;
-use crate::events::event;
 use crate::lab::node_address;
 use crate::outcome::timing;
 use crate::parts::delay_proxy::DelayProxy;
@@ -21,8 +20,6 @@ const LATENCIES: [Duration; 3] = [Duration::from_millis(500), Duration::from_sec
 const STARTUP_LATENCY: Duration = Duration::from_secs(1);
 /// Long enough for several lease durations.
 const OBSERVATION: Duration = Duration::from_secs(11);
-/// An API server with at least this latency fails its node's health check.
-const UNHEALTHY_LATENCY: Duration = Duration::from_secs(1);
 
 /// Puts a proxy in front of each API server, and returns them in node order.
 fn start_proxies(cluster: &Cluster) -> Result<Vec<DelayProxy>> {
@@ -38,17 +35,10 @@ pub(in crate::scenarios) fn slow(cluster: &mut Cluster) -> Result<()> {
     let med = fixture.wait_only_route_via(LEADER)?;
     let before = cluster.wait_holder(LEADER_NAME, TIMEOUT)?;
 
-    let [leader_proxy, follower_proxies @ ..] = &proxies[..] else { bail!("no API server") };
     for latency in LATENCIES {
-        for proxy in follower_proxies {
+        for proxy in &proxies {
             proxy.set_delay(latency)?;
         }
-        if latency >= UNHEALTHY_LATENCY {
-            // Otherwise n1 might hand over to a node that has not yet noticed its own slow API server.
-            let no_healthy_candidates = event("candidates_changed").field("nodes", "");
-            fixture.vipcast(LEADER)?.wait_log(&no_healthy_candidates, TIMEOUT)?;
-        }
-        leader_proxy.set_delay(latency)?;
 
         let start = clock::now();
         wait::holds(&format!("n1 to keep the lease with a latency of {latency:?}"), OBSERVATION, || {
