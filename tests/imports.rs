@@ -148,6 +148,7 @@ const PURE: &[&str] = &[
     "src/ownership/health/gate.rs",
     "src/ownership/health/path.rs",
     "src/ownership/health/serving.rs",
+    "src/ownership/health/timeout.rs",
     "src/ownership/health/tracker.rs",
     "src/ownership/legacy/releases.rs",
     "src/ownership/legacy/spread.rs",

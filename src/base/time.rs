@@ -30,6 +30,9 @@ pub const SESSION_LOSS_GRACE: Duration = Duration::from_secs(1);
 pub(crate) const UNBIND_LEAD: Duration = Duration::from_millis(250);
 /// The most by which the period of a health check is lengthened or shortened.
 pub(crate) const CHECK_JITTER_PER_MILLE: u32 = 100;
+/// How long the default health check waits for its server while another one answers. `/readyz` queries etcd twice, so
+/// it takes just over 3 s if etcd takes 1.5 s. With the longest period before the check, the total stays below 5 s.
+pub(crate) const LONE_SILENCE_LIMIT: Duration = Duration::from_millis(3800);
 
 /// A point in time: the duration since the machine booted, suspend included (CLOCK_BOOTTIME).
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]

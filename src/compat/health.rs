@@ -121,7 +121,10 @@ pub async fn probe(
     subject: Option<String>,
 ) -> std::io::Result<()> {
     let tx = crate::compat::channel::publish_to(tx, Clone::clone, Clone::clone);
-    health::probe(rules, timeout, Adapter(ask), tx, subject).await
+    let publish = |gate: &health::TimedGate| {
+        tx.set(gate.health().clone());
+    };
+    health::probe(rules, health::Timeout::Fixed(timeout), Adapter(ask), |_| async {}, publish, subject).await
 }
 
 impl Gate {

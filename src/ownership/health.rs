@@ -23,6 +23,8 @@ mod path;
 mod probe;
 mod serving;
 #[cfg(feature = "daemon")]
+pub(crate) mod timeout;
+#[cfg(feature = "daemon")]
 mod tracker;
 #[cfg(feature = "daemon")]
 pub(crate) mod vip_port;
@@ -35,6 +37,8 @@ pub use gate::{CheckPolicy, CheckResult, Failure, Gate, Health, HealthState};
 pub(crate) use probe::{HealthCheck, probe};
 pub(crate) use serving::{Coverage, ServingStatus};
 pub use serving::{FAILURE_GRACE, INITIAL_PENALTY, ServingTracker};
+#[cfg(feature = "daemon")]
+pub(crate) use timeout::{SHARED_SILENCE_LIMIT, TimedGate, Timeout};
 #[cfg(feature = "daemon")]
 pub(crate) use tracker::{ConditionTracker, Observation, PathState};
 

@@ -22,6 +22,9 @@ pub(crate) struct HealthConfig {
     pub(crate) period: Duration,
     /// The longest one check may take.
     pub(crate) timeout: Duration,
+    /// Whether the other API servers decide how long a check may take, in place of `timeout`. This applies unless the
+    /// target or any timing option is set.
+    pub(crate) compares_servers: bool,
     /// The number of consecutive failures that make the node unhealthy.
     pub(crate) fall: u32,
     /// The number of consecutive successes that restore health.

@@ -23,7 +23,7 @@ pub(super) use detection::{Detection, node_detection, router_detection};
 pub(crate) use early::describe_outages;
 
 use super::{Config, Election, HealthConfig, LeaseConfig};
-use crate::base::time::{CHECK_JITTER_PER_MILLE, DWELL};
+use crate::base::time::{CHECK_JITTER_PER_MILLE, DWELL, LONE_SILENCE_LIMIT};
 
 /// Routers clear a silent peer's routes after up to twice the hold time (BIRD 2.0.12 needs 5.8 s at 3 s).
 pub const ROUTER_SLACK: u32 = 2;
@@ -163,6 +163,9 @@ fn governing_lease(config: &Config) -> Option<&LeaseConfig> {
 /// The worst-case time to detect a hung server: the longest period before each check, plus the last timeout.
 pub(super) fn health_detection_time(health: &HealthConfig) -> Duration {
     let longest_period = health.period + health.period * CHECK_JITTER_PER_MILLE / 1000;
+    if health.compares_servers {
+        return longest_period + LONE_SILENCE_LIMIT;
+    }
     longest_period * health.fall + health.timeout
 }
 
@@ -173,7 +176,11 @@ fn estimate_hung_server(health: Option<&HealthConfig>, recovery_time: Duration, 
         return OutageEstimate::new(failure, Outage::Unbounded, "undetected (the health check is off)");
     };
     let HealthConfig { period, timeout, fall, .. } = health;
-    let checks = format!("{fall} checks fail, one every {} for {} each", seconds(*period), seconds(*timeout));
+    let checks = if health.compares_servers {
+        format!("a check gets no answer for {}", seconds(LONE_SILENCE_LIMIT))
+    } else {
+        format!("{fall} checks fail, one every {} for {} each", seconds(*period), seconds(*timeout))
+    };
     let worst = Outage::AtMost(health_detection_time(health) + recovery_time);
     OutageEstimate { failure, worst, how: format!("{checks}, then {recovery}") }
 }

@@ -9,7 +9,7 @@ use crate::integrations::command;
 use crate::integrations::kube::validity;
 use crate::ownership::health::checker::Checker;
 use crate::ownership::health::vip_port::{Reachability, VipPort, loopback_only};
-use crate::ownership::health::{CheckResult, HealthCheck as _};
+use crate::ownership::health::{CheckResult, HealthCheck as _, SHARED_SILENCE_LIMIT};
 use crate::settings::{Config, HealthTarget};
 
 const NAME: &str = "health check";
@@ -25,8 +25,9 @@ pub(super) async fn run_check(config: &Config, running: Option<&NodeStatus>) -> 
     }
 
     let mut checker = Checker::new(health, config, vips(config));
-    let result = tokio::time::timeout(health.timeout, checker.run()).await;
-    let result = result.unwrap_or_else(|_| CheckResult::Failed(format!("timed out after {:?}", health.timeout)));
+    let limit = if health.compares_servers { SHARED_SILENCE_LIMIT } else { health.timeout };
+    let result = tokio::time::timeout(limit, checker.run()).await;
+    let result = result.unwrap_or_else(|_| CheckResult::Failed(format!("timed out after {limit:?}")));
     let describe = |reason: &str| format!("{target}: {reason}");
     let check = match result {
         CheckResult::Good => check_vip_port(config, target, running).await,

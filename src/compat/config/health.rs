@@ -54,7 +54,17 @@ impl HealthTarget {
 convert_fields! {
     HealthConfig => settings::HealthConfig,
     cloned: [server_name, ca, period, timeout, fall, rise, fail_open],
-    converted: [target = target]
+    converted: [target = target],
+    newer: |this| { compares_servers: this.is_default_check() }
+}
+
+impl HealthConfig {
+    /// The released type cannot show which options were set, so the default values stand for unset ones.
+    fn is_default_check(&self) -> bool {
+        let second = Duration::from_secs(1);
+        let has_default_timing = self.period == second && self.timeout == second && self.fall == 3;
+        has_default_timing && matches!(self.target, HealthTarget::Own { .. })
+    }
 }
 
 impl Released for HealthTarget {

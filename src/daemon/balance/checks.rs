@@ -16,7 +16,7 @@ use super::is_local_exhaustion;
 use super::servers::{Backend, ProbeProtocol};
 use crate::base::publish;
 use crate::integrations::kube::{BackendProber, ProbeError, Vips};
-use crate::ownership::health::{CheckPolicy, CheckResult, Health, HealthCheck, probe};
+use crate::ownership::health::{CheckPolicy, CheckResult, Health, HealthCheck, TimedGate, Timeout, probe};
 use crate::protocols::dns;
 
 /// Health check interval and thresholds.
@@ -50,7 +50,10 @@ pub(super) fn start_checks(
     let checker = Checker { backend: backend.clone(), protocol, vips, prober: None, speaks_http };
     let checks = async move {
         let subject = format!("load balancer backend {}", checker.backend.address);
-        if let Err(error) = probe(CHECK_POLICY, CHECK_TIMEOUT, checker, health, Some(subject)).await {
+        let publish = |gate: &TimedGate| health.send(gate.health().clone());
+        if let Err(error) =
+            probe(CHECK_POLICY, Timeout::Fixed(CHECK_TIMEOUT), checker, |_| async {}, publish, Some(subject)).await
+        {
             tracing::error!(
                 reason = %error,
                 event = "backend_check_stopped",

@@ -3,17 +3,23 @@
 use std::io::{self, ErrorKind};
 use std::sync::Arc;
 
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
+use rand::seq::SliceRandom as _;
 use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
 
-use super::{CheckResult, HealthCheck};
+use super::{CheckResult, HealthCheck, SHARED_SILENCE_LIMIT};
 use crate::integrations::command;
 use crate::integrations::failure::Failure;
 use crate::integrations::kube::local::{self, is_loopback_api};
-use crate::integrations::kube::{HttpProber, ProbeError, ProbeTarget, Vips};
+use crate::integrations::kube::{Endpoint, Endpoints, HttpProber, ProbeError, ProbeTarget, Vips};
 use crate::protocols::dns;
 use crate::settings::hooks::{Placeholder, Program};
 use crate::settings::{Config, HealthConfig, HealthTarget, split_host_port};
+
+/// How many other API servers a late check is compared with. One of them may be down.
+const COMPARED_SERVERS: usize = 2;
 
 /// The configured health check. The caller applies the timeout by dropping the future of [`HealthCheck::run`].
 pub(crate) enum Checker {
@@ -42,6 +48,28 @@ impl HealthCheck for Checker {
             Self::Command(check) => check.run().await,
         }
     }
+}
+
+/// Completes when another node's API server passes `/readyz`. A node that knows none must assume that one does.
+pub(super) async fn other_server_ready(api: Option<Endpoints>) {
+    let mut servers = api.map(|api| api.list()).unwrap_or_default();
+    servers.retain(Endpoint::is_on_other_node);
+    if servers.is_empty() {
+        return;
+    }
+    servers.shuffle(&mut rand::rng());
+    servers.truncate(COMPARED_SERVERS);
+
+    let mut probes = FuturesUnordered::new();
+    for server in &servers {
+        probes.push(server.is_ready(SHARED_SILENCE_LIMIT));
+    }
+    while let Some(is_ready) = probes.next().await {
+        if is_ready {
+            return;
+        }
+    }
+    std::future::pending().await
 }
 
 /// Whether the target is this node's API server, which listens on `api_port`.

@@ -148,6 +148,13 @@ impl Gate {
         self.next_check = now.max(started + jittered(period, random));
     }
 
+    /// Makes the target unhealthy at once, although its check is still running.
+    #[cfg(feature = "daemon")]
+    pub(super) fn record_silence(&mut self, now: Instant, text: String) {
+        let is_certain = true;
+        self.record_failure(Failure { at: now, text, is_refused: false }, is_certain);
+    }
+
     fn record_success(&mut self) {
         if self.health.state == HealthState::Good {
             self.streak = 0;

@@ -5,11 +5,11 @@
 
 use std::collections::BTreeMap;
 
-use super::checker::Checker;
+use super::checker::{Checker, other_server_ready};
 pub(crate) use super::coverage::CoverageTracker;
 use super::path::PathTracker;
 use super::vip_port::{VipCheck, VipPort};
-use super::{CheckPolicy, ConditionTracker, Coverage, Failure, Health, Observation, probe};
+use super::{CheckPolicy, ConditionTracker, Coverage, Failure, Health, Observation, TimedGate, Timeout, probe};
 use crate::base::clock::{Timer, now};
 use crate::base::observed::AnnouncerState;
 use crate::base::provider::{ProviderStatus, ProviderStatuses};
@@ -18,7 +18,7 @@ use crate::base::tasks::Tasks;
 use crate::base::time::Instant;
 use crate::base::vip::{Condition, Facts, Interface, NodeHealth, Owner};
 use crate::host::net::Links;
-use crate::integrations::kube::Vips;
+use crate::integrations::kube::{Endpoints, Vips};
 use crate::ownership::liveness::{Evidence, Liveness};
 use crate::protocols::bgp::{PeerKey, PeerStatus};
 use crate::settings::{Config, ServicesConfig};
@@ -75,11 +75,12 @@ pub(crate) struct Conditions {
 pub(crate) fn watch(
     tasks: &mut Tasks,
     config: &Config,
+    api: Option<Endpoints>,
     services_listed: impl Future<Output = ()> + Send + 'static,
     inputs: Subscriptions,
     interface: &str,
 ) -> Conditions {
-    let health = spawn_health_check(tasks, config, inputs.vips.clone());
+    let health = spawn_health_check(tasks, config, api, inputs.vips.clone());
     let for_services = match &config.services {
         Some(services) => watch_for_services(tasks, config, services, services_listed, &inputs, interface),
         None => publish::constant(Condition::default()),
@@ -163,7 +164,12 @@ fn spawn_monitor(
 }
 
 /// Starts the health check, if there is one.
-fn spawn_health_check(tasks: &mut Tasks, config: &Config, vips: Vips) -> publish::Receiver<Health> {
+fn spawn_health_check(
+    tasks: &mut Tasks,
+    config: &Config,
+    api: Option<Endpoints>,
+    vips: Vips,
+) -> publish::Receiver<Health> {
     let (tx, health) = publish::channel(Health::OFF);
     let Some(check) = config.health.clone() else {
         // The sender is dropped, so the state stays `Off`.
@@ -177,7 +183,9 @@ fn spawn_health_check(tasks: &mut Tasks, config: &Config, vips: Vips) -> publish
     let policy = CheckPolicy { period: check.period, fall: check.fall, rise: check.rise };
     // The log names a subject only for the backends of a load balancer.
     let subject = None;
-    tasks.spawn("health check", probe(policy, check.timeout, check_with_vips, tx, subject));
+    let other_answer = move |_| other_server_ready(api.clone());
+    let publish = move |gate: &TimedGate| tx.send(gate.health().clone());
+    tasks.spawn("health check", probe(policy, Timeout::of(&check), check_with_vips, other_answer, publish, subject));
     health
 }
 

@@ -1,15 +1,13 @@
 //! Runs a health check periodically, and logs and publishes the resulting state.
 //!
-//! A [`Gate`] applies the rise and fall thresholds, and decides when the next check is due.
+//! A [`TimedGate`] applies the rise and fall thresholds, and decides when the next check is due.
 
 use std::future::Future;
 use std::io;
-use std::time::Duration;
+use std::pin::pin;
 
-use super::gate::{CheckPolicy, Gate};
-use super::{CheckResult, Health, HealthState};
+use super::{CheckPolicy, CheckResult, Health, HealthState, TimedGate, Timeout};
 use crate::base::clock::{Timer, now};
-use crate::base::publish;
 use crate::base::time::{Instant, LogThrottle};
 
 /// A health check.
@@ -18,31 +16,58 @@ pub(crate) trait HealthCheck: Send + 'static {
     fn run(&mut self) -> impl Future<Output = CheckResult> + Send;
 }
 
-/// Runs the check forever; exceeding `timeout` is a failure. `subject` names a backend in log lines, and is `None` for
-/// the node's own check.
+/// Runs the check forever, and calls `publish` after each verdict. `subject` names a backend in log lines, and is
+/// `None` for the node's own check.
+///
+/// With [`Timeout::Comparative`], `other_answer` is called for a check that is late, and gets the check's start. Its
+/// future completes when another server has answered a later request.
 ///
 /// # Errors
 /// If a timer cannot be created.
-pub(crate) async fn probe(
+pub(crate) async fn probe<Answer: Future<Output = ()>>(
     policy: CheckPolicy,
-    timeout: Duration,
+    timeout: Timeout,
     mut check: impl HealthCheck,
-    health_tx: publish::Sender<Health>,
+    mut other_answer: impl FnMut(Instant) -> Answer,
+    mut publish: impl FnMut(&TimedGate),
     subject: Option<String>,
 ) -> io::Result<()> {
-    let mut gate = Gate::new(policy, now());
-    // One timer serves both waits, so that the timeout of a finished check cannot cause a wakeup.
+    let mut gate = TimedGate::new(policy, timeout, now());
+    // One timer serves all waits, so that the timeout of a finished check cannot cause a wakeup.
     let mut timer = Timer::new()?;
     let target = subject.clone().unwrap_or_else(|| "this node".to_owned());
     let mut state_log = StateLog::new(subject);
+    let mut reported = gate.health().clone();
+    let mut report = |gate: &TimedGate, failure_kind| {
+        if *gate.health() != reported {
+            state_log.record(now(), reported.state, gate.health(), failure_kind);
+            reported = gate.health().clone();
+            publish(gate);
+        }
+    };
     loop {
         timer.until(Some(gate.next_check())).await;
         let started = now();
-        let outcome = tokio::select! {
-            // A result that is ready counts, even if the timeout has passed too.
-            biased;
-            outcome = check.run() => outcome,
-            () = timer.until(Some(started + timeout)) => CheckResult::Failed(format!("timed out after {timeout:?}")),
+        let mut pending = gate.start(started);
+        let mut answer = pin!(check.run());
+        let mut comparison = pin!(async { other_answer(started).await });
+        let outcome = loop {
+            let is_comparing = pending.compare_at().is_some_and(|at| now() >= at);
+            let wake_at = match pending.compare_at() {
+                Some(at) if !is_comparing => at.min(pending.deadline()),
+                Some(_) | None => pending.deadline(),
+            };
+            tokio::select! {
+                // A result that is ready counts, even if the timeout has passed too.
+                biased;
+                outcome = &mut answer => break outcome,
+                () = &mut comparison, if is_comparing => pending.record_other_answer(now()),
+                () = timer.until(Some(wake_at)) => {}
+            }
+            if let Some(outcome) = gate.handle_timeout(now(), &mut pending) {
+                break outcome;
+            }
+            report(&gate, FailureKind::Other);
         };
         tracing::debug!(
             seconds = (now() - started).as_secs_f64(),
@@ -51,11 +76,8 @@ pub(crate) async fn probe(
         );
 
         let failure_kind = FailureKind::of(&outcome);
-        let previous_state = gate.health().state;
-        let jitter = rand::random();
-        gate.record(started, now(), outcome, jitter);
-        state_log.record(now(), previous_state, gate.health(), failure_kind);
-        health_tx.set(gate.health().clone());
+        gate.finish(now(), pending, outcome, rand::random());
+        report(&gate, failure_kind);
     }
 }
 
@@ -161,6 +183,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
+    use crate::base::publish;
     use crate::ownership::health::HealthState;
 
     const TIMEOUT: Duration = Duration::from_millis(10);
@@ -185,7 +208,8 @@ mod tests {
         let script = Script([Some(CheckResult::Good), failing_check, hanging_check, Some(CheckResult::Good)].into());
         let (health_tx, mut health_rx) = publish::channel(Health::OFF);
         let subject = None;
-        let _task = tokio::spawn(probe(policy, TIMEOUT, script, health_tx, subject));
+        let publish = move |gate: &TimedGate| health_tx.send(gate.health().clone());
+        let _task = tokio::spawn(probe(policy, Timeout::Fixed(TIMEOUT), script, |_| async {}, publish, subject));
 
         // The timeout is the second failure in a row, which reaches the threshold.
         for (state, expected_error) in [(HealthState::Good, None), (HealthState::Bad, Some("timed out after 10ms"))] {

@@ -80,6 +80,8 @@ pub(super) fn parse_health_check(
         reader.warn(&HEALTH_FAIL_OPEN, text);
     }
 
+    let timing_options = [&HEALTH_PERIOD, &HEALTH_TIMEOUT, &HEALTH_FAILURES];
+    let has_default_timing = timing_options.into_iter().all(|spec| reader.is_default(spec));
     let Timing { period, timeout, failures } = timing?;
     Ok(Some(HealthConfig {
         target: target?,
@@ -87,6 +89,7 @@ pub(super) fn parse_health_check(
         ca,
         period,
         timeout,
+        compares_servers: !is_custom && has_default_timing,
         fall: failures,
         rise: SUCCESSES_TO_RECOVER,
         fail_open: fail_open?,

@@ -46,7 +46,8 @@ options! { HEALTH_ROWS:
             "controlPlaneHealthCheckTimeoutSeconds",
             &["control_plane_health_check_timeout_seconds"],
             "SECONDS",
-            "health check timeout, at most the period; defaults to 1, or to 3 with a custom URL or a command",
+            "health check timeout, at most the period; defaults to 3 with a custom URL or a command, to 1 with a custom \
+             period or threshold, and otherwise adapts to the other API servers",
         )
         .kube_vip_since("v1.2.0")
         .differs("at most the period")

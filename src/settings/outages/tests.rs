@@ -30,7 +30,7 @@ fn anycast_outages_depend_on_router_detection() {
             row(Failure::CutOff, 18_100, detected),
             row(Failure::NoCarrier, 18_100, detected),
             row(Failure::UplinkSilent, 18_100, detected),
-            row(Failure::ServerDead, 4_400, "3 checks fail, one every 1 s for 1 s each, then its route is withdrawn"),
+            row(Failure::ServerDead, 5_000, "a check gets no answer for 3.8 s, then its route is withdrawn"),
         ]
     );
     assert_eq!(worst(&[BFD]).get(5), Some(&(Failure::UplinkSilent, Some(250))));
@@ -41,7 +41,7 @@ fn the_lease_bounds_all_outages_but_a_silent_uplink() {
     let lease = "another node takes the lease 5 s after its last renewal";
     let wins = "; its route is preferred over the stale one";
     let handover = "the lease is handed to a node with a BGP session";
-    let checks = "3 checks fail, one every 1 s for 1 s each, then the lease is handed to a healthy node".to_owned();
+    let checks = "a check gets no answer for 3.8 s, then the lease is handed to a healthy node".to_owned();
     let row = |failure, worst, how: String| (failure, Some(worst), how);
     assert_eq!(
         rows(&[LEASE]),
@@ -53,7 +53,7 @@ fn the_lease_bounds_all_outages_but_a_silent_uplink() {
             row(Failure::NoCarrier, 600, format!("{handover}{wins}")),
             row(Failure::UplinkSilent, 31_600, format!("detected by the hold time of 30 s, then {handover}{wins}")),
             row(Failure::ApiLost, 1_550, format!("it withdraws 4 s after its last renewal; {lease}")),
-            row(Failure::ServerDead, 4_900, checks),
+            row(Failure::ServerDead, 5_500, checks),
         ]
     );
     let by_bfd = rows(&[LEASE, BFD]).into_iter().find(|row| row.0 == Failure::UplinkSilent);
@@ -74,7 +74,7 @@ fn router_timers_apply_without_fencing() {
         row(Failure::NoCarrier, 600),
         row(Failure::UplinkSilent, 10_600),
         row(Failure::ApiLost, 1_550),
-        row(Failure::ServerDead, 4_900),
+        row(Failure::ServerDead, 5_500),
     ];
     // For iBGP, the increasing LOCAL_PREF is enough.
     assert_eq!(of("10.0.0.2;med=5"), fenced);
@@ -113,7 +113,7 @@ fn an_outage_without_a_timer_is_unbounded() {
             row(Failure::NoCarrier, Some(600)),
             row(Failure::UplinkSilent, None),
             row(Failure::ApiLost, Some(1_550)),
-            row(Failure::ServerDead, Some(4_900)),
+            row(Failure::ServerDead, Some(5_500)),
         ]
     );
     // BFD still works with hold time 0.
@@ -174,15 +174,15 @@ fn a_standby_takes_over_as_soon_as_the_router_notices() {
             row(Failure::ApiLost, 100, &format!("it withdraws 4 s after its last renewal; {turn}")),
             row(
                 Failure::ServerDead,
-                4_900,
-                "3 checks fail, one every 1 s for 1 s each, then the lease is handed to a healthy node"
+                5_500,
+                "a check gets no answer for 3.8 s, then the lease is handed to a healthy node"
             ),
         ]
     );
     // Without BFD, the lease and the leader's hold timer expire before the router's.
     let without = worst(&[LEASE, standby, ("bgpHoldTimer", "9")]);
     let millis: Vec<_> = without.into_iter().filter_map(|(_, worst)| worst).collect();
-    assert_eq!(millis, [100, 100, 5_300, 5_300, 600, 10_600, 100, 4_900]);
+    assert_eq!(millis, [100, 100, 5_300, 5_300, 600, 10_600, 100, 5_500]);
 }
 
 #[test]
@@ -208,7 +208,7 @@ fn in_arp_mode_the_kernel_answers_until_shortly_before_takeover() {
             (Failure::NoCarrier, Some(600)),
             (Failure::UplinkSilent, None),
             (Failure::ApiLost, Some(1_050)),
-            (Failure::ServerDead, Some(4_900)),
+            (Failure::ServerDead, Some(5_500)),
         ]
     );
 }
@@ -216,5 +216,5 @@ fn in_arp_mode_the_kernel_answers_until_shortly_before_takeover() {
 #[test]
 fn a_table_route_outlives_a_dead_process() {
     let table = [("bgp", "false"), ("bgppeers", ""), ("table", "true")];
-    assert_eq!(worst(&table), [(Failure::Killed, None), (Failure::Frozen, None), (Failure::ServerDead, Some(4_400))]);
+    assert_eq!(worst(&table), [(Failure::Killed, None), (Failure::Frozen, None), (Failure::ServerDead, Some(5_000))]);
 }

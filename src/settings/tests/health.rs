@@ -11,6 +11,7 @@ pub(super) fn every(period: u64, timeout: u64, fall: u32, target: HealthTarget) 
         ca: None,
         period: Duration::from_secs(period),
         timeout: Duration::from_secs(timeout),
+        compares_servers: false,
         fall,
         rise: 2,
         fail_open: false,
@@ -19,7 +20,11 @@ pub(super) fn every(period: u64, timeout: u64, fall: u32, target: HealthTarget) 
 
 /// The default.
 pub(super) fn own() -> HealthConfig {
-    HealthConfig { server_name: Some("kubernetes".to_owned()), ..every(1, 1, 3, HealthTarget::Own { port: 6443 }) }
+    HealthConfig {
+        server_name: Some("kubernetes".to_owned()),
+        compares_servers: true,
+        ..every(1, 1, 3, HealthTarget::Own { port: 6443 })
+    }
 }
 
 const ADDRESS: &str = "controlPlaneHealthCheckAddress";
@@ -49,6 +54,13 @@ fn the_default_target_is_the_local_api_server() {
     };
     assert_eq!(health(&set), Some(expected));
     assert_eq!(HealthTarget::Own { port: 6443 }.to_string(), "https://127.0.0.1:6443/readyz");
+}
+
+#[test]
+fn any_timing_option_fixes_the_timeout() {
+    for flag in [(PERIOD, "1"), (TIMEOUT, "1"), (FAILURES, "3")] {
+        assert_eq!(health(&[flag]), Some(HealthConfig { compares_servers: false, ..own() }), "{flag:?}");
+    }
 }
 
 #[test]

@@ -12,8 +12,9 @@ use crate::base::provider::ProviderStatus;
 use crate::base::time::Instant;
 use crate::base::vip::{Condition, Facts, Owner};
 use crate::ownership::health::monitor::CoverageTracker;
+use crate::ownership::health::timeout::PendingCheck;
 use crate::ownership::health::{
-    CheckPolicy, CheckResult, ConditionTracker, Gate, Health, Observation, PathState, Sessions,
+    CheckPolicy, CheckResult, ConditionTracker, Health, Observation, PathState, Sessions, TimedGate, Timeout,
 };
 use crate::ownership::liveness::Evidence;
 use crate::simulation::api::Purpose;
@@ -22,18 +23,23 @@ use crate::simulation::network::ApiState;
 use crate::simulation::trace::Level;
 use crate::simulation::world::earliest;
 
+/// How long `/readyz` waits for etcd before it reports an error.
+const ETCD_CHECK_TIME: Duration = Duration::from_secs(4);
+/// How often a server that does not answer is tested for the end of its fault.
+const FAULT_POLL_INTERVAL: Duration = Duration::from_millis(500);
+
 /// A health check in progress.
 struct Check {
+    pending: PendingCheck,
     started_at: Instant,
-    ends_at: Instant,
-    outcome: CheckResult,
+    /// When the server may next answer.
+    poll_at: Instant,
 }
 
 /// Runs the simulated health check, and derives the conditions for the control plane and for Services.
 pub(super) struct HealthMonitor {
-    gate: Gate,
+    gate: TimedGate,
     check: Option<Check>,
-    check_timeout: Duration,
     needs_session: bool,
     has_second_router: bool,
     has_listed_services: bool,
@@ -47,11 +53,11 @@ pub(super) struct HealthMonitor {
 impl HealthMonitor {
     pub(super) fn new(now: Instant, settings: &Settings) -> Self {
         let check = settings.config.health.as_ref().unwrap();
+        let policy = CheckPolicy { period: check.period, fall: check.fall, rise: check.rise };
         let is_elected = true;
         Self {
-            gate: Gate::new(CheckPolicy { period: check.period, fall: check.fall, rise: check.rise }, now),
+            gate: TimedGate::new(policy, Timeout::of(check), now),
             check: None,
-            check_timeout: check.timeout,
             needs_session: settings.config.bgp.is_on,
             has_second_router: settings.topology.has_second_router,
             has_listed_services: false,
@@ -97,13 +103,7 @@ impl HealthMonitor {
         if self.check.is_none() && now >= self.gate.next_check() {
             self.check = Some(self.start_check(context));
         }
-        if let Some(check) = self.check.take_if(|check| now >= check.ends_at) {
-            // A check that was waiting succeeds if the fault has ended meanwhile.
-            let has_recovered = check.ends_at > check.started_at
-                && context.network.api_state(context.time, context.node) == ApiState::Available;
-            let outcome = if has_recovered { CheckResult::Good } else { check.outcome };
-            self.gate.record(check.started_at, now, outcome, context.random.random());
-        }
+        self.poll_check(context);
 
         let path = self.path(context);
         let outage = evidence.outage();
@@ -115,7 +115,8 @@ impl HealthMonitor {
         let has_control_plane_changed =
             self.for_control_plane.update(now, observe(self.gate.health(), self.coverage.coverage()));
 
-        let check_at = self.check.as_ref().map_or(self.gate.next_check(), |check| check.ends_at);
+        let check_at =
+            self.check.as_ref().map_or(self.gate.next_check(), |check| check.poll_at.min(check.pending.deadline()));
         let change_at = earliest(self.for_services.next_deadline(now), self.for_control_plane.next_deadline(now));
         self.deadline = earliest(Some(check_at), change_at);
         if !have_services_changed && !has_control_plane_changed {
@@ -128,21 +129,25 @@ impl HealthMonitor {
         true
     }
 
-    /// The local API server's `/readyz` fails while it cannot reach etcd. A slow API still passes.
     fn start_check(&self, context: &Context<'_>) -> Check {
         let started_at = context.now;
-        let is_restarting = context.network.has(FaultKind::LocalApiRestart(context.node));
-        let state =
-            if is_restarting { ApiState::Refusing } else { context.network.api_state(context.time, context.node) };
-        let (ends_at, outcome) = match state {
-            ApiState::Available => (started_at, CheckResult::Good),
-            ApiState::Refusing => (started_at, CheckResult::Refused("refused".to_owned())),
-            ApiState::Starting { .. } => (started_at, CheckResult::Failed("starting".to_owned())),
-            ApiState::Unreachable | ApiState::Stalled => {
-                (started_at + self.check_timeout, CheckResult::Failed("timed out".to_owned()))
-            }
-        };
-        Check { started_at, ends_at, outcome }
+        let is_slow = context.network.faults.iter().any(|fault| matches!(fault.kind, FaultKind::SlowApi { .. }));
+        let latency = if is_slow { context.network.api_latency() } else { Duration::ZERO };
+        Check { pending: self.gate.start(started_at), started_at, poll_at: started_at + latency }
+    }
+
+    /// No other server answers first, because a fault delays all servers that a node can reach.
+    fn poll_check(&mut self, context: &mut Context<'_>) {
+        let now = context.now;
+        let Some(check) = &mut self.check else { return };
+        let mut answer = None;
+        if now >= check.poll_at {
+            answer = readyz(context, now - check.started_at);
+            check.poll_at = now + FAULT_POLL_INTERVAL;
+        }
+        let Some(outcome) = answer.or_else(|| self.gate.handle_timeout(now, &mut check.pending)) else { return };
+        self.gate.finish(now, check.pending, outcome, context.random.random());
+        self.check = None;
     }
 
     /// The node has one link. A second BGP session shares all faults of the first.
@@ -159,5 +164,18 @@ impl HealthMonitor {
         let has_second = is_established && self.has_second_router && !is_second_lost;
         let established_sessions = usize::from(is_established) + usize::from(has_second);
         PathState { lan_error: None, sessions: Some(sessions), established_sessions }
+    }
+}
+
+/// The local API server's answer to a check that has `waited` so far. It fails if the node cannot reach etcd.
+fn readyz(context: &Context<'_>, waited: Duration) -> Option<CheckResult> {
+    let is_restarting = context.network.has(FaultKind::LocalApiRestart(context.node));
+    let state = if is_restarting { ApiState::Refusing } else { context.network.api_state(context.time, context.node) };
+    match state {
+        ApiState::Available => Some(CheckResult::Good),
+        ApiState::Refusing => Some(CheckResult::Refused("refused".to_owned())),
+        ApiState::Starting { .. } => Some(CheckResult::Failed("starting".to_owned())),
+        ApiState::Unreachable if waited >= ETCD_CHECK_TIME => Some(CheckResult::Failed("etcd failed".to_owned())),
+        ApiState::Unreachable | ApiState::Stalled => None,
     }
 }

@@ -1,0 +1,136 @@
+//! Decides how long a health check may wait for its answer. Performs no I/O.
+//!
+//! Slow is not dead. By default, a server's silence therefore counts sooner if another server answers meanwhile.
+
+use std::time::Duration;
+
+use super::gate::{CheckPolicy, CheckResult, Gate, Health, HealthState};
+use crate::base::time::{Instant, LONE_SILENCE_LIMIT};
+use crate::settings::HealthConfig;
+
+/// After this long without an answer, the other servers are queried. Any earlier, that would add to the load of a
+/// slow cluster.
+pub(crate) const COMPARE_AFTER: Duration = Duration::from_secs(2);
+/// How much later than another server this one may answer. After a shared stall, they answer in any order.
+pub(crate) const ANSWER_MARGIN: Duration = Duration::from_millis(500);
+/// How long a check waits if no server answers. With the longest period before the check, the total stays below 8 s.
+pub(crate) const SHARED_SILENCE_LIMIT: Duration = Duration::from_millis(6800);
+/// A check outlives its verdict. Cancelling it closes its connection, and the next one would need a handshake too.
+const CANCEL_AFTER: Duration = Duration::from_secs(10);
+
+/// How long a check may take.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Timeout {
+    /// The check is cancelled after this time, and counts as one failure.
+    Fixed(Duration),
+    /// The limit depends on whether another server answers. One check that exceeds it makes the target unhealthy.
+    Comparative,
+}
+
+impl Timeout {
+    pub(crate) const fn of(config: &HealthConfig) -> Self {
+        if config.compares_servers { Self::Comparative } else { Self::Fixed(config.timeout) }
+    }
+
+    const fn cancel_after(self) -> Duration {
+        match self {
+            Self::Fixed(timeout) => timeout,
+            Self::Comparative => CANCEL_AFTER,
+        }
+    }
+}
+
+/// A check that waits for its answer.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct PendingCheck {
+    started_at: Instant,
+    /// When to query the other servers, while their answer could bring the verdict forward.
+    compare_at: Option<Instant>,
+    /// When the silence makes the target unhealthy, unless it already has.
+    verdict_at: Option<Instant>,
+    cancel_at: Instant,
+}
+
+impl PendingCheck {
+    pub(crate) const fn compare_at(&self) -> Option<Instant> {
+        self.compare_at
+    }
+
+    /// When to call [`TimedGate::handle_timeout`].
+    pub(crate) fn deadline(&self) -> Instant {
+        self.verdict_at.unwrap_or(self.cancel_at)
+    }
+
+    pub(crate) fn record_other_answer(&mut self, now: Instant) {
+        let limit = (self.started_at + LONE_SILENCE_LIMIT).max(now + ANSWER_MARGIN);
+        self.verdict_at = self.verdict_at.map(|at| at.min(limit));
+        self.compare_at = None;
+    }
+}
+
+/// A [`Gate`] that also judges the time that each check takes.
+#[derive(Clone, Debug)]
+pub(crate) struct TimedGate {
+    gate: Gate,
+    policy: CheckPolicy,
+    timeout: Timeout,
+    /// By when a healthy target must pass, because it has reported an error after more than a period. Slow errors
+    /// would otherwise take longer to reach the threshold than prompt ones.
+    pass_by: Option<Instant>,
+}
+
+impl TimedGate {
+    pub(crate) const fn new(policy: CheckPolicy, timeout: Timeout, now: Instant) -> Self {
+        Self { gate: Gate::new(policy, now), policy, timeout, pass_by: None }
+    }
+
+    pub(crate) const fn health(&self) -> &Health {
+        self.gate.health()
+    }
+
+    pub(crate) const fn next_check(&self) -> Instant {
+        self.gate.next_check()
+    }
+
+    pub(crate) fn start(&self, now: Instant) -> PendingCheck {
+        let cancel_at = now + self.timeout.cancel_after();
+        let mut check = PendingCheck { started_at: now, compare_at: None, verdict_at: None, cancel_at };
+        if self.timeout == Timeout::Comparative {
+            check.compare_at = Some(now + COMPARE_AFTER);
+            check.verdict_at = Some(self.pass_by.unwrap_or(now + SHARED_SILENCE_LIMIT));
+        }
+        check
+    }
+
+    /// Applies the deadline of `check`, if it has passed. Returns the result of a check that is to be cancelled.
+    pub(crate) fn handle_timeout(&mut self, now: Instant, check: &mut PendingCheck) -> Option<CheckResult> {
+        if let Some(verdict_at) = check.verdict_at.take_if(|at| now >= *at) {
+            let text = match (self.pass_by.take(), &self.health().last_error) {
+                (Some(_), Some(error)) => error.text.clone(),
+                (None, _) | (_, None) => format!("timed out after {:.1?}", verdict_at - check.started_at),
+            };
+            self.gate.record_silence(now, text);
+            check.compare_at = None;
+        }
+        if now < check.cancel_at {
+            return None;
+        }
+        Some(CheckResult::Failed(format!("timed out after {:?}", self.timeout.cancel_after())))
+    }
+
+    /// Records the result of `check`. `random` is a random number for jitter.
+    pub(crate) fn finish(&mut self, now: Instant, check: PendingCheck, result: CheckResult, random: u64) {
+        let has_passed = result == CheckResult::Good;
+        let is_slow = now - check.started_at >= self.policy.period.min(self.timeout.cancel_after());
+        self.gate.record(check.started_at, now, result, random);
+
+        if has_passed || self.health().state != HealthState::Good {
+            self.pass_by = None;
+        } else if is_slow {
+            self.pass_by.get_or_insert(check.started_at + self.policy.period * self.policy.fall);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;
