@@ -514,7 +514,8 @@ convert_fields! {
     Condition => vip::Condition,
     cloned: [reason],
     renamed: [heard_by = established_sessions],
-    converted: [fitness = health]
+    converted: [fitness = health],
+    newer: |_| { impairment: None }
 }
 
 /// The earliest time at which the kernel expires each address.

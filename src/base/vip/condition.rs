@@ -20,6 +20,16 @@ pub(crate) enum NodeHealth {
     Drained,
 }
 
+/// Tells nodes with the same [`NodeHealth`] apart.
+#[cfg_attr(not(feature = "daemon"), allow(dead_code, reason = "only the daemon derives it"))]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) enum Impairment {
+    /// The node is unhealthy, but its API server may only be slow.
+    CheckTimedOut,
+    /// The node is unhealthy, because its health check has failed in any other way.
+    CheckFailed,
+}
+
 /// The health that a node reports.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Condition {
@@ -29,4 +39,5 @@ pub(crate) struct Condition {
     pub(crate) reason: String,
     /// The number of established BGP sessions.
     pub(crate) established_sessions: usize,
+    pub(crate) impairment: Option<Impairment>,
 }

@@ -67,8 +67,7 @@ pub(super) async fn start_components(
     let mut controller =
         controller::task::start(tasks, &config, api, nodes, channels.for_controller(&facts), &interface);
     let return_path = start_return_path(tasks, &config, &channels, &controller, &interface);
-    let servers = api.map(|kubernetes| kubernetes.api.clone());
-    let conditions = monitor::watch(tasks, &config, servers, controller.listed(), channels.for_health(), &interface);
+    let conditions = monitor::watch(tasks, &config, api, controller.listed(), channels.for_health(), &interface);
     tasks.spawn("draining", drain::run(drain_control.drains(), speaker.clone(), drained));
     let (store, member) = store::open(tasks, &config, api, &channels.vips, is_clean)?;
     cordon::watch(tasks, &config, api, nodes, drain_control.drains());

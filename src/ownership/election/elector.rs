@@ -51,7 +51,7 @@ use self::types::{Freshness, Outbox};
 use self::view::{Holding, View};
 pub use crate::base::time::DWELL;
 use crate::base::time::Instant;
-use crate::base::vip::{Grant, NodeHealth, Tenure};
+use crate::base::vip::{Grant, Impairment, NodeHealth, Tenure};
 use crate::ownership::election::fence::Fence;
 use crate::ownership::election::priority::Ranking;
 use crate::ownership::election::record::{Record, Version};
@@ -82,6 +82,9 @@ pub(crate) struct Elector {
     // This node and the other candidates.
     /// This node's health, which decides whether it campaigns, and whether it hands over as leader.
     health: NodeHealth,
+    impairment: Option<Impairment>,
+    /// Whether this node has given the lease up during its current fault, for candidates that it cannot see.
+    has_yielded: bool,
     /// Whether this node runs no API server for the VIP's clients.
     is_worker: bool,
     /// Whether another node may be serving in the initial holdover, before the Lease exists.
@@ -133,6 +136,8 @@ impl Elector {
             is_leader: false,
             shutdown: Shutdown::Running,
             health: NodeHealth::Unknown,
+            impairment: None,
+            has_yielded: false,
             is_worker: false,
             may_have_incumbent: false,
             others: OtherCandidates::default(),
@@ -186,6 +191,9 @@ impl Elector {
     pub(crate) fn set_health(&mut self, at: Moment, health: NodeHealth) {
         self.apply_elapsed_time(at.now);
         self.health = health;
+        if health != NodeHealth::Unhealthy {
+            self.has_yielded = false;
+        }
         // A leader that has recovered is no longer a last resort, and yields again after its next failure.
         if let View::Ours(holding) = &mut self.view
             && health != NodeHealth::Unhealthy
@@ -193,6 +201,12 @@ impl Elector {
             holding.is_last_resort = false;
         }
         self.advance(at);
+    }
+
+    /// Qualifies the next call of [`Self::set_health`].
+    #[cfg(any(feature = "daemon", test))]
+    pub(crate) const fn set_impairment(&mut self, impairment: Option<Impairment>) {
+        self.impairment = impairment;
     }
 
     /// Records whether this node runs no API server. It takes effect with the next input.

@@ -201,6 +201,7 @@ impl Participant {
         let successors = self.possible_successors(&observation);
 
         self.health = observation.condition.health;
+        self.elector.set_impairment(observation.condition.impairment);
         self.elector.set_worker(observation.is_worker);
         self.elector.set_has_addresses(!observation.is_withdrawn);
         self.elector.set_stale_bound(observation.stale);

@@ -18,10 +18,11 @@ use crate::base::tasks::Tasks;
 use crate::base::time::Instant;
 use crate::base::vip::{Condition, Facts, Interface, NodeHealth, Owner};
 use crate::host::net::Links;
+use crate::integrations::kube::context::Kubernetes;
 use crate::integrations::kube::{Endpoints, Vips};
 use crate::ownership::liveness::{Evidence, Liveness};
 use crate::protocols::bgp::{PeerKey, PeerStatus};
-use crate::settings::{Config, ServicesConfig};
+use crate::settings::{Config, HealthTarget, ServicesConfig};
 
 type PeerStatuses = BTreeMap<PeerKey, PeerStatus>;
 
@@ -56,6 +57,8 @@ struct MonitorScope {
     path: PathTracker,
     /// Whether another node may take over.
     is_elected: bool,
+    /// See [`Observation::has_timed_out`].
+    has_timed_out: publish::Receiver<bool>,
     /// Whether changes are logged.
     logs_changes: bool,
 }
@@ -75,12 +78,14 @@ pub(crate) struct Conditions {
 pub(crate) fn watch(
     tasks: &mut Tasks,
     config: &Config,
-    api: Option<Endpoints>,
+    kubernetes: Option<&Kubernetes>,
     services_listed: impl Future<Output = ()> + Send + 'static,
     inputs: Subscriptions,
     interface: &str,
 ) -> Conditions {
-    let health = spawn_health_check(tasks, config, api, inputs.vips.clone());
+    let api = kubernetes.map(|kubernetes| kubernetes.api.clone());
+    let (timed_out_tx, has_timed_out) = publish::channel(false);
+    let health = spawn_health_check(tasks, config, api, inputs.vips.clone(), timed_out_tx);
     let for_services = match &config.services {
         Some(services) => watch_for_services(tasks, config, services, services_listed, &inputs, interface),
         None => publish::constant(Condition::default()),
@@ -93,6 +98,7 @@ pub(crate) fn watch(
         path: required_path(config, interface),
         // Without an election no other node can take over.
         is_elected: config.election.is_some(),
+        has_timed_out,
         logs_changes: has_control_plane,
     };
     let for_control_plane = spawn_monitor(tasks, health.clone(), &inputs, scope);
@@ -126,6 +132,7 @@ fn watch_for_services(
         selects_provider: |statuses| &statuses.services,
         path,
         is_elected: true,
+        has_timed_out: publish::constant(false),
         logs_changes,
     };
     spawn_monitor(tasks, health, inputs, scope)
@@ -169,6 +176,7 @@ fn spawn_health_check(
     config: &Config,
     api: Option<Endpoints>,
     vips: Vips,
+    has_timed_out: publish::Sender<bool>,
 ) -> publish::Receiver<Health> {
     let (tx, health) = publish::channel(Health::OFF);
     let Some(check) = config.health.clone() else {
@@ -184,7 +192,12 @@ fn spawn_health_check(
     // The log names a subject only for the backends of a load balancer.
     let subject = None;
     let other_answer = move |_| other_server_ready(api.clone());
-    let publish = move |gate: &TimedGate| tx.send(gate.health().clone());
+    let is_custom = !matches!(check.target, HealthTarget::Own { .. });
+    let publish = move |gate: &TimedGate| {
+        // The health goes last, because it wakes the monitor.
+        has_timed_out.set(gate.has_timed_out() && !is_custom);
+        tx.send(gate.health().clone());
+    };
     tasks.spawn("health check", probe(policy, Timeout::of(&check), check_with_vips, other_answer, publish, subject));
     health
 }
@@ -193,6 +206,7 @@ fn spawn_health_check(
 struct Monitor {
     /// The state of the health check, or of the initial list of Services.
     health: publish::Receiver<Health>,
+    has_timed_out: publish::Receiver<bool>,
     inputs: Subscriptions,
     /// Whether the links and BGP sessions that advertise the VIPs work.
     path: PathTracker,
@@ -215,6 +229,7 @@ impl Monitor {
         let coverage = if scope.is_elected { Some(CoverageTracker::new(scope.selects_owner)) } else { None };
         Self {
             health,
+            has_timed_out: scope.has_timed_out,
             inputs,
             path: scope.path,
             selects_provider: scope.selects_provider,
@@ -267,8 +282,15 @@ impl Monitor {
         let is_drained = *self.inputs.drained.get_and_update();
         let provider_statuses = self.inputs.provider.get_and_update();
         let provider = (self.selects_provider)(&provider_statuses);
-        let observation =
-            Observation { health: &health, path: self.path.state(), provider, outage, is_drained, coverage };
+        let observation = Observation {
+            health: &health,
+            has_timed_out: *self.has_timed_out.get(),
+            path: self.path.state(),
+            provider,
+            outage,
+            is_drained,
+            coverage,
+        };
         let has_changed = self.tracker.update(now, observation);
         if !has_changed {
             return;

@@ -77,15 +77,21 @@ pub(crate) struct TimedGate {
     /// By when a healthy target must pass, because it has reported an error after more than a period. Slow errors
     /// would otherwise take longer to reach the threshold than prompt ones.
     pass_by: Option<Instant>,
+    has_timed_out: bool,
 }
 
 impl TimedGate {
     pub(crate) const fn new(policy: CheckPolicy, timeout: Timeout, now: Instant) -> Self {
-        Self { gate: Gate::new(policy, now), policy, timeout, pass_by: None }
+        Self { gate: Gate::new(policy, now), policy, timeout, pass_by: None, has_timed_out: false }
     }
 
     pub(crate) const fn health(&self) -> &Health {
         self.gate.health()
+    }
+
+    /// Whether the last failure was a timeout. A slow error counts, because the server has then waited for etcd.
+    pub(crate) const fn has_timed_out(&self) -> bool {
+        self.has_timed_out
     }
 
     pub(crate) const fn next_check(&self) -> Instant {
@@ -110,6 +116,7 @@ impl TimedGate {
                 (None, _) | (_, None) => format!("timed out after {:.1?}", verdict_at - check.started_at),
             };
             self.gate.record_silence(now, text);
+            self.has_timed_out = true;
             check.compare_at = None;
         }
         if now < check.cancel_at {
@@ -122,6 +129,9 @@ impl TimedGate {
     pub(crate) fn finish(&mut self, now: Instant, check: PendingCheck, result: CheckResult, random: u64) {
         let has_passed = result == CheckResult::Good;
         let is_slow = now - check.started_at >= self.policy.period.min(self.timeout.cancel_after());
+        if !has_passed {
+            self.has_timed_out = is_slow && matches!(result, CheckResult::Failed(_));
+        }
         self.gate.record(check.started_at, now, result, random);
 
         if has_passed || self.health().state != HealthState::Good {

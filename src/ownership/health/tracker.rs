@@ -4,10 +4,10 @@
 
 use std::time::Duration;
 
-use super::{ConnectivityTracker, Coverage, Health, ServingTracker, Sessions, condition};
+use super::{ConnectivityTracker, Coverage, Health, HealthState, ServingTracker, Sessions, condition};
 use crate::base::provider::{AssignmentProgress, ProviderAccess, ProviderStatus};
 use crate::base::time::{Instant, LogThrottle};
-use crate::base::vip::{Condition, NodeHealth};
+use crate::base::vip::{Condition, Impairment, NodeHealth};
 
 /// How long a rate-limited change of reason is delayed.
 const REPUBLISH_INTERVAL: Duration = Duration::from_secs(60);
@@ -26,6 +26,8 @@ pub(crate) struct PathState {
 pub(crate) struct Observation<'a> {
     /// The state of the health check.
     pub(crate) health: &'a Health,
+    /// Whether the last failure was a timeout of the local API server. That of a custom check does not count.
+    pub(crate) has_timed_out: bool,
     pub(crate) path: &'a PathState,
     /// Whether the provider of Elastic IPs lets the node serve.
     pub(crate) provider: &'a ProviderStatus,
@@ -47,6 +49,10 @@ impl Observation<'_> {
         }
         // A node without BGP needs no session.
         self.path.sessions.clone().unwrap_or(Sessions::Established)
+    }
+
+    fn has_link(&self) -> bool {
+        !matches!(self.sessions(), Sessions::LinkDown(_))
     }
 
     /// A bound Elastic IP is served only once it is assigned to this node.
@@ -109,6 +115,7 @@ impl ConditionTracker {
         let without_provider = condition(health, serving, connectivity, observation.is_drained);
         let mut current = with_provider_access(without_provider, &observation.provider.access);
         current.established_sessions = observation.path.established_sessions;
+        current.impairment = Self::impairment(current.health, &observation);
 
         let is_published = should_publish(&mut self.reason_throttle, now, &self.published, &current);
         let is_delayed = !is_published && current != self.published;
@@ -117,6 +124,22 @@ impl ConditionTracker {
             self.published = current;
         }
         is_published
+    }
+
+    fn impairment(health: NodeHealth, observation: &Observation<'_>) -> Option<Impairment> {
+        match health {
+            NodeHealth::Unhealthy if observation.health.state != HealthState::Bad => None,
+            // A node that could not serve anyway must not claim the lease early.
+            NodeHealth::Unhealthy if observation.has_timed_out && observation.has_link() && !observation.is_drained => {
+                Some(Impairment::CheckTimedOut)
+            }
+            NodeHealth::Unhealthy => Some(Impairment::CheckFailed),
+            NodeHealth::Healthy
+            | NodeHealth::Disconnected
+            | NodeHealth::Unknown
+            | NodeHealth::Starting
+            | NodeHealth::Drained => None,
+        }
     }
 
     /// When the condition may next change without a new observation.
@@ -145,8 +168,10 @@ fn should_publish(throttle: &mut LogThrottle, now: Instant, before: &Condition, 
     if before == condition {
         return false;
     }
-    // Other nodes act on these two fields, so a change in them is never delayed.
-    let is_urgent = before.health != condition.health || before.established_sessions != condition.established_sessions;
+    // The elections act on these fields, so a change in them is never delayed.
+    let is_urgent = before.health != condition.health
+        || before.established_sessions != condition.established_sessions
+        || before.impairment != condition.impairment;
     if is_urgent {
         *throttle = LogThrottle::default();
     }
@@ -165,6 +190,7 @@ mod tests {
         let mut health_at = |seconds, access, assignments, coverage| {
             let observation = Observation {
                 health: &Health::OFF,
+                has_timed_out: false,
                 path: &PathState::default(),
                 provider: &ProviderStatus { access, assignments },
                 outage: None,

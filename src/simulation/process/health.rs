@@ -109,7 +109,16 @@ impl HealthMonitor {
         let outage = evidence.outage();
         let is_drained = context.network.has(FaultKind::Drain(context.node));
         let provider = &ProviderStatus::default();
-        let observe = |health, coverage| Observation { health, path: &path, provider, outage, is_drained, coverage };
+        let has_timed_out = self.gate.has_timed_out();
+        let observe = |health, coverage| Observation {
+            health,
+            has_timed_out,
+            path: &path,
+            provider,
+            outage,
+            is_drained,
+            coverage,
+        };
         let services_health = if self.has_listed_services { Health::OFF } else { Health::UNKNOWN };
         let have_services_changed = self.for_services.update(now, observe(&services_health, None));
         let has_control_plane_changed =

@@ -394,6 +394,7 @@ impl Elector {
             return;
         }
         self.step_down(Loss::Yielding);
+        self.has_yielded = true;
         if let View::Ours(holding) = &mut self.view {
             holding.release_at = Some(now + WITHDRAWAL_TIMEOUT);
         }

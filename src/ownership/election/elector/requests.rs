@@ -12,14 +12,16 @@ use super::tracker::{Write, WriteKind};
 use super::types::{Action, Moment};
 use super::view::{Provenance, View};
 use crate::base::time::Instant;
-use crate::base::vip::NodeHealth;
+use crate::base::vip::{Impairment, NodeHealth};
 use crate::ownership::election::record::{LAST_TERM, MicroTime, Record};
 
 /// The number of retry periods that a node without a BGP session waits before it claims a vacant lease.
 const DISCONNECTED_PERIODS: u32 = 2;
 /// The same delay for a drained node, which ranks lower.
 const DRAINED_PERIODS: u32 = 4;
-/// The delay for an unhealthy node. As a last resort, one node serves even if all API servers are slow.
+/// The same delay for a node whose health check has only timed out.
+const TIMED_OUT_PERIODS: u32 = 5;
+/// The delay for any other unhealthy node. As a last resort, one node serves even if all checks are misconfigured.
 const UNHEALTHY_DELAY: Duration = Duration::from_secs(30);
 /// A node waits this fraction of a retry period for each candidate that outranks it, so that the best one claims first.
 const PRIORITY_STEPS: u32 = 3;
@@ -267,10 +269,17 @@ impl Elector {
         self.config.retry_period / PRIORITY_STEPS * steps
     }
 
+    /// Whether any candidate but the holder is healthy. A failed holder's candidate Lease outlasts its lease.
+    fn has_healthy_follower(&self) -> bool {
+        let holder = self.view.record().and_then(Record::instance);
+        self.others.healthy.iter().any(|other| Some(other.instance.as_str()) != holder)
+    }
+
     /// When this node may claim a lease that is vacant from `free_at`. `None` if it is not eligible.
     fn claim_at(&self, free_at: Instant) -> Option<Instant> {
         let period = self.config.retry_period;
-        let has_healthy_candidate = !self.others.healthy.is_empty();
+        let is_slow = self.impairment == Some(Impairment::CheckTimedOut) && !self.has_yielded;
+        let has_healthy_candidate = if is_slow { self.has_healthy_follower() } else { !self.others.healthy.is_empty() };
         let delay = match self.health {
             NodeHealth::Healthy | NodeHealth::Starting => self.priority_delay(),
             // Nothing shows yet that this node could serve.
@@ -281,6 +290,7 @@ impl Elector {
             }
             NodeHealth::Disconnected => period * DISCONNECTED_PERIODS,
             NodeHealth::Drained => period * DRAINED_PERIODS,
+            NodeHealth::Unhealthy if is_slow => period * TIMED_OUT_PERIODS,
             // With a long retry period, an unhealthy node must still rank behind a drained one.
             NodeHealth::Unhealthy => UNHEALTHY_DELAY.max(period * (DRAINED_PERIODS + 1)),
         };

@@ -97,3 +97,17 @@ fn a_fixed_timeout_ignores_the_other_servers() {
         assert_eq!(unhealthy_after(Timeout::Fixed(ms(1000)), &CheckResult::Good, 1500, others), Some(ms(3000)));
     }
 }
+
+#[test]
+fn only_silence_and_slow_errors_are_timeouts() {
+    let refused = CheckResult::Refused("refused".to_owned());
+    for timeout in [Timeout::Comparative, Timeout::Fixed(ms(1000))] {
+        let mut gate = new_gate(timeout);
+        for (result, latency, expected) in
+            [(&error(), NEVER, true), (&refused, 0, false), (&error(), 2000, true), (&error(), 0, false)]
+        {
+            run_check(&mut gate, result, latency, NEVER);
+            assert_eq!(gate.has_timed_out(), expected, "{timeout:?} {result:?} {latency}");
+        }
+    }
+}

@@ -404,6 +404,32 @@ fn last_resorts_claim_in_order_disconnected_drained_unhealthy() {
     }
 }
 
+/// A follower of node-b, whose lease expires at 15 s.
+fn impaired_follower(health: NodeHealth, impairment: Option<Impairment>) -> Elector {
+    let mut e = elector();
+    e.set_impairment(impairment);
+    e.set_health(at(0), health);
+    actions(&mut e);
+    handle(&mut e, 0, read_response(1, Some(marked(record(10, "node-b", 15, 0), "b1", 7))));
+    e
+}
+
+#[test]
+fn a_node_that_has_only_timed_out_claims_after_five_retry_periods() {
+    for (impairment, healthy, expected) in [
+        (Impairment::CheckTimedOut, vec![], Some(25_000)),
+        (Impairment::CheckTimedOut, vec![candidate("node-b", "b1")], Some(25_000)),
+        (Impairment::CheckTimedOut, vec![candidate("node-b", "b2")], None),
+        (Impairment::CheckTimedOut, vec![candidate("node-c", "c1")], None),
+        (Impairment::CheckFailed, vec![], Some(45_000)),
+        (Impairment::CheckFailed, vec![candidate("node-b", "b1")], None),
+    ] {
+        let mut e = impaired_follower(NodeHealth::Unhealthy, Some(impairment));
+        e.set_candidates(at(100), healthy_candidates(&healthy));
+        assert_eq!(e.next_deadline(), expected.map(ms), "{impairment:?} {healthy:?}");
+    }
+}
+
 #[test]
 fn a_worker_claims_one_lease_duration_after_an_unhealthy_control_plane_node() {
     for (is_worker, from) in [(false, 45_000), (true, 60_000)] {

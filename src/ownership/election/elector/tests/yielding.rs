@@ -131,3 +131,16 @@ fn after_an_outage_of_the_store_the_other_candidates_get_time_to_reappear() {
     assert_eq!(handle(&mut e, 40_100, write_response(4, with_version(renewal, 12))), [became]);
     assert_eq!(e.yield_at(), Some(ms(50_100)));
 }
+
+#[test]
+fn a_node_that_has_yielded_keeps_the_long_delay_until_it_recovers() {
+    let mut e = unhealthy_leader();
+    e.set_impairment(Some(Impairment::CheckTimedOut));
+    timeout(&mut e, 11_200);
+    timeout(&mut e, 12_200);
+    assert_eq!(handle(&mut e, 12_300, write_response(8, emptied(16, 12_200))), [report(Event::Yielded)]);
+    assert_eq!(e.next_deadline(), Some(ms(42_300)));
+    e.set_health(at(13_000), NodeHealth::Disconnected);
+    e.set_health(at(14_000), NodeHealth::Unhealthy);
+    assert_eq!(e.next_deadline(), Some(ms(22_300)));
+}
