@@ -9,6 +9,7 @@ mod redirect;
 mod relay;
 mod servers;
 pub(crate) mod setup;
+mod silence;
 mod transfer;
 
 pub(crate) use servers::follow;

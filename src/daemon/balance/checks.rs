@@ -14,22 +14,20 @@ use tokio::time::timeout;
 
 use super::is_local_exhaustion;
 use super::servers::{Backend, ProbeProtocol};
+use super::silence::{Answers, SilenceWatch};
+use crate::base::clock::now;
 use crate::base::publish;
+use crate::base::time::Instant;
 use crate::integrations::kube::{BackendProber, ProbeError, Vips};
 use crate::ownership::health::{CheckPolicy, CheckResult, Health, HealthCheck, TimedGate, Timeout, probe};
 use crate::protocols::dns;
 
 /// Health check interval and thresholds.
 const CHECK_POLICY: CheckPolicy = CheckPolicy { period: Duration::from_secs(1), fall: 2, rise: 1 };
-/// Timeout for an API server's `/readyz`.
-const READYZ_TIMEOUT: Duration = Duration::from_millis(500);
-/// Timeout for `/version` or a TCP connect. Unlike `/readyz`, these do not wait for etcd.
-const FALLBACK_TIMEOUT: Duration = Duration::from_millis(300);
-/// Timeouts for backends of unknown protocol and for plain HTTP backends.
+/// Timeout for `/readyz` while the backends' protocol is unknown.
 const UNKNOWN_PROTOCOL_TIMEOUT: Duration = Duration::from_millis(900);
-const HTTP_TIMEOUT: Duration = Duration::from_millis(1500);
-/// Exceeds the sum of the timeouts within one check.
-const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
+/// Timeout for `/version` or a TCP connect after that. Unlike `/readyz`, these do not wait for etcd.
+const FALLBACK_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// A backend, and the task that checks it.
 pub(super) struct CheckedBackend {
@@ -43,16 +41,25 @@ pub(super) fn start_checks(
     protocol: ProbeProtocol,
     vips: Vips,
     speaks_http: Arc<AtomicBool>,
+    answers: Answers,
 ) -> CheckedBackend {
     let (health, health_rx) = publish::channel(Health::UNKNOWN);
     let backend = Arc::new(Backend::new(address, health_rx));
 
-    let checker = Checker { backend: backend.clone(), protocol, vips, prober: None, speaks_http };
+    let scheme = if protocol == ProbeProtocol::Http { "http" } else { "https" };
+    let prober = BackendProber::new(&format!("{scheme}://{}", backend.address), vips);
+    let state = backend.responsiveness.clone();
+    let silence = SilenceWatch { state, answers: answers.clone(), protocol, prober: prober.clone().ok() };
+    let checker = Checker { backend: backend.clone(), protocol, prober, speaks_http, answers: answers.clone() };
     let checks = async move {
         let subject = format!("load balancer backend {}", checker.backend.address);
+        let answers = &answers;
+        let other_answer = |since| async move {
+            answers.overtaking(since).await;
+        };
         let publish = |gate: &TimedGate| health.send(gate.health().clone());
         if let Err(error) =
-            probe(CHECK_POLICY, Timeout::Fixed(CHECK_TIMEOUT), checker, |_| async {}, publish, Some(subject)).await
+            probe(CHECK_POLICY, Timeout::Comparative, checker, other_answer, publish, Some(subject)).await
         {
             tracing::error!(
                 reason = %error,
@@ -62,7 +69,7 @@ pub(super) fn start_checks(
         }
     };
     let named = backend.clone();
-    let task = tokio::spawn(async move { tokio::join!(named.follow_name(), checks) });
+    let task = tokio::spawn(async move { tokio::join!(named.follow_name(), checks, silence.run()) });
     CheckedBackend { backend, health_check: task.abort_handle() }
 }
 
@@ -70,9 +77,8 @@ pub(super) fn start_checks(
 struct Checker {
     backend: Arc<Backend>,
     protocol: ProbeProtocol,
-    vips: Vips,
-    /// Created by the first probe.
-    prober: Option<BackendProber>,
+    prober: Result<BackendProber, ProbeError>,
+    answers: Answers,
     /// Whether the backends are known to answer HTTP probes. A backend of another protocol may ignore them and still be
     /// healthy.
     speaks_http: Arc<AtomicBool>,
@@ -87,57 +93,44 @@ impl Drop for Checker {
 
 impl HealthCheck for Checker {
     async fn run(&mut self) -> CheckResult {
-        // Backends of other protocols may never answer the probe.
-        if self.speaks_http.load(Ordering::Relaxed) {
+        let outcome = if self.speaks_http.load(Ordering::Relaxed) {
             self.backend.mark_probe_pending();
-        }
-        let outcome = self.check().await;
+            let path = if self.protocol == ProbeProtocol::Http { "/" } else { "/readyz" };
+            classify(self.get(path).await)
+        } else {
+            self.check_unknown_protocol().await
+        };
+        // A backend that refuses new connections may be draining its existing ones.
         if matches!(outcome, CheckResult::Refused(_)) {
-            // A backend that refuses new connections may be draining its existing ones.
             self.backend.mark_responsive();
-        } else if !self.backend.has_pending_probe() {
-            // The backend has answered, so an earlier failed connection no longer counts against it.
-            self.backend.clear_failure();
         }
         outcome
     }
 }
 
 impl Checker {
-    /// Sends the probe for the protocol, and classifies its result.
-    async fn check(&mut self) -> CheckResult {
-        let (path, limit) = match self.protocol {
-            ProbeProtocol::ApiServer => ("/readyz", READYZ_TIMEOUT),
-            ProbeProtocol::Unknown => ("/readyz", UNKNOWN_PROTOCOL_TIMEOUT),
-            ProbeProtocol::Http => ("/", HTTP_TIMEOUT),
+    /// A backend that may not speak HTTP is healthy as long as it accepts connections.
+    async fn check_unknown_protocol(&self) -> CheckResult {
+        let reason = match timeout(UNKNOWN_PROTOCOL_TIMEOUT, self.get("/readyz")).await {
+            Ok(response @ (Ok(_) | Err(ProbeError::Refused(_)))) => return classify(response),
+            Ok(Err(error)) => error.to_string(),
+            Err(_) => format!("timed out after {UNKNOWN_PROTOCOL_TIMEOUT:?}"),
         };
-        match self.get(path, limit).await {
-            Ok(status) if status.is_server_error() => CheckResult::Failed(status.to_string()),
-            // The probe sends no credentials, so a healthy backend may respond with 401 or 403.
-            Ok(_) => CheckResult::Good,
-            Err(ProbeError::Refused(reason)) => CheckResult::Refused(reason),
-            Err(error) => self.check_fallbacks(error).await,
-        }
-    }
 
-    /// Finds out whether a backend that has not answered the probe is still responsive.
-    async fn check_fallbacks(&mut self, error: ProbeError) -> CheckResult {
-        // An API server that waits for etcd still answers `/version`, and so keeps its connections.
-        if self.protocol != ProbeProtocol::Http {
-            let version = self.get("/version", FALLBACK_TIMEOUT).await;
-            if version.is_ok() {
-                return CheckResult::Failed(error.to_string());
-            }
+        // An API server that waits for etcd reveals its protocol here. Another backend may have done so meanwhile.
+        let _ = timeout(FALLBACK_TIMEOUT, self.get("/version")).await;
+        if self.speaks_http.load(Ordering::Relaxed) {
+            self.backend.mark_probe_pending();
+            return classify(self.get("/readyz").await);
         }
 
-        // A backend that may not speak HTTP is healthy as long as it accepts connections.
-        if !self.speaks_http.load(Ordering::Relaxed) && self.accepts_connections().await {
-            self.backend.mark_responsive();
+        let sent_at = now();
+        if self.accepts_connections().await {
+            self.record_answer(sent_at);
             return CheckResult::Good;
         }
-
         self.backend.mark_probe_pending();
-        CheckResult::Failed(error.to_string())
+        CheckResult::Failed(reason)
     }
 
     async fn accepts_connections(&self) -> bool {
@@ -150,24 +143,29 @@ impl Checker {
     }
 
     /// Requests `path`. Any response shows that the backend is responsive and speaks HTTP.
-    async fn get(&mut self, path: &str, limit: Duration) -> Result<StatusCode, ProbeError> {
-        let prober = match &self.prober {
-            Some(prober) => prober,
-            None => {
-                let scheme = if self.protocol == ProbeProtocol::Http { "http" } else { "https" };
-                let url = format!("{scheme}://{}", self.backend.address);
-                let client = BackendProber::new(&url, self.vips.clone())?;
-                self.prober.insert(client)
-            }
-        };
-
-        let Ok(response) = timeout(limit, prober.status(path)).await else {
-            return Err(ProbeError::Failed(format!("timed out after {limit:?}")));
-        };
-        let status = response?;
-
-        self.backend.mark_responsive();
+    async fn get(&self, path: &str) -> Result<StatusCode, ProbeError> {
+        let prober = self.prober.as_ref().map_err(ProbeError::clone)?;
+        let sent_at = now();
+        let status = prober.status(path).await?;
+        self.record_answer(sent_at);
         self.speaks_http.store(true, Ordering::Relaxed);
         Ok(status)
+    }
+
+    fn record_answer(&self, sent_at: Instant) {
+        self.backend.mark_responsive();
+        // An earlier failed connection no longer counts against the backend.
+        self.backend.clear_failure();
+        self.answers.record(sent_at);
+    }
+}
+
+fn classify(response: Result<StatusCode, ProbeError>) -> CheckResult {
+    match response {
+        Ok(status) if status.is_server_error() => CheckResult::Failed(status.to_string()),
+        // The probe sends no credentials, so a healthy backend may respond with 401 or 403.
+        Ok(_) => CheckResult::Good,
+        Err(ProbeError::Refused(reason)) => CheckResult::Refused(reason),
+        Err(ProbeError::Failed(reason) | ProbeError::Fault(reason)) => CheckResult::Failed(reason),
     }
 }

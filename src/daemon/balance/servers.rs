@@ -7,9 +7,11 @@ use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
+use std::time::Duration;
 
 use super::CONNECT_TIMEOUT;
 use super::checks::{CheckedBackend, start_checks};
+use super::silence::{Answers, Responsiveness};
 use crate::base::clock::{now, timeout_at};
 use crate::base::publish;
 use crate::integrations::kube::Vips;
@@ -17,16 +19,8 @@ use crate::ownership::health::{Health, HealthState};
 use crate::protocols::dns;
 use crate::settings::split_host_port;
 
-/// A backend is unresponsive once a probe has been pending for this long.
-const UNRESPONSIVE_AFTER_MS: u64 = 1600;
-/// The value of `pending_since_ms` when every probe has been answered. It stands for `None`, which an atomic cannot
-/// hold.
-const NO_PENDING_PROBE: u64 = u64::MAX;
-
-/// Milliseconds since boot.
-fn uptime_ms() -> u64 {
-    u64::try_from(now().since_boot().as_millis()).unwrap_or(u64::MAX)
-}
+/// New connections prefer other backends once a probe has been pending for this long.
+const LATE_AFTER: Duration = Duration::from_millis(1600);
 
 /// The protocol used for health checks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,7 +33,7 @@ pub enum ProbeProtocol {
     Unknown,
 }
 
-/// A backend. The relay threads and its health check share it, so its state is in atomics.
+/// A backend. The relay threads and its health check share it, so its state is in atomics and channels.
 #[derive(Debug)]
 pub struct Backend {
     /// `HOST:PORT`.
@@ -48,8 +42,7 @@ pub struct Backend {
     resolved: publish::Sender<Vec<SocketAddr>>,
     /// The result of the health checks.
     health: publish::Receiver<Health>,
-    /// When the oldest unanswered probe was sent, in milliseconds since boot.
-    pending_since_ms: AtomicU64,
+    pub(super) responsiveness: publish::Sender<Responsiveness>,
     /// Whether a connection attempt has failed since the last answered probe.
     has_failed_connection: AtomicBool,
     /// The numbers of open connections, of all connections, and of failed connection attempts.
@@ -87,7 +80,7 @@ impl Backend {
             resolved: publish::Sender::new(address.parse::<SocketAddr>().into_iter().collect()),
             address,
             health,
-            pending_since_ms: AtomicU64::new(NO_PENDING_PROBE),
+            responsiveness: publish::Sender::new(Responsiveness::Answering),
             has_failed_connection: AtomicBool::new(false),
             open: AtomicU64::new(0),
             total: AtomicU64::new(0),
@@ -117,24 +110,22 @@ impl Backend {
 
     /// Marks a probe as pending, unless an earlier one still is.
     pub(super) fn mark_probe_pending(&self) {
-        let _ =
-            self.pending_since_ms.compare_exchange(NO_PENDING_PROBE, uptime_ms(), Ordering::Relaxed, Ordering::Relaxed);
-    }
-
-    pub(super) fn has_pending_probe(&self) -> bool {
-        self.pending_since_ms.load(Ordering::Relaxed) != NO_PENDING_PROBE
+        if *self.responsiveness.get() == Responsiveness::Answering {
+            self.responsiveness.send(Responsiveness::PendingSince(now()));
+        }
     }
 
     pub(super) fn mark_responsive(&self) {
-        self.pending_since_ms.store(NO_PENDING_PROBE, Ordering::Relaxed);
+        self.responsiveness.set(Responsiveness::Answering);
     }
 
-    /// Whether the backend answers probes, even if with an error.
+    /// Whether the backend answers probes, even if with an error or as slowly as the others.
     fn is_responsive(&self) -> bool {
-        match self.pending_since_ms.load(Ordering::Relaxed) {
-            NO_PENDING_PROBE => true,
-            sent_at => uptime_ms() < sent_at.saturating_add(UNRESPONSIVE_AFTER_MS),
-        }
+        *self.responsiveness.get() != Responsiveness::Unresponsive
+    }
+
+    fn is_late(&self) -> bool {
+        matches!(*self.responsiveness.get(), Responsiveness::PendingSince(since) if now() >= since + LATE_AFTER)
     }
 
     /// The result of the health checks.
@@ -197,17 +188,19 @@ impl Backends {
         self.all.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// The ready backends in round-robin order, then the unready but responsive ones, which may only be waiting for
-    /// etcd.
+    /// The ready backends in round-robin order, with the late ones last. Then the unready but responsive ones, which
+    /// may only be waiting for etcd.
     pub(super) fn round_robin(&self) -> Candidates {
         let backends = self.all();
         let responsive = backends.iter().filter(|backend| backend.is_responsive()).cloned();
-        let (mut ready, unready): (Vec<_>, Vec<_>) = responsive.partition(|backend| backend.is_ready());
-        let turn = self.turn.fetch_add(1, Ordering::Relaxed) % ready.len().max(1);
-        ready.rotate_left(turn);
+        let (ready, unready): (Vec<_>, Vec<_>) = responsive.partition(|backend| backend.is_ready());
+        let (mut late, mut prompt): (Vec<_>, Vec<_>) = ready.into_iter().partition(|backend| backend.is_late());
+        let preferred = if prompt.is_empty() { &mut late } else { &mut prompt };
+        let turn = self.turn.fetch_add(1, Ordering::Relaxed) % preferred.len().max(1);
+        preferred.rotate_left(turn);
 
         let mut candidates = VecDeque::new();
-        for backend in ready.iter().chain(&unready) {
+        for backend in prompt.iter().chain(&late).chain(&unready) {
             candidates.extend(backend.resolved.get().iter().map(|address| (backend.clone(), *address)));
         }
         Candidates(candidates)
@@ -224,6 +217,7 @@ pub(crate) async fn follow(
     let mut checked_backends: BTreeMap<String, CheckedBackend> = BTreeMap::new();
     // Shared, because one backend that answers HTTP reveals the protocol of all.
     let speaks_http = Arc::new(AtomicBool::new(protocol != ProbeProtocol::Unknown));
+    let answers = Answers::default();
     loop {
         let addresses = desired_addresses.get_and_update();
         for (_, removed) in checked_backends.extract_if(.., |address, _| !addresses.contains(address)) {
@@ -232,9 +226,9 @@ pub(crate) async fn follow(
 
         let mut all = Vec::new();
         for address in addresses.iter() {
-            let checked = checked_backends
-                .entry(address.clone())
-                .or_insert_with(|| start_checks(address.clone(), protocol, vips.clone(), speaks_http.clone()));
+            let checked = checked_backends.entry(address.clone()).or_insert_with(|| {
+                start_checks(address.clone(), protocol, vips.clone(), speaks_http.clone(), answers.clone())
+            });
             all.push(checked.backend.clone());
         }
         // Clients would be reset while a new name has no address.

@@ -11,7 +11,7 @@ use crate::base::publish;
 use crate::ownership::health::HealthState;
 
 const LOOPBACK: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
-const TIMEOUT: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Starts a load balancer with one backend, and returns its address and backend list.
 async fn balancer(server: &TcpListener, protocol: ProbeProtocol) -> (SocketAddr, Arc<Backends>) {
@@ -109,6 +109,17 @@ async fn an_unresponsive_backend_keeps_only_active_connections() {
     // The backend now stops responding on this connection too.
     let result = timeout(TIMEOUT, client.read(&mut [0])).await.unwrap();
     assert_eq!(result.map_err(|error| error.kind()), Err(io::ErrorKind::ConnectionReset));
+}
+
+#[tokio::test]
+async fn a_silent_api_server_keeps_its_connections_while_no_other_answers() {
+    let server = TcpListener::bind(LOOPBACK).await.unwrap();
+    let (address, servers) = balancer(&server, ProbeProtocol::ApiServer).await;
+    let (mut client, mut accepted, _others) = client(address, &server).await;
+    wait_until("the server is not ready", || !servers.all()[0].is_ready()).await;
+    assert!(timeout(SWEEP_INTERVAL * 2, client.read(&mut [0])).await.is_err(), "the connection has ended");
+    assert!(is_served(&mut client, &mut accepted).await);
+    assert!(servers.round_robin().pop().is_some());
 }
 
 #[tokio::test]
