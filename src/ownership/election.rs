@@ -81,6 +81,8 @@ pub struct Candidate {
 pub(crate) struct OtherCandidates {
     /// The healthy candidates, most preferred first.
     pub(crate) healthy: Vec<Candidate>,
+    /// The candidates that are merely degraded, most preferred first. They stand in if none is healthy.
+    pub(crate) degraded: Vec<Candidate>,
     /// Whether no other node has written a candidate Lease recently. Others may still run for election, as kube-vip
     /// does, but they cannot receive an offer.
     pub(crate) are_unknown: bool,

@@ -50,7 +50,16 @@ impl Note {
     fn into_internal(self) -> CandidateRecord {
         let Self { candidate, fitness, reason, heard_by, page, renewed, version } = self;
         let health = fitness.into_internal();
-        CandidateRecord { candidate, health, reason, established_sessions: heard_by, page, renewed, version }
+        CandidateRecord {
+            candidate,
+            health,
+            impairment: None,
+            reason,
+            established_sessions: heard_by,
+            page,
+            renewed,
+            version,
+        }
     }
 }
 

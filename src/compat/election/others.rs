@@ -29,7 +29,7 @@ impl Others {
     }
 
     pub(super) fn into_internal(self) -> OtherCandidates {
-        OtherCandidates { healthy: self.fit, are_unknown: self.are_unknown }
+        OtherCandidates { healthy: self.fit, degraded: Vec::new(), are_unknown: self.are_unknown }
     }
 }
 

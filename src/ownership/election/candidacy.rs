@@ -15,7 +15,9 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1 as meta;
 use k8s_openapi::jiff::Timestamp;
 use kube::api::ObjectMeta;
 
-use self::annotations::{HEARTBEAT, PEERING, PRIORITY, SETTINGS, StoredPriority, WITHDRAWN, decode_for, encode_for};
+use self::annotations::{
+    HEARTBEAT, IMPAIRMENT, PEERING, PRIORITY, SETTINGS, StoredPriority, WITHDRAWN, decode_for, encode_for,
+};
 use super::agreement::{Comparison, SharedSettings};
 use super::candidates::{self, CandidateRecord, GONE_AFTER, HEALTH, LEASE, PAGE, REASON, SESSIONS};
 use super::directory::{CandidateReport, Directory, Rivals, WithdrawnTerms};
@@ -188,9 +190,11 @@ impl Candidacy {
         let withdrawn = decode_for(&instance, annotations.get(WITHDRAWN)).unwrap_or_default();
         let priority = annotations.get(PRIORITY).and_then(|text| StoredPriority::decode(&instance, text));
         let settings = decode_for(&instance, annotations.get(SETTINGS)).map(Arc::new);
+        let impairment: Option<String> = decode_for(&instance, annotations.get(IMPAIRMENT));
         let record = CandidateRecord {
             candidate: Candidate { node, instance },
             health: candidates::parse_health(annotations.get(HEALTH)?),
+            impairment: impairment.as_deref().and_then(candidates::parse_impairment),
             reason: annotations.remove(REASON).unwrap_or_default(),
             established_sessions: annotations.get(SESSIONS).and_then(|text| text.parse().ok()).unwrap_or_default(),
             page: annotations.remove(PAGE),
@@ -242,9 +246,11 @@ impl Candidacy {
         let priority = StoredPriority::encode(&self.instance, self.priority);
         let own = self.settings.get();
         let settings = if *own == SharedSettings::default() { None } else { encode_for(&self.instance, Some(&*own)) };
+        let impairment = condition.impairment.and_then(candidates::encode_impairment);
         let optional = [
             (PAGE, self.page.clone()),
             (HEARTBEAT, contact),
+            (IMPAIRMENT, encode_for(&self.instance, impairment.as_ref())),
             (PEERING, peering),
             (WITHDRAWN, withdrawn),
             (PRIORITY, priority),

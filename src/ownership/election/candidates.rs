@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::base::time::Instant;
-use crate::base::vip::{Condition, NodeHealth};
+use crate::base::vip::{Condition, Impairment, NodeHealth};
 use crate::ownership::election::elector::Moment;
 use crate::ownership::election::record::{MicroTime, Version};
 use crate::ownership::election::{Candidate, OtherCandidates, OtherNode};
@@ -63,6 +63,20 @@ pub(crate) fn parse_health(text: &str) -> NodeHealth {
     HEALTH_STATES.into_iter().find(|health| encode_health(*health) == text).unwrap_or_default()
 }
 
+/// The stored form of an impairment, if the other candidates act on it.
+#[cfg(feature = "daemon")]
+pub(super) const fn encode_impairment(impairment: Impairment) -> Option<&'static str> {
+    match impairment {
+        Impairment::Degraded => Some("degraded"),
+        Impairment::CheckTimedOut | Impairment::CheckFailed => None,
+    }
+}
+
+#[cfg(feature = "daemon")]
+pub(super) fn parse_impairment(text: &str) -> Option<Impairment> {
+    [Impairment::Degraded].into_iter().find(|impairment| encode_impairment(*impairment) == Some(text))
+}
+
 /// A candidate's own Lease, as read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct CandidateRecord {
@@ -70,6 +84,8 @@ pub(crate) struct CandidateRecord {
     pub(crate) candidate: Candidate,
     /// The candidate's health.
     pub(crate) health: NodeHealth,
+    /// Older releases report none.
+    pub(crate) impairment: Option<Impairment>,
     /// Why the candidate is unhealthy.
     pub(crate) reason: String,
     /// The number of routers that it has a session with.
@@ -153,7 +169,7 @@ impl Entry {
     }
 }
 
-/// The sort key of a healthy candidate, most significant field first. The lowest is preferred.
+/// The sort key of a candidate, most significant field first. The lowest is preferred.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Rank {
     /// Whether the process does not place Service addresses, and would serve them all itself.
@@ -168,6 +184,22 @@ struct Rank {
     is_only_listed: bool,
     /// The candidate that has been healthy longest wins a tie.
     healthy_since: Option<Instant>,
+}
+
+/// The candidates of `entries` in the order of their [`Rank`].
+fn by_rank(mut entries: Vec<&Entry>, priority: &impl Fn(&str) -> Priority) -> Vec<Candidate> {
+    let priority_of = |entry: &Entry| priority(&entry.record.candidate.node).value;
+    let first_priority = entries.first().map(|first| priority_of(first));
+    let are_priorities_equal = entries.iter().all(|entry| Some(priority_of(entry)) == first_priority);
+    entries.sort_by_key(|entry| Rank {
+        is_older_release: !is_placing(&entry.record.candidate.instance),
+        is_demoted: are_priorities_equal && !entry.is_alive,
+        sessions: Reverse(entry.record.established_sessions),
+        priority: Reverse(priority_of(entry)),
+        is_only_listed: !entry.is_alive,
+        healthy_since: entry.healthy_since,
+    });
+    entries.into_iter().map(|entry| entry.record.candidate.clone()).collect()
 }
 
 impl CandidateTable {
@@ -231,22 +263,14 @@ impl CandidateTable {
 
     /// The healthy candidates in the order of their [`Rank`]. `priority` returns the priority of a node.
     pub(crate) fn others_by_priority(&self, now: Instant, priority: impl Fn(&str) -> Priority) -> OtherCandidates {
-        let mut healthy: Vec<&Entry> = self.entries.values().filter(|entry| entry.is_healthy(now)).collect();
-
-        let priority_of = |entry: &Entry| priority(&entry.record.candidate.node).value;
-        let first_priority = healthy.first().map(|first| priority_of(first));
-        let are_priorities_equal = healthy.iter().all(|entry| Some(priority_of(entry)) == first_priority);
-        healthy.sort_by_key(|entry| Rank {
-            is_older_release: !is_placing(&entry.record.candidate.instance),
-            is_demoted: are_priorities_equal && !entry.is_alive,
-            sessions: Reverse(entry.record.established_sessions),
-            priority: Reverse(priority_of(entry)),
-            is_only_listed: !entry.is_alive,
-            healthy_since: entry.healthy_since,
-        });
-
-        let healthy = healthy.into_iter().map(|entry| entry.record.candidate.clone()).collect();
-        OtherCandidates { healthy, are_unknown: now >= self.unknown_at() }
+        let healthy = self.entries.values().filter(|entry| entry.is_healthy(now));
+        let degraded =
+            self.unexpired_entries(now).filter(|entry| entry.record.impairment == Some(Impairment::Degraded));
+        OtherCandidates {
+            healthy: by_rank(healthy.collect(), &priority),
+            degraded: by_rank(degraded.collect(), &priority),
+            are_unknown: now >= self.unknown_at(),
+        }
     }
 
     /// Whether any unexpired candidate is an older vipcast, which does not place Service addresses.

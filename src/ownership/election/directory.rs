@@ -13,7 +13,7 @@ use super::candidates::{CandidateRecord, CandidateTable};
 use super::elector::Moment;
 use super::record::Version;
 use crate::base::time::Instant;
-use crate::base::vip::{NodeHealth, Peering};
+use crate::base::vip::{Impairment, NodeHealth, Peering};
 use crate::ownership::liveness::{Contact, Interest};
 use crate::settings::Priority;
 
@@ -76,6 +76,7 @@ pub(crate) struct Rival {
     pub(crate) peering: Option<Peering>,
     pub(crate) withdrawn: WithdrawnTerms,
     pub(crate) health: NodeHealth,
+    pub(crate) impairment: Option<Impairment>,
     /// The number of its BGP sessions.
     pub(crate) sessions: usize,
     pub(crate) priority: Priority,
@@ -155,6 +156,7 @@ impl Directory {
             peering,
             withdrawn,
             health: record.health,
+            impairment: record.impairment,
             sessions: record.established_sessions,
             priority,
             // Only fail-back needs this, and it makes every periodic write wake the elections.

@@ -3,7 +3,7 @@
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use super::candidates::PERIOD;
+use super::candidates::{PERIOD, encode_impairment};
 use crate::base::time::Instant;
 use crate::base::vip::{Condition, NodeHealth};
 
@@ -21,7 +21,9 @@ pub(crate) fn published_condition(condition: &Condition, silent_sessions: usize,
     // Hold timers expire at different times on different nodes. A session whose router is silent stops counting before
     // any of them, so that this node does not look better than a leader with the same fault.
     let established_sessions = condition.established_sessions.saturating_sub(silent_sessions);
-    Condition { established_sessions, impairment: None, ..condition.clone() }
+    // A change that is not stored must not cause a write.
+    let impairment = condition.impairment.filter(|impairment| encode_impairment(*impairment).is_some());
+    Condition { established_sessions, impairment, ..condition.clone() }
 }
 
 /// When to write again if nothing changes, after a write has ended at `now`. `jitter` is drawn from [`PERIOD_JITTER`].

@@ -21,7 +21,7 @@ use super::{AnnounceRule, Candidate, Leadership, OtherCandidates};
 use crate::base::time::Instant;
 use crate::base::vip::{Condition, Grant, NodeHealth, Peering, Tenure};
 use crate::ownership::legacy::Holder;
-use crate::ownership::liveness::{Contact, Evidence, Interest};
+use crate::ownership::liveness::{AnnounceMode, Contact, Evidence, Interest};
 use crate::ownership::paxos::survey::Survey;
 use crate::settings::LeaseConfig;
 
@@ -74,6 +74,9 @@ pub(crate) struct Participant {
     holder: HolderTracker,
     /// Detects faults that all candidates share.
     recovery: Recovery,
+    /// The same for a handover to a degraded candidate, whose degradation outlasts the fault.
+    degraded_recovery: Recovery,
+    announce_mode: AnnounceMode,
     /// `None` unless [`Policy::compares_sessions`] is set.
     session_comparison: Option<SessionComparison>,
     /// This node's priority, if priorities apply to the lease.
@@ -107,6 +110,8 @@ impl Participant {
             history: History::default(),
             holder: HolderTracker::default(),
             recovery: Recovery::default(),
+            degraded_recovery: Recovery::default(),
+            announce_mode: AnnounceMode::default(),
             session_comparison: None,
             priority: None,
             initial_holdover: None,
@@ -118,6 +123,7 @@ impl Participant {
     /// Applies the failover policy. Call it before the first input.
     pub(crate) fn set_policy(&mut self, policy: Policy) {
         self.elector.set_announce_mode(policy.announce_mode, policy.wants_holdover);
+        self.announce_mode = policy.announce_mode;
         self.rule = policy.rule;
         self.session_comparison = if policy.compares_sessions { Some(SessionComparison::default()) } else { None };
         self.priority = policy.priority;
@@ -207,7 +213,8 @@ impl Participant {
         self.elector.set_stale_bound(observation.stale);
         // If this node runs the only API server, yielding the lease cannot help.
         let are_unknown = observation.others.are_unknown && observation.has_other_servers;
-        self.elector.replace_candidates(OtherCandidates { healthy: successors.clone(), are_unknown });
+        let degraded = observation.others.degraded.clone();
+        self.elector.replace_candidates(OtherCandidates { healthy: successors.clone(), degraded, are_unknown });
         // The elector acts only now, so the grace period, the candidates and the health are of the same moment.
         self.elector.set_health(at, self.health);
 
@@ -221,10 +228,19 @@ impl Participant {
         self.compare_sessions(at.now, &observation, &successors);
         self.compare_priorities(at.now, &observation, &successors);
 
-        // The leader names its successors from these, in this order.
-        let rivals = successors.iter().filter_map(|candidate| observation.rivals.get(&candidate.node));
-        let contacts = rivals.filter_map(|rival| rival.contact.clone()).collect();
+        let contacts = self.successor_contacts(&observation, &successors);
         self.elector.set_evidence(at, observation.evidence, contacts);
+    }
+
+    /// The candidates from which a leader names its successors, in order: the `healthy` ones, or else the degraded ones.
+    fn successor_contacts(&self, observation: &Observation<'_>, healthy: &[Candidate]) -> Vec<Contact> {
+        let candidates = if healthy.is_empty() { &observation.others.degraded } else { healthy };
+        let mut rivals: Vec<_> = candidates.iter().filter_map(|other| observation.rivals.get(&other.node)).collect();
+        // A node without ARP or a session attracts no traffic, so the leader must not fence itself for it.
+        if healthy.is_empty() && !self.announce_mode.uses_arp() {
+            rivals.retain(|rival| rival.sessions > 0);
+        }
+        rivals.into_iter().filter_map(|rival| rival.contact.clone()).collect()
     }
 
     /// Updates this node's initial holdover, and whether another node may be in its own.
@@ -246,8 +262,20 @@ impl Participant {
         });
         self.recovery.update(now, own, reports);
 
-        let instances = others.healthy.iter().map(|candidate| candidate.instance.as_str());
-        self.elector.set_grace_until(self.recovery.grace_until(instances));
+        let own = HealthReport::apart_from_degradation(condition.health, condition.impairment);
+        let reports = rivals.values().map(|rival| {
+            let report = HealthReport::apart_from_degradation(rival.health, rival.impairment);
+            (&rival.instance, report)
+        });
+        self.degraded_recovery.update(now, own, reports);
+
+        let has_healthy_candidate = others.healthy.iter().any(|other| !self.recovery.is_failing(&other.instance));
+        let grace_until = if has_healthy_candidate {
+            self.recovery.grace_until(others.healthy.iter().map(|other| other.instance.as_str()))
+        } else {
+            self.degraded_recovery.grace_until(others.degraded.iter().map(|other| other.instance.as_str()))
+        };
+        self.elector.set_grace_until(grace_until);
 
         let mut fault = None;
         if condition.health == NodeHealth::Unhealthy {

@@ -19,6 +19,8 @@ pub const INSTANCE: &str = "vipcast.io/instance";
 /// The annotation with a handover offer: "term renewTime instance", with renewTime in Unix microseconds. The timestamp
 /// ties the offer to one record, because client-go preserves annotations but changes renewTime.
 pub const OFFER: &str = "vipcast.io/offer";
+/// A copy of [`OFFER`] if the leader knows that the recipient is degraded. A degraded node declines any other offer.
+pub(super) const DEGRADED_OFFER: &str = "vipcast.io/degraded-offer";
 /// The annotation of a holder that took an offer: "term instance" of the holder before it.
 pub const FROM: &str = "vipcast.io/from";
 /// The annotation with the term whose routes are advertised. It lets the previous leader withdraw.
@@ -188,6 +190,17 @@ impl Record {
         if let Some(MicroTime(renewed)) = self.spec.renew_time {
             self.annotations.insert(OFFER.to_owned(), format!("{term} {renewed} {instance}"));
         }
+    }
+
+    /// Marks this record's offer as meant for a degraded node.
+    pub(super) fn mark_degraded_offer(&mut self) {
+        if let Some(offer) = self.annotations.get(OFFER).cloned() {
+            self.annotations.insert(DEGRADED_OFFER.to_owned(), offer);
+        }
+    }
+
+    pub(super) fn has_degraded_offer(&self) -> bool {
+        self.annotations.get(DEGRADED_OFFER).is_some_and(|copy| Some(copy) == self.annotations.get(OFFER))
     }
 
     /// The instance whose offer the holder has accepted, if that offer was made in `term`.

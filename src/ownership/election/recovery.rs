@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use crate::base::backoff;
 use crate::base::time::Instant;
-use crate::base::vip::NodeHealth;
+use crate::base::vip::{Impairment, NodeHealth};
 
 /// How long the leader may need after another node to reconnect to a router. It covers the longest backoff.
 const RECONNECT_TIME: Duration = backoff::LONGEST.saturating_add(RECONNECT_MARGIN);
@@ -26,6 +26,14 @@ pub(crate) struct HealthReport {
     pub(crate) health: NodeHealth,
     /// The number of its BGP sessions.
     pub(crate) sessions: usize,
+}
+
+impl HealthReport {
+    /// The report of a node, as if being degraded were no fault.
+    pub(crate) fn apart_from_degradation(health: NodeHealth, impairment: Option<Impairment>) -> Self {
+        let is_degraded = impairment == Some(Impairment::Degraded) || health == NodeHealth::Starting;
+        Self { health: if is_degraded { NodeHealth::Healthy } else { health }, sessions: 0 }
+    }
 }
 
 /// What has been observed of one process's faults.
@@ -266,5 +274,13 @@ mod tests {
         let restarted = "a/2".to_owned();
         recovery.update(now, UP, [(&restarted, JUST_LOST)].into_iter());
         assert!(!recovery.is_failing(&restarted));
+    }
+
+    #[test]
+    fn degraded_nodes_share_a_fault_only_if_their_checks_fail_too() {
+        let degraded = HealthReport::apart_from_degradation(NodeHealth::Disconnected, Some(Impairment::Degraded));
+        let failing = HealthReport::apart_from_degradation(NodeHealth::Unhealthy, None);
+        assert_eq!(grace_after(&[[degraded; 3], [failing, degraded, degraded]]), None);
+        assert_eq!(grace_after(&[[degraded; 3], [failing; 3], [failing, degraded, degraded]]), Some(7));
     }
 }

@@ -58,6 +58,7 @@ enum Phase {
     Penalized {
         until: Instant,
         reason: String,
+        has_served_none: bool,
     },
 }
 
@@ -92,10 +93,12 @@ impl ServingTracker {
     /// Starts the penalty if the node has lost its VIPs while a failure was being reported.
     fn become_idle(&mut self, now: Instant) {
         match &self.phase {
-            Phase::Failing { grace_until, status: ServingStatus::Degraded(reason) | ServingStatus::Failed(reason) }
-                if now >= *grace_until =>
-            {
-                self.phase = Phase::Penalized { until: now + self.penalty, reason: reason.clone() };
+            Phase::Failing {
+                grace_until,
+                status: status @ (ServingStatus::Degraded(reason) | ServingStatus::Failed(reason)),
+            } if now >= *grace_until => {
+                let has_served_none = matches!(status, ServingStatus::Failed(_));
+                self.phase = Phase::Penalized { until: now + self.penalty, reason: reason.clone(), has_served_none };
                 self.penalty = (self.penalty * 2).min(MAX_PENALTY);
             }
             Phase::Penalized { until, .. } if now < *until => {}
@@ -109,11 +112,17 @@ impl ServingTracker {
     pub(crate) fn status_at(&self, now: Instant) -> ServingStatus {
         match &self.phase {
             Phase::Failing { grace_until, status } if now >= *grace_until => status.clone(),
-            Phase::Penalized { until, reason } if now < *until => {
+            Phase::Penalized { until, reason, .. } if now < *until => {
                 ServingStatus::Degraded(format!("{reason} (recent failure)"))
             }
             Phase::Healthy | Phase::Failing { .. } | Phase::Penalized { .. } => ServingStatus::Healthy,
         }
+    }
+
+    /// Whether the node is penalized because it could serve none of its VIPs.
+    #[cfg(feature = "daemon")]
+    pub(super) fn has_served_none(&self, now: Instant) -> bool {
+        matches!(self.phase, Phase::Penalized { until, has_served_none: true, .. } if now < until)
     }
 
     /// When the result next changes without new input.

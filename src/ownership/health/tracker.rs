@@ -73,6 +73,8 @@ pub(crate) struct ConditionTracker {
     /// Whether another node may take over.
     is_elected: bool,
     connectivity: ConnectivityTracker,
+    /// Whether the link of the last BGP sessions has lost its carrier. Without a session, that link is unknown.
+    has_lost_session_link: bool,
     serving: ServingTracker,
     /// Rate-limits changes of the reason alone.
     reason_throttle: LogThrottle,
@@ -87,6 +89,7 @@ impl ConditionTracker {
         Self {
             is_elected,
             connectivity: ConnectivityTracker::new(now),
+            has_lost_session_link: false,
             serving: ServingTracker::default(),
             reason_throttle: LogThrottle::default(),
             published: Condition::default(),
@@ -102,6 +105,11 @@ impl ConditionTracker {
     /// Applies an observation. Returns whether [`Self::condition`] has changed.
     pub(crate) fn update(&mut self, now: Instant, observation: Observation<'_>) -> bool {
         self.connectivity.update(now, &observation.sessions());
+        match observation.path.sessions {
+            Some(Sessions::LinkDown(_)) => self.has_lost_session_link = true,
+            Some(Sessions::Established) => self.has_lost_session_link = false,
+            Some(Sessions::None) | None => {}
+        }
         if let Some(coverage) = observation.assigned_coverage() {
             self.serving.update(now, coverage);
         }
@@ -115,7 +123,7 @@ impl ConditionTracker {
         let without_provider = condition(health, serving, connectivity, observation.is_drained);
         let mut current = with_provider_access(without_provider, &observation.provider.access);
         current.established_sessions = observation.path.established_sessions;
-        current.impairment = Self::impairment(current.health, &observation);
+        current.impairment = self.impairment(now, current.health, &observation);
 
         let is_published = should_publish(&mut self.reason_throttle, now, &self.published, &current);
         let is_delayed = !is_published && current != self.published;
@@ -126,7 +134,7 @@ impl ConditionTracker {
         is_published
     }
 
-    fn impairment(health: NodeHealth, observation: &Observation<'_>) -> Option<Impairment> {
+    fn impairment(&self, now: Instant, health: NodeHealth, observation: &Observation<'_>) -> Option<Impairment> {
         match health {
             NodeHealth::Unhealthy if observation.health.state != HealthState::Bad => None,
             // A node that could not serve anyway must not claim the lease early.
@@ -134,12 +142,19 @@ impl ConditionTracker {
                 Some(Impairment::CheckTimedOut)
             }
             NodeHealth::Unhealthy => Some(Impairment::CheckFailed),
+            NodeHealth::Disconnected if self.could_serve(now, observation) => Some(Impairment::Degraded),
             NodeHealth::Healthy
             | NodeHealth::Disconnected
             | NodeHealth::Unknown
             | NodeHealth::Starting
             | NodeHealth::Drained => None,
         }
+    }
+
+    fn could_serve(&self, now: Instant, observation: &Observation<'_>) -> bool {
+        let has_link = observation.has_link() && !self.has_lost_session_link;
+        let has_provider = matches!(observation.provider.access, ProviderAccess::Available);
+        has_link && has_provider && !self.serving.has_served_none(now)
     }
 
     /// When the condition may next change without a new observation.
@@ -235,5 +250,44 @@ mod tests {
         assert!(!publish(62, NodeHealth::Unhealthy, "500"));
         assert!(publish(63, NodeHealth::Healthy, ""));
         assert!(publish(64, NodeHealth::Unhealthy, "500"));
+    }
+
+    /// The impairment of a node whose check passes, after these steps of 3 s.
+    fn impairment_after(steps: &[(Sessions, Coverage)], outage: Option<&str>, is_drained: bool) -> Option<Impairment> {
+        let mut now = Instant::from_boot(Duration::ZERO);
+        let mut tracker = ConditionTracker::new(now, true);
+        for (sessions, coverage) in steps.iter().flat_map(|step| [step; 3]).cloned() {
+            let observation = Observation {
+                health: &Health::OFF,
+                has_timed_out: false,
+                path: &PathState { sessions: Some(sessions), ..PathState::default() },
+                provider: &ProviderStatus::default(),
+                outage,
+                is_drained,
+                coverage: Some(coverage),
+            };
+            tracker.update(now, observation);
+            now = now + Duration::from_secs(1);
+        }
+        tracker.condition().impairment
+    }
+
+    #[test]
+    fn only_a_node_that_could_serve_is_merely_degraded() {
+        let idle = |sessions| (sessions, Coverage::Idle);
+        let no_session = [idle(Sessions::Established), idle(Sessions::None)];
+        assert_eq!(impairment_after(&no_session, None, false), Some(Impairment::Degraded));
+        assert_eq!(impairment_after(&no_session, Some("dead path"), false), None);
+        assert_eq!(impairment_after(&no_session, None, true), None);
+
+        let no_carrier = [idle(Sessions::LinkDown(String::new())), idle(Sessions::None)];
+        assert_eq!(impairment_after(&no_carrier, None, false), None);
+
+        let penalized = |coverage| [(Sessions::Established, coverage), idle(Sessions::Established)];
+        assert_eq!(
+            impairment_after(&penalized(Coverage::Partial(String::new())), None, false),
+            Some(Impairment::Degraded)
+        );
+        assert_eq!(impairment_after(&penalized(Coverage::Failed(String::new())), None, false), None);
     }
 }

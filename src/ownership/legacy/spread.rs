@@ -32,7 +32,7 @@ impl LeaseSpread<'_> {
         let mut healthy: Vec<Candidate> = others.healthy.clone();
         healthy.retain(|other| self.is_eligible(&other.node));
         healthy.sort_by_key(|other| std::cmp::Reverse(self.rank(&other.node)));
-        let mut others = OtherCandidates { healthy, ..*others };
+        let mut others = OtherCandidates { healthy, degraded: Vec::new(), ..*others };
 
         if !self.is_eligible(self.node) {
             return (self.condition_without_endpoint(condition), others);

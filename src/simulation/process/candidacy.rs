@@ -154,6 +154,7 @@ fn candidate_report(lease: &Lease) -> CandidateReport {
     let record = CandidateRecord {
         candidate: content.candidate.clone(),
         health: content.condition.health,
+        impairment: content.condition.impairment,
         reason: content.condition.reason.clone(),
         established_sessions: content.condition.established_sessions,
         page: None,

@@ -18,6 +18,8 @@ pub(super) const PEERING: &str = "vipcast.io/peering";
 pub(super) const WITHDRAWN: &str = "vipcast.io/withdrawn";
 /// The annotation with the candidate's instance ID and the settings on which all candidates must agree, as JSON.
 pub(super) const SETTINGS: &str = "vipcast.io/settings";
+/// The annotation with the candidate's instance ID and impairment, as JSON. It is absent if there is none.
+pub(super) const IMPAIRMENT: &str = "vipcast.io/impairment";
 /// The annotation with a [`StoredPriority`]. It is absent for the default priority without fail-back.
 pub(super) const PRIORITY: &str = "vipcast.io/priority";
 

@@ -15,6 +15,7 @@ fn record(node: &str, process: u32, health: NodeHealth, count: i64) -> Candidate
     CandidateRecord {
         candidate: candidate(node, process),
         health,
+        impairment: None,
         reason,
         established_sessions: 0,
         page: None,

@@ -6,7 +6,7 @@ use super::tracker::WriteKind;
 use super::types::Moment;
 use super::view::Holding;
 use crate::ownership::election::record::{
-    ACKNOWLEDGED, FROM, INSTANCE, MicroTime, OFFER, RESUMED, Record, Spec, TERM, UNSERVED,
+    ACKNOWLEDGED, DEGRADED_OFFER, FROM, INSTANCE, MicroTime, OFFER, RESUMED, Record, Spec, TERM, UNSERVED,
 };
 use crate::settings::LeaseConfig;
 
@@ -105,6 +105,7 @@ impl Author {
 
         // An offer is valid for one record only.
         record.annotations.remove(OFFER);
+        record.annotations.remove(DEGRADED_OFFER);
         // The addresses have now been served, so later holders need not suspect that another host uses them.
         if holding.announced {
             record.annotations.remove(UNSERVED);
@@ -165,7 +166,7 @@ fn annotate(record: &mut Record, key: &str, text: String) {
 
 /// Removes the annotations that apply only to the previous term.
 fn remove_term_annotations(record: &mut Record) {
-    for key in [OFFER, FROM, ACKNOWLEDGED, RESUMED] {
+    for key in [OFFER, DEGRADED_OFFER, FROM, ACKNOWLEDGED, RESUMED] {
         record.annotations.remove(key);
     }
 }

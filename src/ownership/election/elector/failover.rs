@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::requests::Request;
 use super::view::{Provenance, View};
 use crate::base::time::Instant;
-use crate::base::vip::NodeHealth;
+use crate::base::vip::{Impairment, NodeHealth};
 use crate::ownership::election::record::Record;
 use crate::ownership::liveness::{Evidence, Group};
 
@@ -71,6 +71,8 @@ struct WatchedLeader {
     gate: ClaimGate,
     /// Whether this node had a fault when it saw the record.
     was_failing: bool,
+    /// Whether that fault left it merely degraded.
+    was_degraded: bool,
 }
 
 /// What a claim has to wait for, apart from the record's expiry.
@@ -148,6 +150,7 @@ impl Failover {
         identity: &str,
         lifetime: Duration,
         health: NodeHealth,
+        impairment: Option<Impairment>,
     ) {
         let FailoverNotice { group, holdover, .. } = FailoverNotice::of(record);
         let has_leader = record.spec.holder().is_some_and(|holder| holder != identity);
@@ -161,7 +164,8 @@ impl Failover {
             ClaimGate::Open
         };
         let was_failing = matches!(health, NodeHealth::Disconnected | NodeHealth::Unhealthy);
-        self.leader = Some(WatchedLeader { seen_at: now, group, gate, was_failing });
+        let was_degraded = impairment == Some(Impairment::Degraded);
+        self.leader = Some(WatchedLeader { seen_at: now, group, gate, was_failing, was_degraded });
     }
 
     /// Applies a successful read that was sent at `sent`. If a claim was waiting for it, the claim is now scheduled.
@@ -208,6 +212,10 @@ impl Failover {
     /// and the leader has probably recovered together with this node.
     pub(super) fn was_failing_when_seen(&self) -> bool {
         self.leader.as_ref().is_some_and(|leader| leader.was_failing)
+    }
+
+    pub(super) fn was_degraded_when_seen(&self) -> bool {
+        self.leader.as_ref().is_some_and(|leader| leader.was_degraded)
     }
 
     /// Whether heartbeats have shown that the leader has failed.

@@ -18,7 +18,7 @@ use super::tracker::WriteKind;
 use super::types::{Event, Loss, Moment};
 use super::view::{Holding, Provenance, View};
 use crate::base::time::{DWELL, Instant};
-use crate::base::vip::NodeHealth;
+use crate::base::vip::{Impairment, NodeHealth};
 use crate::ownership::election::priority::Failback;
 #[cfg(any(feature = "daemon", test))]
 use crate::ownership::election::priority::Ranking;
@@ -101,13 +101,14 @@ impl Elector {
         self.advance(at);
     }
 
-    /// Updates the other candidates, and forgets the offers to those that are no longer healthy. It takes effect with
+    /// Updates the other candidates, and forgets the offers to those that can no longer serve. It takes effect with
     /// the next input.
     pub(crate) fn replace_candidates(&mut self, others: OtherCandidates) {
         if self.others != others {
             self.others = others;
             // A change to one candidate must not repeat the offers to the others.
-            self.offers.tried.retain(|tried| self.others.healthy.iter().any(|other| other.instance == *tried));
+            let candidates = self.others.healthy.iter().chain(&self.others.degraded);
+            self.offers.tried.retain(|tried| candidates.clone().any(|other| other.instance == *tried));
         }
     }
 
@@ -164,6 +165,12 @@ impl Elector {
         self.shutdown == Shutdown::Running && self.health == NodeHealth::Healthy
     }
 
+    /// The healthy candidates. Without any, a degraded node serves better than a leader whose health check fails.
+    fn eligible_candidates(&self) -> &[Candidate] {
+        let is_check_failing = matches!(self.impairment, Some(Impairment::CheckTimedOut | Impairment::CheckFailed));
+        if is_check_failing && self.others.healthy.is_empty() { &self.others.degraded } else { &self.others.healthy }
+    }
+
     /// The candidates that may receive an offer, most preferred first.
     fn successors(&self) -> impl Iterator<Item = &Candidate> {
         // A healthy leader hands over only to the one candidate that is known to be better.
@@ -171,12 +178,12 @@ impl Elector {
 
         // A fail-back goes to its target alone.
         let failback_to = self.failback().map(|failback| failback.to);
-        let candidates = self.others.healthy.iter();
+        let candidates = self.eligible_candidates().iter();
         let recipients = candidates.filter(move |candidate| failback_to.as_ref().is_none_or(|to| to == *candidate));
         recipients.take(max_count)
     }
 
-    /// The most preferred healthy candidate that has not received an offer.
+    /// The most preferred candidate that has not received an offer.
     fn next_untried_successor(&self) -> Option<&Candidate> {
         self.successors().find(|successor| !self.offers.tried.contains(&successor.instance))
     }
@@ -231,7 +238,7 @@ impl Elector {
         }
 
         // All candidates have had an offer. Only a node that keeps running tries them again.
-        if self.others.healthy.is_empty() || self.shutdown != Shutdown::Running {
+        if self.eligible_candidates().is_empty() || self.shutdown != Shutdown::Running {
             return None;
         }
         Some(self.offers.retry_at?.max(earliest))
@@ -274,7 +281,10 @@ impl Elector {
             View::Theirs { provenance: Provenance::RolledBack, .. } => false,
             View::Theirs { record, .. } => {
                 // An offer that arrived during a fault was based on this node's outdated health.
-                let can_accept = self.health == NodeHealth::Healthy && !self.failover.was_failing_when_seen();
+                let is_healthy = self.health == NodeHealth::Healthy && !self.failover.was_failing_when_seen();
+                let is_degraded =
+                    self.impairment == Some(Impairment::Degraded) && self.failover.was_degraded_when_seen();
+                let can_accept = is_healthy || (is_degraded && record.has_degraded_offer());
                 can_accept && record.offered_to() == Some(&self.author.instance)
             }
             View::Unknown | View::Absent { .. } | View::Ours(_) => false,

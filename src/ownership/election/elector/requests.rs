@@ -154,15 +154,20 @@ impl Elector {
             }
             (Request::Renew, View::Ours(holding)) => {
                 let acknowledges = holding.is_acknowledgement_due();
-                let kind = WriteKind::Renewal { term: holding.term, acknowledges, offer: self.next_offer(at.now) };
-                let record = self.author.draft_renewal(holding, &kind, Moment { wall, ..at });
+                let offer = self.next_offer(at.now);
+                let is_for_degraded_node = offer.as_ref().is_some_and(|to| self.others.degraded.contains(to));
+                let kind = WriteKind::Renewal { term: holding.term, acknowledges, offer };
+                let mut record = self.author.draft_renewal(holding, &kind, Moment { wall, ..at });
+                if is_for_degraded_node {
+                    record.mark_degraded_offer();
+                }
                 Some((record, kind))
             }
             (Request::Claim, _) => Some(self.draft_claim(term, wall)),
             (Request::Accept, View::Theirs { record, .. }) => {
                 let origin = Origin::of_offer(record);
                 let record = self.author.draft_claim(Some(record), term, wall, &origin);
-                // Only a healthy node accepts an offer.
+                // No unhealthy node accepts an offer.
                 Some((record, WriteKind::Claim { term, origin, is_last_resort: false }))
             }
             (Request::Read, _) => None,
@@ -279,7 +284,9 @@ impl Elector {
     fn claim_at(&self, free_at: Instant) -> Option<Instant> {
         let period = self.config.retry_period;
         let is_slow = self.impairment == Some(Impairment::CheckTimedOut) && !self.has_yielded;
-        let has_healthy_candidate = if is_slow { self.has_healthy_follower() } else { !self.others.healthy.is_empty() };
+        let is_degraded = self.impairment == Some(Impairment::Degraded);
+        let has_healthy_candidate =
+            if is_slow || is_degraded { self.has_healthy_follower() } else { !self.others.healthy.is_empty() };
         let delay = match self.health {
             NodeHealth::Healthy | NodeHealth::Starting => self.priority_delay(),
             // Nothing shows yet that this node could serve.
@@ -288,6 +295,8 @@ impl Elector {
             NodeHealth::Disconnected | NodeHealth::Drained | NodeHealth::Unhealthy if has_healthy_candidate => {
                 return None;
             }
+            // The leader has named this node as a successor, for lack of a healthy one.
+            NodeHealth::Disconnected if is_degraded && self.failover.is_claim_early() => Duration::ZERO,
             NodeHealth::Disconnected => period * DISCONNECTED_PERIODS,
             NodeHealth::Drained => period * DRAINED_PERIODS,
             NodeHealth::Unhealthy if is_slow => period * TIMED_OUT_PERIODS,

@@ -403,7 +403,8 @@ impl Elector {
     /// new holder or a duplicate process. `is_rolled_back` is whether an etcd restore has brought the record back.
     fn follow_record(&mut self, now: Instant, record: Record, is_rolled_back: bool) {
         self.fence.observe(now, &record);
-        self.failover.watch_leader(now, &record, &self.author.identity, self.lifetime_of(&record), self.health);
+        let lifetime = self.lifetime_of(&record);
+        self.failover.watch_leader(now, &record, &self.author.identity, lifetime, self.health, self.impairment);
         // The record has replaced this process's writes, and proves that the store accepts writes.
         self.session.forget_writes();
         self.session.store_answered(now);
@@ -414,7 +415,7 @@ impl Elector {
         }
 
         let provenance = self.classify(&record, is_rolled_back);
-        let expires_at = now + self.lifetime_of(&record);
+        let expires_at = now + lifetime;
         let free_at = self.free_at(now, &record, provenance);
         self.sibling_serves_until = if provenance == Provenance::Sibling { Some(expires_at) } else { None };
 

@@ -537,3 +537,57 @@ fn an_expired_lease_is_left_briefly_to_each_higher_priority_except_its_holder() 
     };
     assert_eq!([0, 1, 2, 3, 4].map(claim_at), [16_000, 16_000, 16_666, 17_333, 17_333]);
 }
+
+fn for_degraded_node(mut record: Record) -> Record {
+    record.mark_degraded_offer();
+    record
+}
+
+#[test]
+fn only_a_leader_whose_check_fails_offers_the_lease_to_a_degraded_node() {
+    let to_degraded = || vec![update(3, for_degraded_node(offering(10, 2000, "b1")))];
+    let to_healthy = vec![update(3, offering(10, 2000, "c1"))];
+    for (health, impairment, healthy, expected) in [
+        (NodeHealth::Unhealthy, Some(Impairment::CheckFailed), vec![], to_degraded()),
+        (NodeHealth::Unhealthy, Some(Impairment::CheckTimedOut), vec![], to_degraded()),
+        (NodeHealth::Unhealthy, Some(Impairment::CheckFailed), vec![candidate("node-c", "c1")], to_healthy),
+        (NodeHealth::Unhealthy, None, vec![], vec![]),
+        (NodeHealth::Disconnected, Some(Impairment::Degraded), vec![], vec![]),
+        (NodeHealth::Drained, None, vec![], vec![]),
+        (NodeHealth::Healthy, None, vec![], vec![]),
+    ] {
+        let mut e = holder();
+        let degraded = vec![candidate("node-b", "b1")];
+        e.set_candidates(at(1500), OtherCandidates { healthy, degraded, are_unknown: false });
+        e.set_impairment(impairment);
+        e.set_health(at(2000), health);
+        assert_eq!(actions(&mut e), expected, "{health:?} {impairment:?}");
+    }
+}
+
+#[test]
+fn a_degraded_node_accepts_only_an_offer_that_is_meant_for_one() {
+    let plain = offer_of_b(11, 2900, "a1");
+    let meant = for_degraded_node(plain.clone());
+    // An older leader preserves the mark of an earlier offer.
+    let mut preserved = plain.clone();
+    preserved.annotations = for_degraded_node(offer_of_b(9, 900, "a1")).annotations;
+    preserved.annotations.extend(plain.annotations.clone());
+
+    let degraded = Some(Impairment::Degraded);
+    for (health, impairment, offer, expected) in [
+        (NodeHealth::Disconnected, degraded, &meant, vec![update(2, claim_from_b(11, 3000))]),
+        (NodeHealth::Disconnected, degraded, &plain, vec![]),
+        (NodeHealth::Disconnected, degraded, &preserved, vec![]),
+        (NodeHealth::Disconnected, None, &meant, vec![]),
+        (NodeHealth::Drained, None, &meant, vec![]),
+        (NodeHealth::Unhealthy, Some(Impairment::CheckFailed), &meant, vec![]),
+    ] {
+        let mut e = impaired_follower(health, impairment);
+        assert_eq!(handle(&mut e, 3000, watch_event(offer.clone())), expected, "{health:?} {impairment:?}");
+        // An offer that arrived during a worse fault stays declined.
+        e.set_impairment(degraded);
+        e.set_health(at(3100), NodeHealth::Disconnected);
+        assert_eq!(actions(&mut e), []);
+    }
+}
