@@ -24,6 +24,8 @@ pub(crate) enum NodeHealth {
 #[cfg_attr(not(feature = "daemon"), allow(dead_code, reason = "only the daemon derives it"))]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Impairment {
+    /// The node is healthy, but its BGP sessions carry only one of the two address families of its VIPs.
+    MissingFamily,
     /// The node is disconnected, but its check passes and its link works. It lacks a session, or some of its VIPs.
     Degraded,
     /// The node is unhealthy, but its API server may only be slow.

@@ -113,6 +113,7 @@ impl Released for PeerStatus {
             outstanding: self.outstanding.iter().copied().collect(),
             announced: self.announced.iter().map(|(prefix, route)| (*prefix, *route)).collect(),
             paths: Map::new(),
+            families: BTreeSet::new(),
             unsendable: self.unsendable.iter().map(|(prefix, why)| (*prefix, *why)).collect(),
             established_count: self.established_count,
             bfd: self.bfd.to_internal(),

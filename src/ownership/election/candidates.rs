@@ -67,6 +67,7 @@ pub(crate) fn parse_health(text: &str) -> NodeHealth {
 #[cfg(feature = "daemon")]
 pub(super) const fn encode_impairment(impairment: Impairment) -> Option<&'static str> {
     match impairment {
+        Impairment::MissingFamily => Some("missing-family"),
         Impairment::Degraded => Some("degraded"),
         Impairment::CheckTimedOut | Impairment::CheckFailed => None,
     }
@@ -74,7 +75,8 @@ pub(super) const fn encode_impairment(impairment: Impairment) -> Option<&'static
 
 #[cfg(feature = "daemon")]
 pub(super) fn parse_impairment(text: &str) -> Option<Impairment> {
-    [Impairment::Degraded].into_iter().find(|impairment| encode_impairment(*impairment) == Some(text))
+    let stored = [Impairment::MissingFamily, Impairment::Degraded];
+    stored.into_iter().find(|impairment| encode_impairment(*impairment) == Some(text))
 }
 
 /// A candidate's own Lease, as read.
@@ -178,6 +180,7 @@ struct Rank {
     /// however many sessions it has. If priorities differ this rule is off, or a new leader would ignore them for up to
     /// a [`PERIOD`].
     is_demoted: bool,
+    lacks_family: bool,
     sessions: Reverse<usize>,
     priority: Reverse<u8>,
     /// Whether no live update has been seen, so that the node may have failed long ago.
@@ -194,6 +197,7 @@ fn by_rank(mut entries: Vec<&Entry>, priority: &impl Fn(&str) -> Priority) -> Ve
     entries.sort_by_key(|entry| Rank {
         is_older_release: !is_placing(&entry.record.candidate.instance),
         is_demoted: are_priorities_equal && !entry.is_alive,
+        lacks_family: entry.record.impairment == Some(Impairment::MissingFamily),
         sessions: Reverse(entry.record.established_sessions),
         priority: Reverse(priority_of(entry)),
         is_only_listed: !entry.is_alive,

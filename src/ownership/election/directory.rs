@@ -86,6 +86,12 @@ pub(crate) struct Rival {
     pub(crate) is_current_at_own_fault: bool,
 }
 
+impl Rival {
+    pub(super) fn lacks_family(&self) -> bool {
+        self.impairment == Some(Impairment::MissingFamily)
+    }
+}
+
 /// The other candidates, by node name.
 pub(crate) type Rivals = BTreeMap<String, Rival>;
 

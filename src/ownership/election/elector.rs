@@ -103,7 +103,7 @@ pub(crate) struct Elector {
     failover: Failover,
     /// Delays handovers that would repeat.
     damping: Damping,
-    /// From when a healthy leader hands over, because the best candidate has more BGP sessions.
+    /// From when a healthy leader hands over, because the best candidate has more BGP sessions or families.
     outranked_at: Option<Instant>,
     /// The candidates that outrank this node by priority.
     ranking: Ranking,

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::access::Access;
-use super::directory::{Confirmation, Rivals};
+use super::directory::{Confirmation, Rival, Rivals};
 use super::elector::{Action, Elector, Event, Fault, Input, Loss, Moment};
 use super::fence::Fence;
 use super::history::History;
@@ -16,10 +16,10 @@ use super::priority::HealthyCandidate;
 use super::record::UNSERVED;
 use super::recovery::{HealthReport, Recovery};
 use super::response::{FailedCall, Response};
-use super::rivalry::SessionComparison;
+use super::rivalry::{FamilyComparison, FamilyLack, SessionComparison};
 use super::{AnnounceRule, Candidate, Leadership, OtherCandidates};
 use crate::base::time::Instant;
-use crate::base::vip::{Condition, Grant, NodeHealth, Peering, Tenure};
+use crate::base::vip::{Condition, Grant, Impairment, NodeHealth, Peering, Tenure};
 use crate::ownership::legacy::Holder;
 use crate::ownership::liveness::{AnnounceMode, Contact, Evidence, Interest};
 use crate::ownership::paxos::survey::Survey;
@@ -53,6 +53,17 @@ pub(crate) struct Observation<'a> {
     pub(crate) survey: Option<&'a Survey>,
 }
 
+impl Observation<'_> {
+    fn lacks_family(&self) -> bool {
+        self.condition.impairment == Some(Impairment::MissingFamily)
+    }
+
+    /// Whether a handover to `rival` would lose an address family. Neither sessions nor priority make up for that.
+    fn has_more_families_than(&self, rival: &Rival) -> bool {
+        rival.lacks_family() && !self.lacks_family()
+    }
+}
+
 /// The elector, and the state from which its inputs are derived.
 #[derive(Debug)]
 pub(crate) struct Participant {
@@ -79,6 +90,7 @@ pub(crate) struct Participant {
     announce_mode: AnnounceMode,
     /// `None` unless [`Policy::compares_sessions`] is set.
     session_comparison: Option<SessionComparison>,
+    family_comparison: FamilyComparison,
     /// This node's priority, if priorities apply to the lease.
     priority: Option<u8>,
     /// See [`Policy::initial_holdover`].
@@ -113,6 +125,7 @@ impl Participant {
             degraded_recovery: Recovery::default(),
             announce_mode: AnnounceMode::default(),
             session_comparison: None,
+            family_comparison: FamilyComparison::default(),
             priority: None,
             initial_holdover: None,
             expects_incumbent: false,
@@ -298,13 +311,22 @@ impl Participant {
         candidates
     }
 
-    /// Schedules a handover if this node has lost BGP sessions that the best candidate still has.
+    /// Schedules a handover if this node has lost BGP sessions, or lacks a family, that the best candidate has.
     fn compare_sessions(&mut self, now: Instant, observation: &Observation<'_>, successors: &[Candidate]) {
         let Some(comparison) = &mut self.session_comparison else { return };
         let best_rival = successors.first().and_then(|candidate| observation.rivals.get(&candidate.node));
+        let best_rival = best_rival.filter(|rival| !observation.has_more_families_than(rival));
         let best_sessions = best_rival.map_or(0, |rival| rival.sessions);
-        let handover_at = comparison.update(now, observation.condition.established_sessions, best_sessions);
-        self.elector.set_outranked_at(handover_at);
+        let for_sessions = comparison.update(now, observation.condition.established_sessions, best_sessions);
+
+        let lack = match best_rival {
+            _ if !observation.lacks_family() => FamilyLack::NotThisNode,
+            None => FamilyLack::NoCandidate,
+            Some(rival) if rival.lacks_family() => FamilyLack::Shared,
+            Some(_) => FamilyLack::OnlyThisNode,
+        };
+        let for_family = self.family_comparison.update(now, lack, comparison);
+        self.elector.set_outranked_at([for_sessions, for_family].into_iter().flatten().min());
     }
 
     /// Updates which candidates claim before this node, and to which it fails back.
@@ -315,6 +337,9 @@ impl Participant {
         let mut candidates = Vec::new();
         for candidate in successors {
             let Some(rival) = observation.rivals.get(&candidate.node) else { continue };
+            if observation.has_more_families_than(rival) {
+                continue;
+            }
             let acknowledges_heartbeats =
                 rival.contact.as_ref().is_some_and(|contact| promises.contains_key(&contact.key));
             candidates.push(HealthyCandidate {

@@ -2,10 +2,13 @@
 //!
 //! The leader is *degraded* while it has fewer sessions than it once had, and *behind* while the best other candidate
 //! has more. It hands over if it stays both for a delay. A leader without any session is handled by its health instead.
+//!
+//! A leader that lacks an address family likewise hands over only to a candidate that has it.
 
 use std::time::Duration;
 
 use crate::base::time::Instant;
+use crate::ownership::health::FAILURE_GRACE;
 
 /// The delay if only the leader has lost a session. Other nodes may notice the same fault a keepalive interval later.
 const HANDOVER_DELAY: Duration = Duration::from_millis(3500);
@@ -43,6 +46,40 @@ impl SessionComparison {
             self.handover_at = Some(now + delay);
         }
         self.handover_at
+    }
+}
+
+/// Which nodes lack an address family of the VIPs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum FamilyLack {
+    NotThisNode,
+    /// This node does, and no other candidate is healthy.
+    NoCandidate,
+    /// This node and the best candidate do.
+    Shared,
+    OnlyThisNode,
+}
+
+/// Compares the address families that this node's sessions carry with those of the best other candidate.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct FamilyComparison {
+    /// Whether the best other candidate has lacked a family too, at some time since this node has.
+    was_shared: bool,
+    behind_since: Option<Instant>,
+}
+
+impl FamilyComparison {
+    /// Returns when to hand over. `sessions` must be up to date.
+    pub(crate) fn update(&mut self, now: Instant, lack: FamilyLack, sessions: &SessionComparison) -> Option<Instant> {
+        match lack {
+            FamilyLack::NotThisNode => *self = Self::default(),
+            FamilyLack::NoCandidate => self.behind_since = None,
+            FamilyLack::Shared => *self = Self { was_shared: true, behind_since: None },
+            FamilyLack::OnlyThisNode => self.behind_since = self.behind_since.or(Some(now)),
+        }
+        // A candidate stops counting a silent session before its hold timer takes the family away.
+        let delay = if self.was_shared || sessions.is_loss_shared { SHARED_FAULT_DELAY } else { FAILURE_GRACE };
+        Some(self.behind_since? + delay)
     }
 }
 
@@ -84,5 +121,28 @@ mod tests {
         assert_eq!(handover_at(comparison, 20, BEHIND), Some(23_500));
         assert_eq!(handover_at(comparison, 21, BOTH_DEGRADED), None);
         assert_eq!(handover_at(comparison, 40, BEHIND), Some(70_000));
+    }
+
+    #[test]
+    fn a_family_that_all_nodes_lack_causes_no_handover() {
+        let mut sessions = SessionComparison::default();
+        let mut families = FamilyComparison::default();
+        for (second, counts, lack, expected) in [
+            (0, ALL_UP, FamilyLack::NoCandidate, None),
+            (1, ALL_UP, FamilyLack::OnlyThisNode, Some(3)),
+            (2, ALL_UP, FamilyLack::Shared, None),
+            // The other node is the first to get it back.
+            (100, ALL_UP, FamilyLack::OnlyThisNode, Some(130)),
+            (105, ALL_UP, FamilyLack::NotThisNode, None),
+            (200, BEHIND, FamilyLack::OnlyThisNode, Some(202)),
+            (201, ALL_UP, FamilyLack::NotThisNode, None),
+            // The router is silent, and this node's hold timer expires first.
+            (300, BOTH_DEGRADED, FamilyLack::OnlyThisNode, Some(330)),
+            (309, BOTH_DEGRADED, FamilyLack::Shared, None),
+        ] {
+            handover_at(&mut sessions, second, counts);
+            let at = families.update(Instant::from_boot(Duration::from_secs(second)), lack, &sessions);
+            assert_eq!(at.map(|at| at.since_boot().as_secs()), expected, "at {second}");
+        }
     }
 }

@@ -16,6 +16,7 @@ use crate::base::time::Instant;
 use crate::base::vip::{Claim, Facts, Grant, Interface, Nodes, Owner, Vip};
 use crate::protocols::bgp::adj_out::Unsendable;
 use crate::protocols::bgp::{Advertised, PeerKey, PeerStatus};
+use crate::wire::bgp::Family;
 
 /// Follows the VIPs of one kind of owner that this node should advertise.
 pub(crate) struct CoverageTracker {
@@ -27,6 +28,10 @@ pub(crate) struct CoverageTracker {
     announcer: AnnouncerState,
     sessions: Vec<SessionRoutes>,
 
+    /// The families of the selected control-plane VIPs, whichever node serves them.
+    families: BTreeSet<Family>,
+    /// The one of two such families that no session carries. All nodes may lack it, so it causes no error.
+    missing_family: Option<Family>,
     /// The addresses that depend on each grant. A grant is identified by the [`Nodes`] that may serve under it.
     vips_by_grant: BTreeMap<Nodes, BTreeSet<Vip>>,
     /// The grants that currently allow advertising.
@@ -55,6 +60,8 @@ impl CoverageTracker {
             facts: Facts::default(),
             announcer: AnnouncerState::default(),
             sessions: Vec::new(),
+            families: BTreeSet::new(),
+            missing_family: None,
             vips_by_grant: BTreeMap::new(),
             active_grants: ActiveGrants::default(),
             served: BTreeSet::new(),
@@ -73,10 +80,15 @@ impl CoverageTracker {
     ) -> usize {
         let mut dirty = BTreeSet::new();
         self.apply_claims(facts, &mut dirty);
+        if !dirty.is_empty() {
+            let claims = facts.control_plane.iter().filter(|claim| (self.selects_owner)(&claim.owner));
+            self.families = claims.map(|claim| Family::of(claim.vip.network())).collect();
+        }
         self.apply_grants(now, facts, &mut dirty);
         self.facts = facts.clone();
         self.apply_announcer(announcer, &mut dirty);
         self.apply_peers(peers, &mut dirty);
+        self.apply_families(peers, &mut dirty);
 
         for vip in &dirty {
             self.evaluate(*vip);
@@ -95,6 +107,11 @@ impl CoverageTracker {
             // It is too early to report a success, which would end the penalty for an earlier failure.
             None => None,
         }
+    }
+
+    /// Whether the sessions carry only one of the two families of the VIPs. A follower knows that too.
+    pub(crate) const fn lacks_family(&self) -> bool {
+        self.missing_family.is_some()
     }
 
     /// Moves the addresses whose claims have changed to their new grants, and marks them in `dirty`.
@@ -165,6 +182,20 @@ impl CoverageTracker {
         }
     }
 
+    /// Marks all addresses if the missing family has changed.
+    fn apply_families(&mut self, peers: &BTreeMap<PeerKey, PeerStatus>, dirty: &mut BTreeSet<Vip>) {
+        let is_carried =
+            |family: &Family| peers.values().any(|peer| peer.established() && peer.families.contains(family));
+        let mut missing_family = None;
+        if self.families.iter().any(is_carried) {
+            missing_family = self.families.iter().copied().find(|family| !is_carried(family));
+        }
+        if missing_family != self.missing_family {
+            self.missing_family = missing_family;
+            dirty.extend(self.served.iter().chain(self.errors.keys()));
+        }
+    }
+
     /// Recomputes the entries of `vip` in `served`, `unbound` and `errors`.
     fn evaluate(&mut self, vip: Vip) {
         self.served.remove(&vip);
@@ -213,6 +244,9 @@ impl CoverageTracker {
     /// Why no peer can be sent the route.
     fn bgp_error(&self, vip: Vip) -> Option<String> {
         let route = vip.network();
+        if self.missing_family == Some(Family::of(route)) {
+            return None;
+        }
         let first_session = self.sessions.first()?;
         let reason = first_session.unsendable.get(&route)?;
         let is_unanimous = self.sessions.iter().all(|session| session.unsendable.contains_key(&route));

@@ -290,6 +290,7 @@ impl Monitor {
             outage,
             is_drained,
             coverage,
+            lacks_family: self.coverage.as_ref().is_some_and(CoverageTracker::lacks_family),
         };
         let has_changed = self.tracker.update(now, observation);
         if !has_changed {

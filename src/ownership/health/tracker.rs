@@ -36,6 +36,8 @@ pub(crate) struct Observation<'a> {
     pub(crate) is_drained: bool,
     /// How many of its VIPs the node serves. `None` leaves the last value in effect.
     pub(crate) coverage: Option<Coverage>,
+    /// See [`Impairment::MissingFamily`].
+    pub(crate) lacks_family: bool,
 }
 
 impl Observation<'_> {
@@ -143,6 +145,7 @@ impl ConditionTracker {
             }
             NodeHealth::Unhealthy => Some(Impairment::CheckFailed),
             NodeHealth::Disconnected if self.could_serve(now, observation) => Some(Impairment::Degraded),
+            NodeHealth::Healthy if observation.lacks_family => Some(Impairment::MissingFamily),
             NodeHealth::Healthy
             | NodeHealth::Disconnected
             | NodeHealth::Unknown
@@ -211,6 +214,7 @@ mod tests {
                 outage: None,
                 is_drained: false,
                 coverage: Some(coverage),
+                lacks_family: false,
             };
             tracker.update(Instant::from_boot(Duration::from_secs(seconds)), observation);
             tracker.condition().health
@@ -265,6 +269,7 @@ mod tests {
                 outage,
                 is_drained,
                 coverage: Some(coverage),
+                lacks_family: false,
             };
             tracker.update(now, observation);
             now = now + Duration::from_secs(1);

@@ -366,6 +366,12 @@ impl AdjOut {
         &self.unsendable
     }
 
+    /// The families whose routes the session can carry.
+    #[cfg(feature = "daemon")]
+    pub(crate) fn sendable_families(&self) -> impl Iterator<Item = Family> {
+        self.policy.profile.sendable_families()
+    }
+
     /// Brings `outstanding`, `announced` and `paths` up to date for one prefix.
     fn update_status(&mut self, prefix: IpNetwork) {
         let sent = self.sent.get(&prefix);

@@ -118,6 +118,7 @@ impl HealthMonitor {
             outage,
             is_drained,
             coverage,
+            lacks_family: false,
         };
         let services_health = if self.has_listed_services { Health::OFF } else { Health::UNKNOWN };
         let have_services_changed = self.for_services.update(now, observe(&services_health, None));

@@ -201,3 +201,28 @@ fn a_renewal_evaluates_no_address_and_a_change_evaluates_one() {
     assert_eq!(inputs.apply_to(&mut tracker), 2999);
     assert_eq!(tracker.coverage(), Some(Coverage::Idle));
 }
+
+#[test]
+fn one_missing_family_of_two_is_no_error_and_a_follower_knows_it_too() {
+    let ipv6 = Vip::new("2001:db8::1".parse().unwrap());
+    let (key, mut status) = peer(1, &[]);
+    status.families = [Family::Ipv4Unicast].into();
+    status.unsendable = [(ipv6.network(), Unsendable::FamilyNotNegotiated)].into();
+    let error = format!("advertise 2001:db8::1/128 to any peer; {key}: {}", Unsendable::FamilyNotNegotiated);
+    let peers = Peers::from([(key, status)]);
+
+    let mut tracker = CoverageTracker::new(Owner::is_control_plane);
+    let leading = advertise(second(5));
+    for (vips, grant, expected_coverage, expected_lack) in [
+        (vec![vip(1), ipv6], Grant::UNKNOWN, Coverage::Idle, true),
+        (vec![vip(1), ipv6], leading, Coverage::Complete, true),
+        (vec![ipv6], leading, Coverage::Failed(error), false),
+        (vec![vip(1)], leading, Coverage::Complete, false),
+    ] {
+        let claims: Vec<_> = vips.iter().map(|vip| Claim::new(*vip, lease(1))).collect();
+        let facts = Facts { control_plane: claims.into(), grants: [(lease(1), grant)].into(), ..Facts::default() };
+        let state = AnnouncerState { bound: vips.into_iter().collect(), ..AnnouncerState::default() };
+        tracker.update(second(0), &facts, &state, &peers);
+        assert_eq!((tracker.coverage(), tracker.lacks_family()), (Some(expected_coverage), expected_lack));
+    }
+}

@@ -95,6 +95,19 @@ impl Path {
 }
 
 impl Profile {
+    /// The negotiated families for which the session has a next hop.
+    #[cfg(feature = "daemon")]
+    pub(super) fn sendable_families(&self) -> impl Iterator<Item = Family> {
+        self.families.iter().copied().filter(|family| self.next_hop(*family).is_some())
+    }
+
+    const fn next_hop(&self, family: Family) -> Option<NextHop> {
+        match family {
+            Family::Ipv4Unicast => self.next_hop_v4,
+            Family::Ipv6Unicast => self.next_hop_v6,
+        }
+    }
+
     /// The host routes of the next hops.
     pub(super) fn next_hop_prefixes(&self) -> impl Iterator<Item = IpNetwork> {
         [self.next_hop_v4, self.next_hop_v6].into_iter().flatten().map(|next_hop| IpNetwork::from(next_hop.address()))
@@ -140,12 +153,7 @@ impl Profile {
 
     /// The next hop for routes of `family`, or why the session has none that the peer could use.
     fn usable_next_hop(&self, family: Family, routes: &RouteSet) -> Result<NextHop, Unsendable> {
-        let next_hop = match family {
-            Family::Ipv4Unicast => self.next_hop_v4,
-            Family::Ipv6Unicast => self.next_hop_v6,
-        };
-
-        let next_hop = next_hop.ok_or(Unsendable::NoNextHop)?;
+        let next_hop = self.next_hop(family).ok_or(Unsendable::NoNextHop)?;
         let address = next_hop.address();
         if routes.routes.contains_key(&IpNetwork::from(address)) {
             return Err(Unsendable::NextHopIsVip);

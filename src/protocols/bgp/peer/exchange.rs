@@ -375,4 +375,5 @@ pub(super) fn copy_routes(links: &BySide<Link>, status: &mut PeerStatus) {
     status.announced = announced;
     status.paths = paths;
     status.unsendable = unsendable;
+    status.families = links.iter().filter_map(Link::adj_out).flat_map(AdjOut::sendable_families).collect();
 }

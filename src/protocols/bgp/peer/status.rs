@@ -1,6 +1,6 @@
 //! The published status of a peer.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv6Addr, SocketAddr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -15,7 +15,7 @@ use crate::protocols::bgp::adj_out::{Advertised, Path, Unsendable};
 use crate::protocols::bgp::fsm::{Negotiated, StateName};
 use crate::protocols::bgp::settings::PeerKey;
 use crate::protocols::bgp::{Mismatch, Obstacle};
-use crate::wire::bgp::{ErrorCode, MessageType, Notification};
+use crate::wire::bgp::{ErrorCode, Family, MessageType, Notification};
 
 /// The status of a peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -52,6 +52,8 @@ pub(crate) struct PeerStatus {
     pub(crate) paths: Map<IpNetwork, Arc<Path>>,
     /// The desired routes that cannot be advertised to this peer, with the reasons.
     pub(crate) unsendable: Map<IpNetwork, Unsendable>,
+    /// The families whose routes the session can carry, whether or not any is desired.
+    pub(crate) families: BTreeSet<Family>,
     /// The number of transitions to Established.
     pub(crate) established_count: u64,
     /// The BFD session status, if BFD is enabled.
@@ -100,6 +102,7 @@ impl PeerStatus {
             announced: Map::new(),
             paths: Map::new(),
             unsendable: Map::new(),
+            families: BTreeSet::new(),
             established_count: 0,
             bfd: None,
             last_error: None,

@@ -33,6 +33,7 @@ fn a_session_comes_up_announces_withdraws_and_ends() {
             announced: status.announced.clone(),
             paths: status.paths.clone(),
             unsendable: Map::new(),
+            families: [Family::Ipv4Unicast, Family::Ipv6Unicast].into(),
             established_count: 1,
             bfd: None,
             last_error: None,
@@ -301,6 +302,7 @@ fn without_an_address_of_its_family_on_the_interface_a_route_is_named_unsendable
     script.expect(&end_of_rib_v6());
     let status = running.wait(&peer, |status| !status.unsendable.is_empty());
     assert_eq!(status.unsendable, [(vip_v6(), Unsendable::NoNextHop)].into());
+    assert_eq!(status.families, [Family::Ipv4Unicast].into());
     drop(script);
     running.stop("");
 }
