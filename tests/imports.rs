@@ -133,6 +133,7 @@ const PURE: &[&str] = &[
     "src/ownership/election/history.rs",
     "src/ownership/election/holder.rs",
     "src/ownership/election/initial_holdover.rs",
+    "src/ownership/election/lapse.rs",
     "src/ownership/election/own_candidate.rs",
     "src/ownership/election/participant.rs",
     "src/ownership/election/policy.rs",

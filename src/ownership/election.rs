@@ -27,6 +27,8 @@ mod holder;
 #[cfg(feature = "daemon")]
 pub(crate) mod initial_holdover;
 #[cfg(feature = "daemon")]
+mod lapse;
+#[cfg(feature = "daemon")]
 mod lease;
 #[cfg(feature = "daemon")]
 pub(crate) mod names;

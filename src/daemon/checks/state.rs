@@ -33,6 +33,7 @@ const ELASTIC_IP_FAILED: Code = Code::new("elastic_ip_failed");
 const LEASE_VACANT: Code = Code::new("lease_vacant");
 const LEASE_FAILING: Code = Code::new("lease_failing");
 const LEASE_DURATION: Code = Code::new("lease_duration");
+const LEASE_LAPSED: Code = Code::new("lease_lapsed");
 const DUPLICATE_NODE: Code = Code::new("duplicate_node");
 const INITIAL_HOLDOVER: Code = Code::new("initial_holdover");
 const INITIAL_HOLDOVER_BLOCKED: Code = Code::new("initial_holdover_blocked");
@@ -47,6 +48,11 @@ pub(crate) const OTHER_RACK: &str = "ignore this if the router serves another ra
 const CONNECTION_REFUSED: &str = "(os error 111)";
 const CHECK_LINK: &str = "check the link to the router, and the router's log";
 const CHECK_STORE: &str = "run `vipcast check` on this node to test the lease store";
+
+/// The lease duration of the recipe for slow disks.
+const SLOW_DISK_LEASE: Duration = Duration::from_secs(15);
+/// How long after a lapse that recipe is advised.
+const LAPSE_ADVICE_TIME: Duration = Duration::from_secs(3600);
 
 /// Whether the finding is a state whose changes have their own log lines and Events, such as `SessionDown`.
 pub(crate) fn has_own_events(finding: &Finding) -> bool {
@@ -67,6 +73,7 @@ pub(super) fn check_all(config: &Config, snapshot: &Snapshot, now: Instant) -> V
     }
     findings.extend(health.into_iter().chain(peers).chain(addresses));
     findings.extend(check_fence(config, snapshot));
+    findings.extend(check_lapses(config, snapshot, now));
     findings.extend(check_balancers(snapshot));
     findings
 }
@@ -272,6 +279,22 @@ fn check_leases(config: &Config, snapshot: &Snapshot, now: Instant) -> Vec<Findi
         }
     }
     findings
+}
+
+/// Advises longer timers if a slow lease store has recently cost this node a lease.
+fn check_lapses(config: &Config, snapshot: &Snapshot, now: Instant) -> Option<Finding> {
+    let lapsed_at = snapshot.elections.all.values().filter_map(|election| election.slow_lapse_at).max()?;
+    let services_lease = config.services.as_ref().and_then(|services| services.lease.as_ref());
+    let duration = config.election.as_ref().or(services_lease)?.duration;
+    if duration >= SLOW_DISK_LEASE || now >= lapsed_at + LAPSE_ADVICE_TIME {
+        return None;
+    }
+    let cause =
+        format!("a lease of {} s has lapsed, because the lease store did not answer in time", duration.as_secs());
+    let remedy = "if the API or etcd is slow, set --leaseDuration 15 --leaseRenewDuration 10 --leaseRetry 2 \
+                  --heartbeatInterval 100 on all nodes";
+    let object = Kind::Setting.named("--leaseDuration (vip_leaseduration)");
+    Some(Finding::new(Severity::Advice, LEASE_LAPSED, object, cause, remedy))
 }
 
 /// Gives advice if failover relies on MED, although routers cannot compare this node's with another candidate's.
@@ -492,6 +515,22 @@ mod tests {
         for flag in choices.into_iter().chain([("bgpPeerOptions", "*;bfd")]) {
             assert_eq!(advice(Some("n2"), &[flag]), None, "{flag:?}");
         }
+    }
+
+    #[test]
+    fn a_slow_lapse_of_a_short_lease_gets_advice_for_an_hour() {
+        let advice = |slow_lapse_at, duration, seconds_later| {
+            let config =
+                crate::settings::tests::config(&[("leaderElection", "true"), ("leaseDuration", duration)], &[]);
+            let election = ElectionState { slow_lapse_at, ..ElectionState::default() };
+            let mut snapshot = Snapshot::empty(NOW);
+            snapshot.elections.all.insert(ObjectName::new("kube-system", "lock"), election);
+            codes(check_lapses(&config, &snapshot, NOW + Duration::from_secs(seconds_later)))
+        };
+        assert_eq!(advice(Some(NOW), "5", 3599), [(Severity::Advice, LEASE_LAPSED)]);
+        assert_eq!(advice(Some(NOW), "5", 3600), []);
+        assert_eq!(advice(Some(NOW), "15", 0), []);
+        assert_eq!(advice(None, "5", 0), []);
     }
 
     #[test]

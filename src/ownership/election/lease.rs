@@ -166,6 +166,7 @@ impl LeaseElection {
             holder,
             failback: self.participant.elector().failback(),
             incomparable_node: self.participant.incomparable_node().map(str::to_owned),
+            slow_lapse_at: self.participant.slow_lapse_at(),
         };
         Report { grant: self.participant.grant(now), state, access: self.participant.access() }
     }

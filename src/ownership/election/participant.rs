@@ -11,6 +11,7 @@ use super::fence::Fence;
 use super::history::History;
 use super::holder::HolderTracker;
 use super::initial_holdover::InitialHoldover;
+use super::lapse::LapseTracker;
 use super::policy::Policy;
 use super::priority::HealthyCandidate;
 use super::record::UNSERVED;
@@ -81,6 +82,7 @@ pub(crate) struct Participant {
     /// The last failed request, until the election recovers from it.
     failure: Option<FailedCall>,
     history: History,
+    lapses: LapseTracker,
     /// Whether the holder is kube-vip, an older release or a current one.
     holder: HolderTracker,
     /// Detects faults that all candidates share.
@@ -108,6 +110,7 @@ impl Participant {
         let lease = config.lease().to_string();
         let standby_prepend = None;
         let rule = AnnounceRule::new(identity.to_owned(), standby_prepend, config.renew_deadline);
+        let lapses = LapseTracker::new(config.retry_period);
         let mut elector = Elector::new(config, identity, instance);
         elector.set_fence(fence);
         Self {
@@ -120,6 +123,7 @@ impl Participant {
             rejection: None,
             failure: None,
             history: History::default(),
+            lapses,
             holder: HolderTracker::default(),
             recovery: Recovery::default(),
             degraded_recovery: Recovery::default(),
@@ -163,6 +167,10 @@ impl Participant {
 
     pub(crate) const fn failure(&self) -> Option<&FailedCall> {
         self.failure.as_ref()
+    }
+
+    pub(crate) const fn slow_lapse_at(&self) -> Option<Instant> {
+        self.lapses.slow_lapse_at()
     }
 
     pub(crate) fn incomparable_node(&self) -> Option<&str> {
@@ -359,6 +367,7 @@ impl Participant {
         if let Some(is_denied) = outcome.is_read_denied() {
             self.access.record_read(sent, is_denied);
         }
+        self.lapses.record_request(sent, at.now);
         outcome.update_failure(at.now, &mut self.failure);
         self.handle(at, input);
         if self.rejection == previous_rejection { None } else { self.rejection.as_deref() }
@@ -393,6 +402,8 @@ impl Participant {
             // The elector reports self-fencing as an expiry, which would mislead the operator.
             if self.is_self_fencing(now, event) {
                 self.history.lost = Some(FENCED_REASON.to_owned());
+            } else if *event == Event::Lost(Loss::Expired) {
+                self.lapses.record_lapse(now);
             }
         }
         Some(action)

@@ -25,6 +25,8 @@ pub(crate) struct ElectionState {
     pub(crate) failback: Option<Failback>,
     /// A candidate whose MED routers cannot compare with this node's.
     pub(crate) incomparable_node: Option<String>,
+    /// When a slow lease store has last cost this node its leadership.
+    pub(crate) slow_lapse_at: Option<Instant>,
 }
 
 impl ElectionState {
@@ -60,6 +62,7 @@ impl Default for ElectionState {
             holder: Holder::Unknown,
             failback: None,
             incomparable_node: None,
+            slow_lapse_at: None,
         }
     }
 }
