@@ -3,10 +3,12 @@
 mod streams;
 
 use std::collections::BTreeSet;
-use std::net::SocketAddr;
+use std::io::{ErrorKind, Read as _, Write as _};
+use std::net::{SocketAddr, TcpStream};
+use std::thread;
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 
 use super::expect::print_timing;
 use super::{Area, Run, Scenario, TIMEOUT, Tags};
@@ -24,7 +26,7 @@ pub(super) const BALANCERS: &[Scenario] = &[
     Scenario {
         name: "81-balancer",
         description: "--enableLoadBalancer on the API server port: a dead backend fails no request, and a frozen one \
-             costs at most 3 s",
+             costs about 5 s",
         tags: Tags::quick(Area::Balancer),
         run: Run::Cluster(run),
     },
@@ -47,8 +49,11 @@ const ALL_NODES: [u8; 3] = [OWNER, FREEZING_NODE, HEALTHY_NODE];
 
 /// The timeout for the load balancer to find out which backends work.
 const DISCOVERY_TIMEOUT: Duration = TIMEOUT.saturating_mul(2);
-/// The longest time to detect a frozen backend.
-const FROZEN_BOUND: Duration = Duration::from_secs(3);
+/// The longest time for which a frozen backend gets new connections.
+const ROTATION_BOUND: Duration = Duration::from_secs(3);
+/// The longest time to detect a frozen backend and sweep its connections, if another backend answers and if none does.
+const FROZEN_BOUND: Duration = Duration::from_millis(5250);
+const ALL_FROZEN_BOUND: Duration = Duration::from_millis(8250);
 /// The port of a load balancer with statically listed backends.
 const STATIC_PORT: u16 = 8443;
 /// How many connections are made to find out which backends respond.
@@ -83,7 +88,8 @@ fn run(cluster: &mut Cluster) -> Result<()> {
         "responses came from {survivors:?} after one backend was killed"
     );
 
-    expect_frozen_backend_skipped(cluster)
+    expect_frozen_backend_skipped(cluster)?;
+    expect_connections_outlast_shared_stall(cluster)
 }
 
 /// Starts vipcast with one load balancer for the discovered API servers, and one that lists them statically.
@@ -103,16 +109,20 @@ fn start_balancer(cluster: &mut Cluster, bird: &Router) -> Result<()> {
 fn expect_frozen_backend_skipped(cluster: &mut Cluster) -> Result<()> {
     cluster.server(FREEZING_NODE)?.process()?.freeze()?;
     let started = clock::now();
-    let mut longest = Duration::ZERO;
-    while clock::since(started) < FROZEN_BOUND {
-        let request_start = clock::now();
-        // A request that was sent to the frozen backend may fail. Only its duration counts.
-        let _ = cluster.https(VIP.into());
-        longest = longest.max(clock::since(request_start));
-    }
+    let streams = send_to_both_backends(cluster, SocketAddr::new(VIP.into(), apiserver::PORT))?;
+    let (survivors, outcomes, longest) = thread::scope(|scope| {
+        let reader = scope.spawn(|| (streams.each_ref().map(read_response), clock::since(started)));
+        thread::sleep(ROTATION_BOUND.saturating_sub(clock::since(started)));
+        let survivors = responders(cluster)?;
+        let (outcomes, longest) = reader.join().ok().context("the client panicked")?;
+        anyhow::Ok((survivors, outcomes, longest))
+    })?;
     print_timing("client delay with a frozen API server", longest);
+    ensure!(
+        outcomes.contains(&Ok(())) && outcomes.contains(&Err(ErrorKind::ConnectionReset)),
+        "clients got {outcomes:?}"
+    );
     timing!(longest < FROZEN_BOUND, "a client waited for {longest:?}");
-    let survivors = responders(cluster)?;
     ensure!(
         survivors == BTreeSet::from([HEALTHY_NODE]),
         "responses came from {survivors:?} while one backend is frozen"
@@ -123,6 +133,41 @@ fn expect_frozen_backend_skipped(cluster: &mut Cluster) -> Result<()> {
         ensure!(responders(cluster)?.contains(&FREEZING_NODE), "not yet");
         Ok(())
     })
+}
+
+/// Freezes both remaining API servers. The lease lapses, so the clients use the node's own address.
+fn expect_connections_outlast_shared_stall(cluster: &mut Cluster) -> Result<()> {
+    for number in [FREEZING_NODE, HEALTHY_NODE] {
+        cluster.server(number)?.process()?.freeze()?;
+    }
+    let streams = send_to_both_backends(cluster, SocketAddr::new(node_address(OWNER), STATIC_PORT))?;
+    wait::holds("the connections to stay open", ALL_FROZEN_BOUND, || {
+        for stream in &streams {
+            ensure!(stream.take_error()?.is_none(), "a connection was reset");
+        }
+        Ok(())
+    })?;
+    for number in [FREEZING_NODE, HEALTHY_NODE] {
+        cluster.server(number)?.process()?.thaw()?;
+    }
+    let outcomes = streams.each_ref().map(read_response);
+    ensure!(outcomes == [Ok(()); 2], "clients got {outcomes:?}");
+    Ok(())
+}
+
+/// Sends a request without TLS on each of two connections. A running API server answers it with an error.
+fn send_to_both_backends(cluster: &Cluster, address: SocketAddr) -> Result<[TcpStream; 2]> {
+    let send = || {
+        let mut stream = cluster.site.lab.client.in_namespace(|| Ok(TcpStream::connect_timeout(&address, TIMEOUT)?))?;
+        stream.set_read_timeout(Some(TIMEOUT))?;
+        stream.write_all(b"GET / HTTP/1.0\r\n\r\n")?;
+        anyhow::Ok(stream)
+    };
+    Ok([send()?, send()?])
+}
+
+fn read_response(mut stream: &TcpStream) -> Result<(), ErrorKind> {
+    stream.read_exact(&mut [0]).map_err(|error| error.kind())
 }
 
 /// Waits until exactly the `expected` nodes respond at the VIP.

@@ -74,6 +74,12 @@ pub(super) const BASICS: &[Scenario] = &[
         run: Run::Cluster(isolation::cut_off),
     },
     Scenario {
+        name: "04-cut-off-default-check",
+        description: "the same partition with the default health check",
+        tags: Tags::full(Area::Fencing),
+        run: Run::Cluster(isolation::cut_off_with_default_check),
+    },
+    Scenario {
         name: "04-management-cut",
         description: "API partition: the route is withdrawn at the renew deadline and sessions stay up",
         tags: Tags::gate(Area::Election),

@@ -10,6 +10,7 @@ mod hardened;
 mod local_api;
 mod moves;
 mod proxy;
+mod shared_lack;
 mod start;
 
 use anyhow::Result;
@@ -127,6 +128,18 @@ pub(super) const HEALTH: &[Scenario] = &[
         description: "health checks flap on all nodes: after three moves, the dwell time limits further ones",
         tags: Tags::full(Area::Health),
         run: Run::Cluster(moves::all_flap),
+    },
+    Scenario {
+        name: "40-all-lack-family",
+        description: "a dual-stack VIP moves only if another node has the missing family; early takeover still works",
+        tags: Tags::full(Area::Health),
+        run: Run::Cluster(shared_lack::family),
+    },
+    Scenario {
+        name: "40-all-lack-sessions",
+        description: "ARP and BGP without the router: early takeover, and a leader without an API server hands over",
+        tags: Tags::full(Area::Health),
+        run: Run::Cluster(shared_lack::sessions),
     },
 ];
 

@@ -60,9 +60,16 @@ fn heal_and_expect_follower(cluster: &Cluster, pair: &Pair, takeover: &Takeover)
 /// Partitions the leader from both networks. It cannot withdraw, so the stale route remains until the hold timer
 /// expires.
 pub(super) fn cut_off(cluster: &mut Cluster) -> Result<()> {
-    // By default the health check fails at about the grant deadline, and either may come first.
-    let stay_healthy = |spec: VipcastSpec| spec.lease_timer_only().flag("controlPlaneHealthCheckFailureThreshold", 8);
-    let pair = Pair::start_with(cluster, &RouterKind::ALL, LONG_HOLD, stay_healthy)?;
+    cut_off_with(cluster, |spec| spec.lease_timer_only().flag("controlPlaneHealthCheckFailureThreshold", 8))
+}
+
+/// The default health check outlasts the grant too.
+pub(super) fn cut_off_with_default_check(cluster: &mut Cluster) -> Result<()> {
+    cut_off_with(cluster, VipcastSpec::lease_timer_only)
+}
+
+fn cut_off_with(cluster: &mut Cluster, configure: fn(VipcastSpec) -> VipcastSpec) -> Result<()> {
+    let pair = Pair::start_with(cluster, &RouterKind::ALL, LONG_HOLD, configure)?;
     let node = cluster.site.node(LEADER)?.clone();
 
     let mark = pair.n1.log().mark();

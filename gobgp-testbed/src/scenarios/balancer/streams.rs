@@ -10,7 +10,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
-use super::{FROZEN_BOUND, OWNER, install_firewall};
+use super::{ALL_FROZEN_BOUND, OWNER, install_firewall};
 use crate::events::event;
 use crate::host::Host;
 use crate::json::Lookup as _;
@@ -43,8 +43,8 @@ const REJECT_BOUND: Duration = Duration::from_millis(1500);
 const CLOSE_BOUND: Duration = Duration::from_millis(150);
 /// The CPU time for rejecting clients during [`REJECT_BOUND`]. A busy loop would use far more.
 const MAX_REJECT_CPU: Duration = Duration::from_millis(375);
-/// Longer than [`REJECT_BOUND`] and [`FROZEN_BOUND`].
-const READ_TIMEOUT: Duration = Duration::from_secs(5);
+/// Longer than [`REJECT_BOUND`] and [`ALL_FROZEN_BOUND`].
+const READ_TIMEOUT: Duration = Duration::from_secs(10);
 /// The number of connections to the VIP in each phase.
 const CONNECTIONS: u8 = 20;
 /// The number of four-byte values in the bulk transfer.
@@ -80,7 +80,7 @@ pub(super) fn run(site: &mut Site) -> Result<()> {
 
     // Without a working backend, a client is reset promptly.
     expect_rejected(&owner, node_endpoint(UNUSED_PORT), REJECT_BOUND).context("none of eight servers answers")?;
-    expect_rejected(&owner, node_endpoint(HTTP_PORT), FROZEN_BOUND).context("the web server is frozen")?;
+    expect_rejected(&owner, node_endpoint(HTTP_PORT), ALL_FROZEN_BOUND).context("the web server is frozen")?;
     web.set(Response::Healthy)?;
     wait::until("the web server to answer", TIMEOUT, || {
         let response = String::from_utf8(exchange(&client, node_endpoint(HTTP_PORT), REQUEST, AfterSend::HalfClose)?)?;

@@ -8,7 +8,7 @@ use anyhow::{Context, Result, ensure};
 use super::candidate_lease::{Health, expect_health};
 use super::with_mock_check;
 use crate::cluster::Cluster;
-use crate::events::event;
+use crate::events::{event, field};
 use crate::lab::{Net, node_address, node_numbers};
 use crate::outcome::timing;
 use crate::parts::healthz::{Healthz, Response};
@@ -150,7 +150,18 @@ pub(super) fn local_api_failure(cluster: &mut Cluster) -> Result<()> {
     // There is no failback when n1 becomes healthy again.
     cluster.server(FIRST_LEADER)?.restart()?;
     cluster.server(FIRST_LEADER)?.wait_ready(TIMEOUT * 4)?;
-    fixture.expect_leader_stays(cluster, leader)
+    fixture.expect_leader_stays(cluster, leader)?;
+
+    // A frozen server is silent while the others answer.
+    let vipcast = fixture.vipcast(leader)?;
+    let mark = vipcast.log().mark();
+    let frozen_at = clock::now();
+    cluster.server(leader)?.process()?.freeze()?;
+    let line = vipcast.wait_log_since(mark, &event("unhealthy").field_has("reason", "timed out"), TIMEOUT)?;
+    timing!(field(&line, "reason").is_some_and(|reason| reason == "timed out after 3.8s"), "the log line is {line}");
+    wait::until("the VIP to leave the node", TIMEOUT, || cluster.site.node(leader)?.expect_unbound(LO, VIP_ADDRESS))?;
+    println!("    figure: API server frozen to the end of the handover: {:.2?}", clock::since(frozen_at));
+    fixture.expect_no_outage(frozen_at)
 }
 
 /// The leader's uplink loses carrier, while its link to the API stays up.
