@@ -7,6 +7,7 @@
 //! A call visits only the VIPs that it concerns. Only a change of the link concerns all.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::ops::RangeBounds;
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +17,7 @@ use super::conflict::Conflict;
 use crate::base::observed::{BackendStatus, Recipient};
 use crate::base::time::Instant;
 use crate::base::vip::{Announcement, Deadline, Deadlines, Interface, Tenure, Vip};
-use crate::host::net::lan::ObservedClaim;
+use crate::host::net::lan::{LanPacket, ObservedClaim};
 
 /// How long an address stays bound after the successor announces it, for packets in flight. It is shorter than the
 /// successor's first repeat, which corrects any replies sent meanwhile.
@@ -325,25 +326,47 @@ impl Announcements {
         }
         loop {
             let turn = self.queue.due(now)?;
-            if self.is_owned(&turn.vip, now) {
+            if self.confirm_ownership(now, turn.vip) {
                 return Some(turn);
             }
-            // Nothing is announced after expiry.
-            self.dequeue(turn.vip);
-            self.expired.insert(turn.vip);
         }
+    }
+
+    /// Whether a packet about the VIP may be sent at `now`. If not, its turns wait for a renewal.
+    pub(super) fn confirm_ownership(&mut self, now: Instant, vip: Vip) -> bool {
+        let is_owned = self.is_owned(&vip, now);
+        if !is_owned {
+            self.dequeue(vip);
+            self.expired.insert(vip);
+        }
+        is_owned
+    }
+
+    /// The packets of a turn, in order.
+    pub(super) fn packets(&self, turn: Turn) -> Vec<LanPacket> {
+        let address = turn.vip.address();
+        let mut packets = vec![LanPacket::Announcement(address)];
+        if let IpAddr::V4(v4) = address
+            && !self.is_brief(turn)
+        {
+            packets.push(LanPacket::GratuitousReply(v4));
+        }
+        if self.includes_probe(turn) {
+            packets.push(LanPacket::Probe(address));
+        }
+        packets
     }
 
     /// Whether a turn also probes for passive duplicates. The first do not, because the previous leader may still
     /// answer.
-    pub(super) fn includes_probe(&self, turn: Turn) -> bool {
+    fn includes_probe(&self, turn: Turn) -> bool {
         turn.reason == Reason::Periodic
             && self.announced.get(&turn.vip).is_some_and(|announced| !announced.is_contested)
     }
 
     /// Whether a turn omits the reply form of gratuitous ARP. That halves the time until the last of many addresses is
     /// announced. The few devices that accept only replies get the repeats.
-    pub(super) fn is_brief(&self, turn: Turn) -> bool {
+    fn is_brief(&self, turn: Turn) -> bool {
         turn.reason == Reason::First && turn.is_service && self.queue.unannounced_services() > MAX_BACKLOG
     }
 

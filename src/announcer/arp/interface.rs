@@ -21,7 +21,7 @@ use crate::base::observed::BackendStatus;
 use crate::base::time::Instant;
 use crate::base::vip::{Announcement, Deadlines, Vip};
 use crate::host::net::Lan;
-use crate::host::net::lan::{ObservedClaim, describe_host};
+use crate::host::net::lan::{LanPacket, ObservedClaim, describe_host};
 
 /// How often the progress of a long burst is reported. Each report wakes every reader of the announcer's state.
 const REPORT_INTERVAL: Duration = Duration::from_millis(250);
@@ -130,6 +130,7 @@ impl LinkAnnouncer {
     /// Sends the announcements that are due, as far as the packet budget allows. Returns whether the reported state
     /// changed.
     fn send_due(&mut self) -> bool {
+        // This time only selects and paces the turns, so that the loop ends on a slow node too.
         let start = now();
         let was_failing = self.announcements.is_failing();
         let Ok(lan) = &mut self.lan else { return false };
@@ -164,43 +165,48 @@ impl LinkAnnouncer {
 
     /// Sends one announcement. Returns whether the reported state changed in a way that cannot wait for
     /// [`Self::report_burst`].
-    fn send(&mut self, turn: Turn, now: Instant) -> bool {
-        let vip = turn.vip;
-        let address = vip.address();
+    fn send(&mut self, turn: Turn, start: Instant) -> bool {
         let Ok(lan) = &self.lan else { return false };
-        let includes_probe = self.announcements.includes_probe(turn);
-        let is_brief = self.announcements.is_brief(turn);
-        let packets = if is_brief { 1 } else { Lan::announcement_packets(address) + u32::from(includes_probe) };
-        self.settings.pacer.charge(lan.index(), packets, now);
+        let packets = self.announcements.packets(turn);
+        let count = u32::try_from(packets.len()).unwrap_or(u32::MAX);
+        self.settings.pacer.charge(lan.index(), count, start);
 
-        let result = if is_brief { lan.announce_briefly(address) } else { lan.announce(address) };
-        if let Err(error) = result {
-            let reason = error.to_string();
-            let is_new_error = self.logged_errors.insert(reason.clone());
-            if is_new_error {
-                tracing::warn!(
-                    interface = self.interface,
-                    %vip,
-                    reason,
-                    event = "garp_failed",
-                    "failed to send gratuitous ARP or Neighbor Advertisement; retrying"
-                );
+        for packet in packets {
+            // The process can be paused between any two packets.
+            if !self.announcements.confirm_ownership(now(), turn.vip) {
+                return false;
             }
-            return self.announcements.failed(now, turn, packets, reason);
-        }
-        if includes_probe {
             // The announcement counts even if its probe fails. The next periodic turn probes again.
-            let _ = lan.probe(address);
+            if let Err(error) = lan.send(packet)
+                && !matches!(packet, LanPacket::Probe(_))
+            {
+                let reason = error.to_string();
+                self.log_send_error(turn.vip, &reason);
+                return self.announcements.failed(start, turn, count, reason);
+            }
         }
 
-        let effects = self.announcements.sent(now, turn, packets);
+        let effects = self.announcements.sent(start, turn, count);
         if effects.is_first {
-            let burst = self.burst.get_or_insert(Burst { count: 0, reported_at: now });
+            let burst = self.burst.get_or_insert(Burst { count: 0, reported_at: start });
             burst.count += 1;
         }
         // Services are reported in batches, but a control-plane VIP at once.
         let is_new_control_plane_vip = effects.is_first && !turn.is_service;
         effects.ends_problem || is_new_control_plane_vip
+    }
+
+    fn log_send_error(&mut self, vip: Vip, reason: &str) {
+        let is_new_error = self.logged_errors.insert(reason.to_owned());
+        if is_new_error {
+            tracing::warn!(
+                interface = self.interface,
+                %vip,
+                reason,
+                event = "garp_failed",
+                "failed to send gratuitous ARP or Neighbor Advertisement; retrying"
+            );
+        }
     }
 
     /// Logs a burst of first announcements when it ends. Returns whether its progress should be reported now.

@@ -29,12 +29,14 @@ pub(crate) struct RouteInstaller {
     host: Addresses,
     /// Whether every route with our protocol number counts as ours (`--cleanRoutingTable`).
     removes_orphans: bool,
-    /// Used to postpone cleaning until all claims are known.
+    /// Has the deadlines, and postpones cleaning until all claims are known.
     facts: publish::Receiver<Facts>,
     /// The routes that this process may have added, and therefore removes.
     managed: ManagedRoutes,
     /// VIPs that have a route with our protocol, but are not desired and were left in place.
     strays: BTreeSet<Vip>,
+    /// Desired VIPs that got no route, because their grant had ended.
+    expired: BTreeSet<Vip>,
     /// The VIPs that should have a route.
     desired: publish::Receiver<Set<Vip>>,
     /// Reports the result of each reconciliation to the backend.
@@ -59,6 +61,7 @@ impl RouteInstaller {
             facts,
             managed: ManagedRoutes::new(vips),
             strays: BTreeSet::new(),
+            expired: BTreeSet::new(),
             desired,
             routes,
             log_throttle: LogThrottle::default(),
@@ -103,6 +106,8 @@ impl RouteInstaller {
 
             tokio::select! {
                 changed = self.desired.changed() => if changed.is_err() { return Ok(()) },
+                // A renewal may arrive before the announcer has noticed the expiry.
+                Ok(()) = self.facts.changed(), if !self.expired.is_empty() => {}
                 // Another program has removed a route.
                 () = monitor.changed() => verify_at = now(),
                 () = timer.until(Some(verify_at)) => {}
@@ -151,7 +156,8 @@ impl RouteInstaller {
         }
 
         // Strays are always included, because they may have become orphans since.
-        let vips: BTreeSet<Vip> = desired.changed_keys(&last_report.desired).chain(&self.strays).copied().collect();
+        let mut vips: BTreeSet<Vip> = desired.changed_keys(&last_report.desired).chain(&self.strays).copied().collect();
+        vips.extend(&self.expired);
         let mut present = vips.clone();
         present.retain(|vip| last_report.installed.contains_key(vip) || self.strays.contains(vip));
         Ok(Survey { vips, present })
@@ -175,7 +181,8 @@ impl RouteInstaller {
         let mut added = addresses(installed.difference(&present));
 
         self.table.remove(&self.host, &removed).await?;
-        let outcome = self.table.add(&self.host, &added).await;
+        let outcome = self.add_routes(&added).await;
+        installed.retain(|vip| !self.expired.contains(vip));
         // After an error, only the kernel knows which routes were added.
         if outcome.is_err() {
             let in_kernel = self.list_routes().await?;
@@ -187,6 +194,20 @@ impl RouteInstaller {
         self.log_routes(&added, "route added");
         self.publish_installed(vips, &installed);
         outcome
+    }
+
+    /// Checks the deadline before each route, because the process may be paused in the middle of a batch.
+    async fn add_routes(&mut self, addresses: &[IpAddr]) -> Result<(), net::Error> {
+        self.expired.clear();
+        let is_owned = |address| {
+            let vip = Vip::new(address);
+            let is_lost = is_lost(&self.facts.get(), vip, now());
+            if is_lost {
+                self.expired.insert(vip);
+            }
+            !is_lost
+        };
+        self.table.add_each(&self.host, addresses, is_owned).await
     }
 
     fn log_routes(&self, addresses: &[IpAddr], message: &str) {
@@ -245,6 +266,12 @@ struct Survey {
     present: BTreeSet<Vip>,
 }
 
+/// Whether the VIP is claimed, but no grant allows this node to serve it at `now`.
+fn is_lost(facts: &Facts, vip: Vip, now: Instant) -> bool {
+    let is_claimed = facts.claims_of(vip).next().is_some();
+    is_claimed && facts.desired(vip, now).is_none()
+}
+
 fn addresses<'a>(vips: impl Iterator<Item = &'a Vip>) -> Vec<IpAddr> {
     vips.map(|vip| vip.address()).collect()
 }
@@ -290,6 +317,8 @@ impl ManagedRoutes {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::base::time::Until;
+    use crate::base::vip::{Claim, Grant, Nodes, Preference, Tenure};
 
     fn vip(last: u8) -> Vip {
         Vip::new([192, 0, 2, last].into())
@@ -316,5 +345,16 @@ mod tests {
         managed.extend(&[later]);
         managed.forget_finished(&Set::new(), &BTreeSet::new());
         assert_eq!([unanswered, later].map(|vip| managed.contains(&vip)), [true, false]);
+    }
+
+    #[test]
+    fn a_vip_is_lost_at_its_deadline_although_the_facts_have_not_changed() {
+        let at = |seconds| Instant::from_boot(Duration::from_secs(seconds));
+        let until = Until::At(at(5));
+        let grant =
+            Grant::Advertise { until, term: Some(1), tenure: Tenure::Settled, preference: Preference::default() };
+        let control_plane = vec![Claim::new(vip(1), Nodes::All)].into();
+        let facts = Facts { control_plane, grants: [(Nodes::All, grant)].into(), ..Facts::default() };
+        assert_eq!([4, 5, 14].map(|seconds| is_lost(&facts, vip(1), at(seconds))), [false, true, true]);
     }
 }

@@ -28,6 +28,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use futures::{StreamExt, stream};
 use rtnetlink::Handle;
+use tokio::sync::Semaphore;
 
 use self::placement::Placement;
 use self::shared::SharedLifetime;
@@ -81,6 +82,8 @@ impl Default for Form {
 #[derive(Debug)]
 pub struct Addresses {
     handle: Handle,
+    /// Admits one request with a lifetime to `handle` at a time.
+    lifetime_slot: Semaphore,
     /// The default interface. Its index is looked up for each operation, because the interface may be recreated.
     name: String,
     /// All interfaces on which this process has bound something. Before Linux 5.18 addresses have no mark, so a VIP is
@@ -150,6 +153,7 @@ impl Addresses {
         let used_interfaces = Arc::new(Mutex::new(BTreeSet::from([name.clone()])));
         Ok(Self {
             handle,
+            lifetime_slot: Semaphore::new(1),
             name,
             used_interfaces,
             bound: Arc::default(),
@@ -184,6 +188,7 @@ impl Addresses {
     pub fn reopened(&self) -> Result<Self, Error> {
         Ok(Self {
             handle: open_handle()?,
+            lifetime_slot: Semaphore::new(1),
             name: self.name.clone(),
             used_interfaces: self.used_interfaces.clone(),
             bound: self.bound.clone(),

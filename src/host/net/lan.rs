@@ -45,6 +45,16 @@ pub struct ObservedClaim {
     pub claim: ClaimKind,
 }
 
+/// One packet that a node sends about an address.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum LanPacket {
+    /// A gratuitous ARP request, which RFC 5227 §3 prescribes, or an unsolicited Neighbor Advertisement.
+    Announcement(IpAddr),
+    /// A gratuitous ARP reply, for devices that accept only this form.
+    GratuitousReply(Ipv4Addr),
+    Probe(IpAddr),
+}
+
 /// ARP and NDP sockets on one link. They must be reopened if the link is recreated.
 #[derive(Debug)]
 pub struct Lan {
@@ -82,11 +92,6 @@ impl Lan {
         self.index
     }
 
-    /// The number of packets that [`Self::announce`] sends.
-    pub(crate) const fn announcement_packets(address: IpAddr) -> u32 {
-        if address.is_ipv4() { 2 } else { 1 }
-    }
-
     /// Whether the sockets belong to the link with this index and MAC address.
     #[must_use]
     pub(crate) fn is_on_link(&self, index: u32, mac: Mac) -> bool {
@@ -121,18 +126,24 @@ impl Lan {
     /// # Errors
     /// If a packet cannot be sent.
     pub fn announce(&self, address: IpAddr) -> io::Result<()> {
-        self.announce_briefly(address)?;
+        self.send(LanPacket::Announcement(address))?;
         match address {
-            IpAddr::V4(v4) => self.send_arp(Packet::announcement(Operation::Reply, self.mac, v4)),
+            IpAddr::V4(v4) => self.send(LanPacket::GratuitousReply(v4)),
             IpAddr::V6(_) => Ok(()),
         }
     }
 
-    /// Like [`Self::announce`], but with one packet. For ARP that is the request, which RFC 5227 §3 prescribes.
-    pub(crate) fn announce_briefly(&self, address: IpAddr) -> io::Result<()> {
-        match address {
-            IpAddr::V4(v4) => self.send_arp(Packet::announcement(Operation::Request, self.mac, v4)),
-            IpAddr::V6(v6) => self.send_ndp(&ndp::neighbor_advertisement(v6, self.mac), ndp::ALL_NODES),
+    /// Sends one packet with one system call.
+    pub(crate) fn send(&self, packet: LanPacket) -> io::Result<()> {
+        match packet {
+            LanPacket::Announcement(IpAddr::V4(v4)) => {
+                self.send_arp(Packet::announcement(Operation::Request, self.mac, v4))
+            }
+            LanPacket::Announcement(IpAddr::V6(v6)) => {
+                self.send_ndp(&ndp::neighbor_advertisement(v6, self.mac), ndp::ALL_NODES)
+            }
+            LanPacket::GratuitousReply(v4) => self.send_arp(Packet::announcement(Operation::Reply, self.mac, v4)),
+            LanPacket::Probe(address) => self.probe(address),
         }
     }
 

@@ -60,10 +60,23 @@ impl Table {
     /// # Errors
     /// The first error from the kernel, or when the interface does not exist.
     pub async fn add(&self, host: &Addresses, addresses: &[IpAddr]) -> Result<(), Error> {
+        self.add_each(host, addresses, |_| true).await
+    }
+
+    /// Like [`Self::add`], but calls `is_owned` just before each request, and skips the address if that is false.
+    pub(crate) async fn add_each(
+        &self,
+        host: &Addresses,
+        addresses: &[IpAddr],
+        mut is_owned: impl FnMut(IpAddr) -> bool,
+    ) -> Result<(), Error> {
         let host = host.reopened()?;
         let index = host.index().await?;
         let mut outcome = Ok(());
         for address in addresses {
+            if !is_owned(*address) {
+                continue;
+            }
             let route = self.route_message(*address, Some(index));
             // The request fails if the route exists, so that another program's route is never replaced.
             let result = host.handle().route().add(route).execute().await;

@@ -180,3 +180,30 @@ fn a_secondary_interface_neither_confirms_nor_ends_the_ownership() {
     arp.handle_timeout(at(1) + MAX_FLAP);
     assert_eq!(*arp.status(), BackendStatus::default());
 }
+
+#[test]
+fn a_pause_before_any_packet_ends_the_burst_until_a_renewal() {
+    let ipv6 = Vip::new("2001:db8::1".parse().unwrap());
+    // Two packets for each IPv4 address, and one for the IPv6 address.
+    let packet_owners = [vip(0), vip(0), vip(1), vip(1), ipv6];
+    for sent_before_pause in 0..packet_owners.len() {
+        let mut arp = announcing(&[Tenure::Settled, Tenure::Holdover]);
+        arp.insert(at(0), ipv6, &with_tenure(Tenure::Settled), true);
+
+        let mut sent = Vec::new();
+        'turns: while let Some(turn) = arp.due(at(0)) {
+            for _ in arp.packets(turn) {
+                let now = if sent.len() < sent_before_pause { at(0) } else { at(10_000) };
+                if !arp.confirm_ownership(now, turn.vip) {
+                    continue 'turns;
+                }
+                sent.push(turn.vip);
+            }
+            arp.sent(at(0), turn, 2);
+        }
+        assert_eq!(sent, packet_owners[..sent_before_pause]);
+
+        renew(&mut arp, 20_000);
+        assert_eq!(send(&mut arp, 10_000)[0], packet_owners[sent_before_pause]);
+    }
+}

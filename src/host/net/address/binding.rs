@@ -137,6 +137,8 @@ impl Addresses {
         let address = binding.address;
         let Placement { index, length, scope } = placement;
         let until = if self.form.expires { binding.until } else { Until::Forever };
+        // The netlink thread sends what is queued without reading the clock, even after a pause of the process.
+        let _slot = if until == Until::Forever { None } else { self.lifetime_slot.acquire().await.ok() };
 
         loop {
             let sent_at = clock::now();
