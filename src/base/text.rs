@@ -1,7 +1,26 @@
-//! Escaping of foreign text. Routers, API servers and other nodes supply names and error messages; none of them may
-//! move a terminal's cursor, start a line or change the writing direction.
+//! Escapes and bounds foreign text. Routers, API servers, tenants and other nodes supply names and error messages; none
+//! of them may move a terminal's cursor, start a line, change the writing direction or fill the output.
 
+use std::borrow::Cow;
 use std::fmt::Write as _;
+
+/// The most bytes of one cell in a terminal's table. The longest name of a Node fits.
+pub(crate) const MAX_CELL: usize = 256;
+/// The most bytes of one message in a terminal or on the page.
+pub(crate) const MAX_MESSAGE: usize = 2048;
+
+/// Shortens the text to at most `limit` bytes by omitting its middle. A message ends with its remedy, and a list with a
+/// count.
+pub(crate) fn elide(text: &str, limit: usize) -> Cow<'_, str> {
+    const GAP: &str = "...";
+    if text.len() <= limit {
+        return text.into();
+    }
+    let half = limit.saturating_sub(GAP.len()) / 2;
+    let (head, _) = text.split_at(text.floor_char_boundary(half));
+    let (_, tail) = text.split_at(text.ceil_char_boundary(text.len() - half));
+    [head, GAP, tail].concat().into()
+}
 
 fn needs_escape(c: char) -> bool {
     let is_line_separator = matches!(c, '\u{2028}' | '\u{2029}');
@@ -51,5 +70,13 @@ mod tests {
         let json = escape_json(&serde_json::to_string_pretty(&[FOREIGN]).unwrap());
         assert_eq!(json, "[\n  \"nö\\u001b[2J\\n\\u009b\\u202e\"\n]");
         assert_eq!(serde_json::from_str::<[String; 1]>(&json).unwrap(), [FOREIGN]);
+    }
+
+    #[test]
+    fn only_a_text_above_the_limit_loses_its_middle() {
+        assert_eq!(
+            ["123456789", "1234567890", "äöüäöü"].map(|text| elide(text, 9)),
+            ["123456789", "123...890", "ä...ü"]
+        );
     }
 }

@@ -14,6 +14,7 @@ use super::needs::ServiceRef;
 use crate::base::findings::{Finding, Findings, Kind, Severity};
 use crate::base::publish;
 use crate::base::vip::ObjectName;
+use crate::controller::event_queue::enqueue;
 use crate::host::net::StepError;
 use crate::integrations::kube::events::{Notice, Subject};
 use crate::ownership::placement::plan::Node;
@@ -172,7 +173,7 @@ impl Reporter {
                 let subject = Subject::service(namespace, name, uid);
                 let text = format!("node {}: {text}", self.node);
                 // The Event is dropped if the queue is full.
-                let _ = self.notices.try_send(Notice::warning(subject, "NodeProblem", text));
+                enqueue(&self.notices, Notice::warning(subject, "NodeProblem", text));
             }
         }
 

@@ -18,6 +18,8 @@ mod diagnosis;
 pub(crate) mod effects;
 mod egress;
 #[cfg(feature = "daemon")]
+pub(crate) mod event_queue;
+#[cfg(feature = "daemon")]
 mod events;
 pub(crate) mod evidence;
 #[cfg_attr(not(feature = "daemon"), expect(dead_code, reason = "only the daemon runs most checks"))]

@@ -260,7 +260,10 @@ pub(super) fn set_marks(service: &mut Value, marks: &BTreeSet<Mark>) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use rand::{RngExt as _, SeedableRng as _};
+
     use super::*;
+    use crate::controller::request::MAX_ADDRESSES;
 
     #[test]
     fn the_status_has_the_addresses_and_the_assigned_condition() {
@@ -278,5 +281,26 @@ mod tests {
         set_ingress(&mut service, &[]);
         let empty = json!({"loadBalancer": {"ingress": []}, "conditions": [{"type": "other"}]});
         assert_eq!(service.get("status"), Some(&empty));
+    }
+
+    #[test]
+    fn the_conditions_of_the_largest_service_are_bounded_and_do_not_accumulate() {
+        let mut random = rand::rngs::StdRng::seed_from_u64(1);
+        let mut service = json!({"status": {}});
+        for _ in 0..20 {
+            let addresses: [IpAddr; MAX_ADDRESSES] = std::array::from_fn(|_| random.random::<[u8; 16]>().into());
+            let marks =
+                [Mark::Unannounced, Mark::Joined, Mark::OnNode].into_iter().flat_map(|mark| addresses.map(mark));
+            set_ingress(&mut service, &addresses);
+            set_marks(&mut service, &marks.collect());
+
+            let conditions = array_at(&service, CONDITIONS);
+            assert_eq!(conditions.len(), 3 * MAX_ADDRESSES + 1);
+            for condition in conditions {
+                // The type is a label key, whose name has at most 63 characters.
+                let name = condition["type"].as_str().unwrap().rsplit('/').next().unwrap();
+                assert!(name.len() <= 63 && condition.to_string().len() <= 512, "{condition}");
+            }
+        }
     }
 }

@@ -10,6 +10,7 @@ use tokio::sync::mpsc;
 use super::DesiredServices;
 use crate::base::publish;
 use crate::base::vip::Facts;
+use crate::controller::event_queue::enqueue;
 use crate::integrations::kube::Endpoints;
 use crate::integrations::kube::events::Notice;
 
@@ -35,6 +36,6 @@ impl ServiceWriter {
             tracing::warn!(event = "service_warning", "{notice}");
         }
         // Drop the Event if the queue is full.
-        let _ = self.notices.try_send(notice);
+        enqueue(&self.notices, notice);
     }
 }

@@ -9,6 +9,7 @@ use super::nodes::NodeError;
 use super::nodes::{Attempt, first_success};
 use super::*;
 use crate::daemon::status::document::NodeStatus;
+use crate::daemon::status::report::tests::largest::{MAX_LINE, SEEDS, largest_status};
 
 const NOW: Duration = Duration::from_secs(1_800_000_000);
 
@@ -337,4 +338,15 @@ fn a_service_is_pending_for_lack_of_a_process_only_if_nothing_else_may_serve_it(
     };
     assert!(anycast(&[]).is_some());
     assert_eq!(anycast(&["a/db"]), None);
+}
+
+#[test]
+fn the_table_of_the_largest_state_has_bounded_lines() {
+    for seed in SEEDS {
+        let response = NodeResponse { status: Ok(largest_status(seed)), ..reachable("n1", json!({})) };
+        let cluster = ClusterData { responses: vec![response], ..ClusterData::default() };
+        let text = render(&Overview::new(&cluster, NOW));
+        assert_eq!(text.lines().find(|line| line.len() > MAX_LINE), None, "seed {seed}");
+        assert!(text.starts_with("10001 of 10001 VIPs up"), "seed {seed}");
+    }
 }

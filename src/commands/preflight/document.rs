@@ -3,7 +3,7 @@
 use serde::Serialize;
 
 use super::{Check, PreflightReport, Verdict};
-use crate::base::text::{escape, escape_json};
+use crate::base::text::{MAX_CELL, elide, escape, escape_json};
 
 /// The version of the JSON document.
 const VERSION: u32 = 1;
@@ -20,12 +20,12 @@ impl PreflightReport {
     /// Renders a table, with each remedy below its finding.
     #[must_use]
     pub fn table(&self) -> String {
-        let widths = self.checks.iter().map(|check| escape(&check.check).chars().count());
+        let widths = self.checks.iter().map(|check| elide(&escape(&check.check), MAX_CELL).chars().count());
         let check_width = widths.fold("CHECK".len(), usize::max);
 
         let mut text = format!("{:<8} {:<check_width$}  FINDING\n", "VERDICT", "CHECK");
         for Check { check, verdict, finding, remedy, .. } in &self.checks {
-            let check = escape(check);
+            let check = elide(&escape(check), MAX_CELL).into_owned();
             let finding = escape(finding);
             text.push_str(&format!("{verdict:<8} {check:<check_width$}  {finding}\n"));
             if let Some(remedy) = remedy.as_deref().map(escape) {

@@ -11,6 +11,7 @@ use super::pool::Pool;
 use super::pools::Pools;
 use crate::base::findings::{Finding, Findings, Kind, Publisher};
 use crate::base::publish::{Closed, Receiver, Sender};
+use crate::controller::event_queue::enqueue;
 use crate::controller::findings::POOL_MISSING;
 use crate::controller::model::Model;
 use crate::integrations::kube::events::{Notice, Subject};
@@ -76,7 +77,7 @@ pub(crate) async fn watch_pool(
                 for message in findings.iter().filter(|finding| !reported.contains(*finding)).map(Finding::message) {
                     tracing::warn!(event = "service_warning", "{message}");
                     // Drop the Event if the queue is full.
-                    let _ = notices.try_send(Notice::warning(subject.clone(), "InvalidConfiguration", message));
+                    enqueue(&notices, Notice::warning(subject.clone(), "InvalidConfiguration", message));
                 }
                 reported = findings.into_iter().collect();
                 pool.send(current);

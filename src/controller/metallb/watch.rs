@@ -23,6 +23,7 @@ use crate::base::findings::{Findings, Publisher};
 use crate::base::peer::{DeclaredPeer, PeerProblems};
 use crate::base::publish;
 use crate::base::tasks::Tasks;
+use crate::controller::event_queue::enqueue;
 use crate::controller::model::Model;
 use crate::integrations::kube::events::{Notice, Subject};
 use crate::integrations::kube::follow::ListError;
@@ -230,7 +231,7 @@ impl ObjectWatch {
         };
         let notice = Notice::warning(subject, reason, problem.to_string());
         // Drop the Event if the queue is full.
-        let _ = self.inputs.notices.try_send(notice.clone());
+        enqueue(&self.inputs.notices, notice.clone());
         notice
     }
 }

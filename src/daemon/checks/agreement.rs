@@ -103,8 +103,8 @@ pub(crate) fn drain_losses(all: &Comparisons, snapshot: &Snapshot, now: Instant)
 
     // The Services are visited only if a setting differs.
     let for_services = incompatible_settings(&all.services);
-    let mut services = snapshot.facts.claims().filter(|claim| claim.owner.is_service());
-    if !for_services.is_empty() && services.any(|claim| snapshot.facts.desired(claim.vip, now).is_some()) {
+    let mut addresses = snapshot.facts.services.keys();
+    if !for_services.is_empty() && addresses.any(|vip| snapshot.facts.desired(*vip, now).is_some()) {
         losses.extend(for_services);
     }
     losses.sort();

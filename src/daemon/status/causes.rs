@@ -1,8 +1,8 @@
 //! Folds findings into their causes, for the text and the web page. JSON and metrics keep all of them. Pure.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use crate::base::findings::{Finding, Kind, Object, Severity, summarize};
+use crate::base::findings::{Code, Finding, Kind, Object, Severity, summarize};
 
 /// The controller reports this for each Service, without knowing why the sessions are down.
 const SERVICE_WITHOUT_SESSION: &str = "service_without_session";
@@ -36,15 +36,20 @@ pub(crate) fn of_node(findings: &[Finding]) -> Vec<Cause<'_>> {
 
 /// The causes among the findings of several nodes. `share_node` tells by their positions whether one node reports both.
 pub(crate) fn of_cluster<'a>(findings: &[&'a Finding], share_node: impl Fn(usize, usize) -> bool) -> Vec<Cause<'a>> {
-    // Services explain nothing, and there can be thousands.
     let all = findings.iter().copied().enumerate();
-    let candidates: Vec<(usize, &Finding)> = all.clone().filter(|(_, it)| it.object.kind != Kind::Service).collect();
-    let direct_cause = |index: usize, effect: &Finding| {
-        let is_cause = |&(other, cause): &(usize, &Finding)| {
-            let is_related = explains(cause, effect) || (other < index && repeats(cause, effect));
-            is_related && other != index && share_node(other, index)
-        };
-        candidates.iter().copied().find(is_cause)
+    // Thousands of addresses and Services can have a finding, so no pairs are compared.
+    let mut candidates = BTreeMap::<Link<'a>, Vec<(usize, &'a Finding)>>::new();
+    for (index, finding) in all.clone() {
+        for link in Link::from_cause(finding) {
+            candidates.entry(link).or_default().push((index, finding));
+        }
+    }
+    let direct_cause = |index: usize, effect: &'a Finding| {
+        let first_causes = Link::from_effect(effect).into_iter().filter_map(|link| {
+            let is_cause = |&(other, _): &(usize, &Finding)| link.allows(other, index) && share_node(other, index);
+            candidates.get(&link)?.iter().copied().find(is_cause)
+        });
+        first_causes.min_by_key(|(other, _)| *other)
     };
 
     let mut causes: Vec<Cause<'a>> = Vec::new();
@@ -58,7 +63,8 @@ pub(crate) fn of_cluster<'a>(findings: &[&'a Finding], share_node: impl Fn(usize
         }
     }
     for (root, effect) in effects {
-        let Some(cause) = causes.iter_mut().find(|cause| cause.index == root) else { continue };
+        let position = causes.binary_search_by_key(&root, |cause| cause.index);
+        let Some(cause) = position.ok().and_then(|position| causes.get_mut(position)) else { continue };
         cause.severity = cause.severity.min(effect.severity);
         if effect.object != cause.finding.object {
             cause.affected.insert(&effect.object);
@@ -68,26 +74,65 @@ pub(crate) fn of_cluster<'a>(findings: &[&'a Finding], share_node: impl Fn(usize
     causes
 }
 
-fn explains(cause: &Finding, effect: &Finding) -> bool {
-    let is_session_error = cause.object.kind == Kind::Peer && cause.severity == Severity::Error;
-    // A Service quotes the failure of its address.
-    let is_quoted =
-        cause.object.kind == Kind::Address && effect.object.kind == Kind::Service && cause.cause == effect.cause;
-    is_quoted
-        || effect.caused_by.as_ref() == Some(&cause.code)
-        || (is_session_error && effect.code.as_str() == SERVICE_WITHOUT_SESSION)
+/// What a cause and its effect have in common.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Link<'a> {
+    /// The effect names the code of its cause.
+    Code(&'a Code),
+    /// A Service quotes the failure of its address.
+    Quote(&'a str),
+    /// A Service lacks a session, and a peer has an error.
+    Session,
+    /// Two peers have the same fault, as they do with a wrong local AS.
+    PeerFault { code: &'a Code, cause: &'a str, remedy: &'a str },
 }
 
-/// Whether two peers have the same fault, as they do with a wrong local AS.
-fn repeats(first: &Finding, second: &Finding) -> bool {
-    let are_peers = first.object.kind == Kind::Peer && second.object.kind == Kind::Peer;
-    are_peers && first.code == second.code && first.cause == second.cause && first.remedy == second.remedy
+impl<'a> Link<'a> {
+    fn from_cause(finding: &'a Finding) -> Vec<Self> {
+        let kind = finding.object.kind;
+        // Services explain nothing.
+        if kind == Kind::Service {
+            return Vec::new();
+        }
+        let mut links = vec![Self::Code(&finding.code)];
+        links.extend(Self::peer_fault(finding));
+        if kind == Kind::Address {
+            links.push(Self::Quote(&finding.cause));
+        }
+        if kind == Kind::Peer && finding.severity == Severity::Error {
+            links.push(Self::Session);
+        }
+        links
+    }
+
+    fn from_effect(finding: &'a Finding) -> Vec<Self> {
+        let mut links = Vec::from_iter(finding.caused_by.as_ref().map(Self::Code));
+        links.extend(Self::peer_fault(finding));
+        if finding.object.kind == Kind::Service {
+            links.push(Self::Quote(&finding.cause));
+        }
+        if finding.code.as_str() == SERVICE_WITHOUT_SESSION {
+            links.push(Self::Session);
+        }
+        links
+    }
+
+    fn peer_fault(Finding { object, code, cause, remedy, .. }: &'a Finding) -> Option<Self> {
+        if object.kind == Kind::Peer { Some(Self::PeerFault { code, cause, remedy }) } else { None }
+    }
+
+    /// Whether the findings at these positions can be cause and effect. Of equal faults, the first is the cause.
+    const fn allows(self, cause: usize, effect: usize) -> bool {
+        match self {
+            Self::PeerFault { .. } => cause < effect,
+            Self::Code(_) | Self::Quote(_) | Self::Session => cause != effect,
+        }
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::findings::Code;
 
     fn finding(kind: Kind, name: &str, code: &'static str, cause: Option<&'static str>) -> Finding {
         Finding::error(Code::new(code), kind.named(name), "fails", "fix it").caused_by(cause.map(Code::new))

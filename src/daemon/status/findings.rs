@@ -11,6 +11,7 @@ use crate::base::clock::{now, wall};
 use crate::base::findings::{Code, Finding, Findings, Kind, Object, Severity};
 use crate::base::publish;
 use crate::base::time::Instant;
+use crate::controller::event_queue::enqueue;
 use crate::daemon::checks::state::has_own_events;
 use crate::integrations::kube::events::{Notice, Subject};
 
@@ -76,7 +77,7 @@ pub(crate) async fn report(
             let notice = Notice::warning(Subject::node(&node), "NodeProblem", finding.to_string());
             // The API server rejects the duplicates of a finding that comes and goes. A full queue drops the Event.
             let occasion = wall().as_secs() / REPEAT_INTERVAL.as_secs();
-            let _ = events.try_send(Notice { occasion, ..notice });
+            enqueue(events, Notice { occasion, ..notice });
         }
     }
 }

@@ -14,6 +14,7 @@ use super::snapshot::Observation;
 use crate::base::clock::now;
 use crate::base::time::Instant;
 use crate::base::vip::{NodeHealth, ObjectName, Vip};
+use crate::controller::event_queue::enqueue;
 use crate::integrations::kube::events::{Notice, Subject};
 use crate::ownership::election::Leadership;
 use crate::ownership::election::groups::ElectionState;
@@ -54,7 +55,7 @@ impl EventRecorder {
         let occasion = u64::try_from(Timestamp::now().as_millisecond()).unwrap_or_default();
         for notice in notices {
             // Drop the Event if the queue is full. The change is also logged.
-            let _ = self.queue.try_send(Notice { occasion, ..notice });
+            enqueue(&self.queue, Notice { occasion, ..notice });
         }
     }
 

@@ -442,7 +442,10 @@ impl Report<'_> {
     fn reason_codes(&self) -> document::ReasonCodes {
         let Snapshot { facts, announcer, services, .. } = self.snapshot;
         let mut codes = document::ReasonCodes::default();
-        for claim in facts.claims().filter(|claim| facts.desired(claim.vip, self.moment.now).is_none()) {
+        // Evaluating an address visits all its claims, and thousands of Services can share one.
+        let mut undesired: BTreeSet<Vip> = facts.claims().map(|claim| claim.vip).collect();
+        undesired.retain(|vip| facts.desired(*vip, self.moment.now).is_none());
+        for claim in undesired.into_iter().flat_map(|vip| facts.claims_of(vip)) {
             if let Some(owner) = self.other_owner(claim) {
                 codes.owned_by.entry(owner.to_owned()).or_default().insert(claim.vip.address().to_string());
             }
@@ -737,4 +740,4 @@ fn join_reasons(reasons: &[String]) -> Option<String> {
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

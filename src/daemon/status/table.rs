@@ -13,6 +13,8 @@ use super::document::{
 use super::failover::Failover;
 use super::features::{self, CONTINUATION};
 use super::sent_attributes::SentAttributes;
+use crate::base::findings::summarize;
+use crate::base::text::MAX_CELL;
 
 /// The number of events shown. The JSON document has all of them.
 const MAX_EVENTS: usize = 12;
@@ -104,12 +106,13 @@ fn vip_rows(vip: &Vip, peers: &[Peer]) -> Vec<Vec<String>> {
     rows
 }
 
-/// The address, followed by the Services that use it.
-fn vip_label(vip: &Vip) -> String {
-    match &vip.services[..] {
-        [] => vip.address.clone(),
-        services => format!("{} {}", vip.address, services.join(", ")),
+/// The address, followed by the Services that use it. If they do not fit into a cell, most are only counted.
+fn vip_label(Vip { address, services, .. }: &Vip) -> String {
+    if services.is_empty() {
+        return address.clone();
     }
+    let label = format!("{address} {}", services.join(", "));
+    if label.len() <= MAX_CELL { label } else { format!("{address} {}", summarize(services)) }
 }
 
 /// The name of a recipient, followed by its description if it has one.

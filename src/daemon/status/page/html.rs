@@ -3,7 +3,7 @@
 use std::fmt::{self, Display, Formatter};
 
 use crate::base::findings::Severity;
-use crate::base::text::escape;
+use crate::base::text::{MAX_MESSAGE, elide, escape};
 
 /// A table with `N` columns.
 pub(super) struct Table<const N: usize> {
@@ -116,7 +116,11 @@ impl From<Severity> for Tone {
     }
 }
 
-/// Escapes text for HTML. Much of it comes from routers, API servers and other nodes.
+/// Bounds text and escapes it for HTML. Much of it comes from routers, API servers and other nodes.
 pub(super) fn escape_html(text: &str) -> String {
-    escape(text).replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;")
+    elide(&escape(text), MAX_MESSAGE)
+        .replace('&', "&amp;")
+        .replace('<', "&lt;")
+        .replace('>', "&gt;")
+        .replace('"', "&quot;")
 }

@@ -1,7 +1,7 @@
 //! Lays out terminal output: aligned columns, labelled fields and wrapped lines. Pure.
 
 use crate::base::findings::Finding;
-use crate::base::text::escape;
+use crate::base::text::{MAX_CELL, MAX_MESSAGE, elide, escape};
 use crate::daemon::status::causes::Cause;
 
 /// The column at which lines wrap.
@@ -15,7 +15,7 @@ const COLUMN_GAP: &str = "  ";
 /// The units of durations, which stay on the same line as their number.
 const UNITS: [&str; 5] = ["ms", "s", "min", "h", "d"];
 
-/// Builds terminal output from tables and wrapped lines. Cells and values are escaped.
+/// Builds terminal output from tables and wrapped lines. Cells and values are escaped and bounded.
 #[derive(Default)]
 pub(crate) struct Text(pub(crate) String);
 
@@ -24,17 +24,21 @@ impl Text {
         self.0.push('\n');
     }
 
-    /// Adds a table whose columns are as wide as their widest cell.
+    /// Adds a table whose columns are as wide as their widest cell. A cell wider than [`WIDTH`] shifts only its own row.
     pub(crate) fn rows(&mut self, head: &[&str], rows: impl IntoIterator<Item = Vec<String>>) {
         let head: Vec<String> = head.iter().map(|&word| word.to_owned()).collect();
-        let rows = rows.into_iter().map(|row| row.iter().map(|cell| escape(cell)).collect());
+        let rows =
+            rows.into_iter().map(|row| row.iter().map(|cell| elide(&escape(cell), MAX_CELL).into_owned()).collect());
         let table: Vec<Vec<String>> = std::iter::once(head).chain(rows).collect();
 
         let columns = table.iter().map(Vec::len).max().unwrap_or_default();
         let mut widths = vec![0_usize; columns];
         for row in &table {
             for (width, cell) in widths.iter_mut().zip(row) {
-                *width = cell.chars().count().max(*width);
+                let cell_width = cell.chars().count();
+                if cell_width <= WIDTH {
+                    *width = cell_width.max(*width);
+                }
             }
         }
 
@@ -87,7 +91,7 @@ impl Text {
     fn wrap(&mut self, first: &str, continuation: &str, sentence: &str) {
         let mut line = first.to_owned();
         let mut has_text = false;
-        for word in split_words(&escape(sentence)) {
+        for word in split_words(&elide(&escape(sentence), MAX_MESSAGE)) {
             let width_with_word = line.chars().count() + " ".len() + word.chars().count();
             // A word that is longer than a line is not split.
             if has_text && width_with_word > WIDTH {
