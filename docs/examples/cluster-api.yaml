@@ -53,6 +53,7 @@ spec:
               exec:
                 command:
                 - /vipcast
+                - --log=8
                 - status
               failureThreshold: 6
               initialDelaySeconds: 10
@@ -63,6 +64,7 @@ spec:
               exec:
                 command:
                 - /vipcast
+                - --log=8
                 - status
                 - --ready
               periodSeconds: 5

@@ -33,6 +33,7 @@ spec:
           exec:
             command:
             - /vipcast
+            - --log=8
             - status
             - --ready
           periodSeconds: 5

@@ -46,11 +46,24 @@ pub fn main() -> ExitCode {
         Action::Manifest(request, flags) => print_manifest(request, flags),
         Action::Cluster(request) => cluster::run(request),
         Action::Control(request, flags) => run_control(&request, flags),
+        Action::Probe(request) => run_probe(&request),
+    }
+}
+
+fn caller() -> Caller {
+    Caller { socket_variable: socket_variable(), is_in_image: is_in_image() }
+}
+
+fn run_probe(request: &ControlRequest) -> ExitCode {
+    match control::probe(request, &caller()) {
+        Ok(outcome) if outcome.errors.is_empty() => ExitCode::SUCCESS,
+        Ok(outcome) => fail(outcome.errors.join("; ")),
+        Err(error) => fail(error),
     }
 }
 
 fn run_control(request: &ControlRequest, DrainFlags { wait, is_forced }: DrainFlags) -> ExitCode {
-    let caller = Caller { socket_variable: socket_variable(), is_in_image: is_in_image() };
+    let caller = caller();
     if !is_forced && let Err(error) = control::check_drain(request, &caller) {
         return fail(error);
     }

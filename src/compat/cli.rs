@@ -70,6 +70,7 @@ pub fn parse(arguments: impl IntoIterator<Item = OsString>) -> Result<Request, S
         Action::Run(daemon) => Ok(Request::Run(daemon.command, daemon.flags)),
         Action::Check(daemon, check) => Ok(Request::Check(daemon.flags, check)),
         Action::Control(request, flags) if flags == DrainFlags::default() => Ok(Request::Ask(request)),
+        Action::Probe(request) => Ok(Request::Ask(request)),
         Action::Control(..) => {
             Err("error: `drain --wait` and `drain --force` are available only in the vipcast program\n".to_owned())
         }

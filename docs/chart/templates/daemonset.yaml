@@ -65,14 +65,14 @@ spec:
         {{- if dig "enabled" (not (include "vipcast.mayWait" .)) $liveness }}
         livenessProbe:
           {{- $probe := dict "initialDelaySeconds" 10 "periodSeconds" 10 "timeoutSeconds" 6 "failureThreshold" 6 }}
-          {{- $_ := set $probe "exec" (dict "command" (list "/vipcast" "status")) }}
+          {{- $_ := set $probe "exec" (dict "command" (list "/vipcast" "--log=8" "status")) }}
           {{- include "vipcast.probe" (list $probe $liveness) | nindent 10 }}
         {{- end }}
         {{- $readiness := .Values.readinessProbe | default dict }}
         {{- if dig "enabled" true $readiness }}
         readinessProbe:
           {{- $probe := dict "periodSeconds" 5 "timeoutSeconds" 6 }}
-          {{- $_ := set $probe "exec" (dict "command" (list "/vipcast" "status" "--ready")) }}
+          {{- $_ := set $probe "exec" (dict "command" (list "/vipcast" "--log=8" "status" "--ready")) }}
           {{- include "vipcast.probe" (list $probe $readiness) | nindent 10 }}
         {{- end }}
         {{- with .Values.resources }}

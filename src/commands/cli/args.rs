@@ -63,6 +63,8 @@ pub(crate) enum Action {
     Check(DaemonArgs, CheckFlags),
     /// Send a request to the running daemon.
     Control(ControlRequest, control::DrainFlags),
+    /// Run `status` for its exit code and its errors alone.
+    Probe(ControlRequest),
     /// Query all nodes.
     Cluster(ClusterRequest),
     Manifest(ManifestRequest, Flags),
@@ -153,6 +155,9 @@ fn select_action(matches: &ArgMatches) -> Action {
         return Action::Cluster(request);
     }
     if let Some(request) = control::request(matches) {
+        if control::is_probe(matches) {
+            return Action::Probe(request);
+        }
         return Action::Control(request, control::drain_flags(matches));
     }
 

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use clap::{Arg, ArgAction, ArgMatches, Command as Clap};
 
-pub(super) use self::run::{Caller, Outcome, check_drain, send, wait_for_connections};
-use crate::settings::options::CONTROL_SOCKET;
+pub(super) use self::run::{Caller, Outcome, check_drain, probe, send, wait_for_connections};
+use crate::settings::options::{CONTROL_SOCKET, LOG, SLOG_ERROR};
 
 /// The names of the subcommands.
 pub(super) const NAMES: [&str; 4] = ["status", "drain", "undrain", "log"];
@@ -140,6 +140,16 @@ pub(super) fn request(global: &ArgMatches) -> Option<ControlRequest> {
     // As for the daemon, the flag may also precede the subcommand.
     let socket = [matches, global].into_iter().find_map(|level| level.get_one::<String>(CONTROL_SOCKET.flag));
     Some(ControlRequest { socket: socket.map(PathBuf::from), what: operation })
+}
+
+/// Whether this is `vipcast --log=8 status`, which prints only errors.
+///
+/// Earlier releases accept and ignore that flag. They would reject a new one, so a pod whose image is rolled back would
+/// fail its liveness probe.
+pub(super) fn is_probe(global: &ArgMatches) -> bool {
+    let prints_table = global.subcommand_matches("status").is_some_and(|matches| !wants_json(matches));
+    let level = global.get_many::<String>(LOG.flag).and_then(|mut levels| levels.next_back());
+    prints_table && level.is_some_and(|level| level.parse() == Ok(SLOG_ERROR))
 }
 
 /// The flags of `drain` that are no part of its request.

@@ -299,3 +299,11 @@ fn a_missing_socket_is_reported_with_its_path() {
     let off = "the control socket is disabled (control_socket is off)".to_owned();
     assert_eq!(output(None, Some("off")), Err(off));
 }
+
+#[test]
+fn only_the_status_table_at_the_error_level_is_a_probe() {
+    let is_probe = |line: &str| matches!(parse(line.split(' ').map(OsString::from)), Ok(Action::Probe(_)));
+    assert_eq!(["vipcast --log=8 status", "vipcast --log 8 status --ready"].map(is_probe), [true; 2]);
+    let others = ["vipcast status", "vipcast --log=4 status", "vipcast --log=8 status --json", "vipcast --log=8 drain"];
+    assert_eq!(others.map(is_probe), [false; 4]);
+}

@@ -7,10 +7,11 @@ use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::Duration;
 
+use serde::Serialize;
 use socket2::{Domain, SockAddr, Socket, Type};
 
 use super::location;
-use super::protocol::{Command, MAX_RESPONSE_BYTES, Request, Response};
+use super::protocol::{Command, MAX_RESPONSE_BYTES, Probe, Request, Response};
 use crate::base::clock::now;
 use crate::daemon::status::document::{NodeStatus, Role, VERSION};
 
@@ -65,14 +66,8 @@ pub enum Error {
 
 /// Sends a request and reads the response.
 pub(crate) fn send(path: &Path, request: &Request) -> Result<NodeStatus, Error> {
-    let response = exchange(path, request).map_err(|error| classify_io_error(path, error))?;
-    if response.is_empty() {
-        return Err(invalid_response(path, "empty response".to_owned()));
-    }
-
-    let response: Response =
-        serde_json::from_slice(&response).map_err(|error| invalid_response(path, error.to_string()))?;
-    let status = match response {
+    let status = match call(path, request)? {
+        Response::Readiness { .. } => return Err(invalid_response(path, "no status".to_owned())),
         Response::Status(status) => *status,
         Response::Error(reason) => return Err(Error::Refused(reason)),
     };
@@ -80,6 +75,23 @@ pub(crate) fn send(path: &Path, request: &Request) -> Result<NodeStatus, Error> 
         return Err(invalid_response(path, format!("protocol version {}, expected {VERSION}", status.version)));
     }
     Ok(status)
+}
+
+/// Why the node is not ready, or `None` if it is. The cost does not depend on the number of Services.
+pub(crate) fn unready_reason(path: &Path) -> Result<Option<String>, Error> {
+    match call(path, &Probe::Readiness { version: VERSION })? {
+        Response::Readiness { unready_reason } => Ok(unready_reason),
+        // An earlier release does not know the request.
+        Response::Error(_) | Response::Status(_) => Ok(send(path, &Request::new(Command::Status))?.unready_reason()),
+    }
+}
+
+fn call(path: &Path, request: &impl Serialize) -> Result<Response, Error> {
+    let response = exchange(path, request).map_err(|error| classify_io_error(path, error))?;
+    if response.is_empty() {
+        return Err(invalid_response(path, "empty response".to_owned()));
+    }
+    serde_json::from_slice(&response).map_err(|error| invalid_response(path, error.to_string()))
 }
 
 fn invalid_response(path: &Path, reason: String) -> Error {
@@ -169,7 +181,7 @@ fn drain_blocker(status: &NodeStatus) -> String {
 }
 
 /// Connects, sends the request as one line, and reads until the daemon closes the connection.
-fn exchange(path: &Path, request: &Request) -> io::Result<Vec<u8>> {
+fn exchange(path: &Path, request: &impl Serialize) -> io::Result<Vec<u8>> {
     let socket = Socket::new(Domain::UNIX, Type::STREAM, None)?;
     socket.set_read_timeout(Some(REQUEST_TIMEOUT))?;
     // This also bounds `connect`, which blocks if a hung daemon's backlog is full.

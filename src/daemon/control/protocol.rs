@@ -49,6 +49,15 @@ impl Request {
     }
 }
 
+/// A request for the node's readiness alone, which visits no VIP or Service. The released [`Command`] cannot gain a
+/// variant.
+#[cfg(feature = "daemon")]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "command", rename_all = "lowercase", deny_unknown_fields)]
+pub(crate) enum Probe {
+    Readiness { version: u32 },
+}
+
 /// A response.
 #[cfg(feature = "daemon")]
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -56,6 +65,8 @@ impl Request {
 pub(crate) enum Response {
     /// The status immediately after the command.
     Status(Box<NodeStatus>),
+    /// The response to a [`Probe`].
+    Readiness { unready_reason: Option<String> },
     /// Why the request failed. The text completes "failed to ".
     Error(String),
 }

@@ -10,7 +10,7 @@ use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::Mutex;
 use tokio::task::JoinSet;
 
-use super::protocol::{Command, MAX_REQUEST_BYTES, Request, Response};
+use super::protocol::{Command, MAX_REQUEST_BYTES, Probe, Request, Response};
 use super::socket::{BoundSocket, Error};
 use crate::daemon::status::document::{NodeStatus, VERSION};
 use crate::daemon::telemetry::{self, UnknownLevel};
@@ -163,13 +163,8 @@ async fn handle_connection<N: Controllable>(
 ) -> io::Result<()> {
     let Ok(line) = tokio::time::timeout(READ_TIMEOUT, read_line(&mut stream)).await else { return Ok(()) };
     let Some(line) = line? else { return Ok(()) };
-    let response = match execute(&line, node, change_lock).await {
-        Ok(status) => Response::Status(Box::new(status)),
-        Err(error) => Response::Error(error.to_string()),
-    };
-
-    let mut bytes = serde_json::to_vec(&response).unwrap_or_default();
-    bytes.push(b'\n');
+    let result = execute(&line, node, change_lock).await;
+    let bytes = result.unwrap_or_else(|error| encode(&Response::Error(error.to_string())));
     stream.write_all(&bytes).await?;
     stream.shutdown().await
 }
@@ -191,22 +186,33 @@ async fn read_line(stream: &mut UnixStream) -> io::Result<Option<Vec<u8>>> {
     }
 }
 
-/// Parses and applies a request, and returns the status after it.
-async fn execute<N: Controllable>(
-    line: &[u8],
-    node: Arc<N>,
-    change_lock: ChangeLock,
-) -> Result<NodeStatus, CommandError> {
-    let request: Request = serde_json::from_slice(line)?;
-    if request.version != VERSION {
-        return Err(CommandError::UnsupportedVersion(request.version));
+fn encode(response: &Response) -> Vec<u8> {
+    let mut line = serde_json::to_vec(response).unwrap_or_default();
+    line.push(b'\n');
+    line
+}
+
+const fn check_version(version: u32) -> Result<(), CommandError> {
+    if version == VERSION { Ok(()) } else { Err(CommandError::UnsupportedVersion(version)) }
+}
+
+/// Parses and applies a request, and returns the line of its response.
+async fn execute<N: Controllable>(line: &[u8], node: Arc<N>, change_lock: ChangeLock) -> Result<Vec<u8>, CommandError> {
+    if let Ok(Probe::Readiness { version }) = serde_json::from_slice(line) {
+        check_version(version)?;
+        return Ok(encode(&Response::Readiness { unready_reason: node.unready_reason() }));
     }
+
+    let request: Request = serde_json::from_slice(line)?;
+    check_version(request.version)?;
     match request.command {
         // A status request must not queue behind a change that blocks.
         Command::Status => {}
         Command::Drain | Command::Undrain | Command::Log => apply_change(request, node.clone(), change_lock).await?,
     }
-    Ok(node.status())
+    // With thousands of addresses, two requests would otherwise occupy both workers and delay renewals.
+    let response = tokio::task::spawn_blocking(move || encode(&Response::Status(Box::new(node.status()))));
+    Ok(response.await?)
 }
 
 /// Applies changes one at a time on a blocking thread, so that a hung disk neither stalls the BGP sessions nor exhausts

@@ -7,7 +7,7 @@ use crate::settings::file::ValueType;
 pub(in crate::settings) const SLOG_DEBUG: i32 = -4;
 pub(in crate::settings) const SLOG_INFO: i32 = 0;
 pub(in crate::settings) const SLOG_WARN: i32 = 4;
-pub(in crate::settings) const SLOG_ERROR: i32 = 8;
+pub(crate) const SLOG_ERROR: i32 = 8;
 
 options! { LOG_ROWS:
     Log {

@@ -47,6 +47,7 @@ spec:
           exec:
             command:
             - /vipcast
+            - --log=8
             - status
           failureThreshold: 6
           initialDelaySeconds: 10
@@ -57,6 +58,7 @@ spec:
           exec:
             command:
             - /vipcast
+            - --log=8
             - status
             - --ready
           periodSeconds: 5

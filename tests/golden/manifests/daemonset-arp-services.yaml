@@ -67,6 +67,7 @@ spec:
           exec:
             command:
             - /vipcast
+            - --log=8
             - status
           failureThreshold: 6
           initialDelaySeconds: 10
@@ -77,6 +78,7 @@ spec:
           exec:
             command:
             - /vipcast
+            - --log=8
             - status
             - --ready
           periodSeconds: 5

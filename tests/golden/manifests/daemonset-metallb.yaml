@@ -41,6 +41,7 @@ spec:
           exec:
             command:
             - /vipcast
+            - --log=8
             - status
           failureThreshold: 6
           initialDelaySeconds: 10
@@ -51,6 +52,7 @@ spec:
           exec:
             command:
             - /vipcast
+            - --log=8
             - status
             - --ready
           periodSeconds: 5

@@ -71,6 +71,7 @@ spec:
           exec:
             command:
             - /vipcast
+            - --log=8
             - status
           failureThreshold: 6
           initialDelaySeconds: 10
@@ -81,6 +82,7 @@ spec:
           exec:
             command:
             - /vipcast
+            - --log=8
             - status
             - --ready
           periodSeconds: 5

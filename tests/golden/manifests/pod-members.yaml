@@ -39,6 +39,7 @@ spec:
       exec:
         command:
         - /vipcast
+        - --log=8
         - status
       failureThreshold: 6
       initialDelaySeconds: 10
@@ -49,6 +50,7 @@ spec:
       exec:
         command:
         - /vipcast
+        - --log=8
         - status
         - --ready
       periodSeconds: 5

@@ -40,6 +40,7 @@ spec:
       exec:
         command:
         - /vipcast
+        - --log=8
         - status
         - --ready
       periodSeconds: 5

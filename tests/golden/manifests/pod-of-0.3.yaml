@@ -51,6 +51,7 @@ spec:
       exec:
         command:
         - /vipcast
+        - --log=8
         - status
       failureThreshold: 6
       initialDelaySeconds: 10
@@ -61,6 +62,7 @@ spec:
       exec:
         command:
         - /vipcast
+        - --log=8
         - status
         - --ready
       periodSeconds: 5

@@ -55,6 +55,7 @@ spec:
       exec:
         command:
         - /vipcast
+        - --log=8
         - status
       failureThreshold: 6
       initialDelaySeconds: 10
@@ -65,6 +66,7 @@ spec:
       exec:
         command:
         - /vipcast
+        - --log=8
         - status
         - --ready
       periodSeconds: 5

@@ -184,6 +184,7 @@ spec:
           exec:
             command:
             - /vipcast
+            - --log=8
             - status
           failureThreshold: 6
           initialDelaySeconds: 10
@@ -194,6 +195,7 @@ spec:
           exec:
             command:
             - /vipcast
+            - --log=8
             - status
             - --ready
           periodSeconds: 5

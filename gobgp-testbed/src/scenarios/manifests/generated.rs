@@ -25,9 +25,9 @@ const PASSWORD_FRAGMENT: &str = "Sesame";
 const SECRET_FILE: &str = "/etc/kubernetes/vipcast/bgp-10.77.0.2";
 
 /// The pod's readiness probe.
-const READINESS_PROBE: [&str; 3] = ["/vipcast", "status", "--ready"];
+const READINESS_PROBE: [&str; 4] = ["/vipcast", "--log=8", "status", "--ready"];
 /// The pod's liveness probe.
-const LIVENESS_PROBE: [&str; 2] = ["/vipcast", "status"];
+const LIVENESS_PROBE: [&str; 3] = ["/vipcast", "--log=8", "status"];
 /// How long Kubernetes waits by default for a pod to stop.
 const GRACE_PERIOD: Duration = Duration::from_secs(30);
 const PING_INTERVAL: Duration = Duration::from_millis(10);

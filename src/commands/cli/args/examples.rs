@@ -107,7 +107,12 @@ mod tests {
                         let checked = check(&raw, args.command, &HostFacts::elsewhere(&raw)).unwrap();
                         assert_eq!([checked.warnings, checked.notes].concat(), [], "{line}");
                     }
-                    Action::Print(_) | Action::Version | Action::Schema | Action::Control(..) | Action::Cluster(_) => {}
+                    Action::Print(_)
+                    | Action::Version
+                    | Action::Schema
+                    | Action::Control(..)
+                    | Action::Probe(_)
+                    | Action::Cluster(_) => {}
                 }
             }
         }

@@ -29,8 +29,8 @@ pub(in crate::commands::cli) enum Error {
     Disabled,
     #[error(transparent)]
     Client(#[from] client::Error),
-    #[error("{}", .0.unready_message())]
-    NotReady(Box<NodeStatus>),
+    #[error("{0}")]
+    NotReady(String),
     #[error(
         "no process listens on {}; if this node runs only the one at {}, select it with --controlSocket",
         .own.display(),
@@ -131,6 +131,19 @@ pub(in crate::commands::cli) fn send(request: &ControlRequest, caller: &Caller) 
         return drain_selected_process(operation, &own, &other_sockets(&own));
     }
     send_to_all(operation, own, Vec::new())
+}
+
+/// Like [`send`] for `status`, but without the table. A single process is asked only for its readiness.
+pub(in crate::commands::cli) fn probe(request: &ControlRequest, caller: &Caller) -> Result<Outcome, Error> {
+    let own = selected_socket(request, caller);
+    if own.as_os_str() == SOCKET_OFF || concerns_whole_node(request, caller) {
+        return Ok(Outcome { text: String::new(), ..send(request, caller)? });
+    }
+    let must_be_ready = matches!(request.what, Operation::Status { ready: true, .. });
+    match client::unready_reason(&own)? {
+        Some(reason) if must_be_ready => Err(Error::NotReady(reason)),
+        Some(_) | None => Ok(Outcome::default()),
+    }
 }
 
 /// Fails if `request` is a drain that would lose an address. It precedes the drain, so that none of the node's processes
@@ -266,7 +279,7 @@ fn execute(operation: &Operation, socket: &Path) -> Result<NodeStatus, Error> {
         Operation::Status { ready, .. } => {
             let status = client::send(socket, &Request::new(Command::Status))?;
             if *ready && !status.is_ready() {
-                return Err(Error::NotReady(Box::new(status)));
+                return Err(Error::NotReady(status.unready_message()));
             }
             Ok(status)
         }
@@ -524,5 +537,28 @@ mod tests {
         assert_eq!(scopes(request(None, DRAIN)), [true, true, false]);
         assert_eq!(scopes(request(None, READY)), [true, false, false]);
         assert_eq!(scopes(request(Some("/s"), DRAIN)), [false, false, false]);
+    }
+
+    #[test]
+    fn a_probe_of_an_earlier_release_falls_back_to_the_status() {
+        let dir = Dir::new("earlier");
+        let socket = dir.0.join("a.sock");
+        let listener = UnixListener::bind(&socket).unwrap();
+        thread::spawn(move || {
+            for mut stream in listener.incoming().take(4).map(Result::unwrap) {
+                let line = BufReader::new(&stream).lines().next().unwrap().unwrap();
+                let response = match serde_json::from_str::<Request>(&line) {
+                    Ok(_) => Response::Status(Box::new(status("unfit"))),
+                    Err(error) => Response::Error(error.to_string()),
+                };
+                stream.write_all(&serde_json::to_vec(&response).unwrap()).unwrap();
+            }
+        });
+        let results = [false, true].map(|ready| {
+            let request =
+                ControlRequest { socket: Some(socket.clone()), what: Operation::Status { json: false, ready } };
+            probe(&request, &Caller::default()).map_err(|error| error.to_string())
+        });
+        assert_eq!(results, [Ok(Outcome::default()), Err("n1 is not ready (state: unhealthy)".to_owned())]);
     }
 }

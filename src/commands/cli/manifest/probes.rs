@@ -52,7 +52,8 @@ pub(super) fn status_command<'a>(options: &'a Options<'_>) -> Option<Vec<&'a str
         return None;
     }
 
-    let mut command = vec!["/vipcast", "status"];
+    // At the error level, `status` prints no table and visits no Service.
+    let mut command = vec!["/vipcast", "--log=8", "status"];
     // `status` reads the environment but not the configuration file.
     if socket != options.raw.get(&CONTROL_SOCKET).text {
         command.extend(["--controlSocket", socket]);

@@ -651,7 +651,7 @@ fn mounts_follow_the_file() {
 fn a_services_only_file_decides_features_probes_and_permissions() {
     let container = &spec_for_file("daemonset", "services")["containers"][0];
     assert_eq!(column(&container["env"], "name"), json!(["vip_nodename", "prometheus_server", "config_file"]));
-    let probe = json!(["/vipcast", "status", "--controlSocket", "/run/v/s", "--ready"]);
+    let probe = json!(["/vipcast", "--log=8", "status", "--controlSocket", "/run/v/s", "--ready"]);
     assert_eq!(container["readinessProbe"]["exec"]["command"], probe);
     let by_flags = printed("manifest rbac --services --servicesPool kubevip");
     assert_eq!(printed("manifest rbac --config-file /etc/vipcast/services.yaml"), by_flags);

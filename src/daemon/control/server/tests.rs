@@ -22,6 +22,10 @@ impl Controllable for FakeNode {
         example()
     }
 
+    fn unready_reason(&self) -> Option<String> {
+        Some("no session".to_owned())
+    }
+
     fn drain(&self, persistent: bool) -> Result<(), CommandError> {
         drop(self.disk.lock().unwrap());
         self.commands.lock().unwrap().push(format!("drain {persistent}"));
@@ -217,5 +221,17 @@ fn idle_clients_time_out() {
     for stream in &mut idle {
         let mut answer = String::new();
         assert_eq!((stream.read_to_string(&mut answer).ok(), answer.as_str()), (Some(0), ""));
+    }
+}
+
+#[test]
+fn a_probe_gets_the_readiness_without_the_status() {
+    let dir = Dir::new("probe");
+    let running = TestServer::start(dir.socket()).wait();
+    let response = running.send(br#"{"version":1,"command":"readiness"}"#);
+    assert_eq!(response.trim_end(), r#"{"readiness":{"unready_reason":"no session"}}"#);
+    assert_eq!(client::unready_reason(&running.path).unwrap().as_deref(), Some("no session"));
+    for request in [r#"{"version":2,"command":"readiness"}"#, r#"{"version":1,"command":"readiness","now":true}"#] {
+        assert!(running.send(request.as_bytes()).starts_with(r#"{"error":"#), "{request}");
     }
 }
