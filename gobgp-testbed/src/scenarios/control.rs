@@ -3,6 +3,7 @@
 mod client;
 mod drain;
 mod expected;
+mod large;
 mod lease;
 mod socket;
 mod status;
@@ -57,6 +58,12 @@ pub(super) const ALL: &[Scenario] = &[
         description: "--drainOnCordon follows cordon and uncordon, and reports a missing Node",
         tags: Tags::full(Area::Election),
         run: Run::Cluster(lease::cordon),
+    },
+    Scenario {
+        name: "44-status-large",
+        description: "the probes and SIGUSR1 work with 10,000 addresses, one of which has 1,000 Services",
+        tags: Tags::full(Area::Status).exclusive(),
+        run: Run::Cluster(large::run),
     },
     Scenario {
         name: "44-socket",

@@ -4,6 +4,7 @@ mod differential;
 mod features;
 mod migration;
 mod responder;
+mod resumed;
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
@@ -49,6 +50,12 @@ pub(super) const METALLB: &[Scenario] = &[
              addresses, egress, and a floating IP that stays",
         tags: Tags::gate(Area::Metallb).one_per_cpu(),
         run: Run::Cluster(responder::run),
+    },
+    Scenario {
+        name: "82-metallb-resumed",
+        description: "a node that is frozen in a burst of 90 announcements sends at most one when it resumes",
+        tags: Tags::gate(Area::Metallb).one_per_cpu(),
+        run: Run::Cluster(resumed::run),
     },
     Scenario {
         name: "82-metallb-upgrade",

@@ -8,6 +8,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use serde_json::json;
 
+use super::resumed::expect_silent_resumption;
 use super::{BareLan, arp_observer, l2_owners, wait_l2_owner};
 use crate::cluster::Cluster;
 use crate::events::event;
@@ -287,14 +288,7 @@ impl Fixture {
         let owner = wait_l2_owner(&self.observer, WEB)?;
         self.vipcast(owner)?.freeze()?;
         wait_successor(&self.observer, WEB, owner)?;
-
-        let responders = Responders::watch(&mut cluster.site, vec![WEB])?;
-        self.vipcast(owner)?.thaw()?;
-        wait::holds("the resumed node's silence", Duration::from_millis(500), || {
-            let samples = responders.since(Duration::ZERO)?;
-            ensure!(samples.iter().all(|sample| !sample.nodes.contains(&owner)), "n{owner} has answered");
-            Ok(())
-        })
+        expect_silent_resumption(&mut cluster.site, &self.observer, self.vipcast(owner)?, owner, &[WEB])
     }
 
     /// A pool on a LAN in which the nodes have no address is answered there alone, and fails over with that link.
