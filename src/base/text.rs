@@ -6,7 +6,7 @@ use std::fmt::Write as _;
 
 /// The most bytes of one cell in a terminal's table. The longest name of a Node fits.
 pub(crate) const MAX_CELL: usize = 256;
-/// The most bytes of one message in a terminal or on the page.
+/// The most bytes of one message in a terminal, on the page or in a metric's label.
 pub(crate) const MAX_MESSAGE: usize = 2048;
 
 /// Shortens the text to at most `limit` bytes by omitting its middle. A message ends with its remedy, and a list with a

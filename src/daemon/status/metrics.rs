@@ -13,6 +13,7 @@ use super::failover::{Detection, Failover};
 use super::features::{Hooks, Priority};
 use super::process;
 use super::service_features::ServiceFeatures;
+use crate::base::text::{MAX_MESSAGE, elide};
 use crate::daemon::telemetry;
 
 /// The maximum number of VIPs, and of leases, with their own series. Control-plane VIPs come first; totals include all.
@@ -51,6 +52,10 @@ pub(crate) fn render(status: &NodeStatus) -> String {
 /// The label values of one series, in the order of the label names, and its value.
 type Sample = (Vec<String>, f64);
 
+fn bounded(labels: &[String]) -> Vec<String> {
+    labels.iter().map(|value| elide(value, MAX_MESSAGE).into_owned()).collect()
+}
+
 /// The metrics of one scrape.
 pub(super) struct Scrape(Registry);
 
@@ -60,7 +65,7 @@ impl Scrape {
         let result = GaugeVec::new(Opts::new(name, help), labels).and_then(|gauge| {
             for (labels, value) in samples {
                 // kube-vip's label sets are not always unique, so keep the highest value.
-                let series = gauge.with_label_values(&labels);
+                let series = gauge.with_label_values(&bounded(&labels));
                 series.set(series.get().max(value));
             }
             self.0.register(Box::new(gauge))
@@ -72,7 +77,7 @@ impl Scrape {
     pub(super) fn counter(&self, name: &str, help: &str, labels: &[&str], samples: impl IntoIterator<Item = Sample>) {
         let result = CounterVec::new(Opts::new(name, help), labels).and_then(|counter| {
             for (labels, value) in samples {
-                counter.with_label_values(&labels).inc_by(value);
+                counter.with_label_values(&bounded(&labels)).inc_by(value);
             }
             self.0.register(Box::new(counter))
         });
