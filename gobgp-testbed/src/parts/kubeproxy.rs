@@ -26,6 +26,14 @@ pub fn start(node: &Host, address: Ipv4Addr, kubeconfig: &Path) -> Result<Proces
     start_in(ProxyMode::Nftables, node, address, kubeconfig)
 }
 
+/// Fails unless the node's kube-proxy is healthy.
+///
+/// # Errors
+/// If its health check fails or does not answer.
+pub fn expect_healthy(node: &Host) -> Result<()> {
+    node.exec("curl", &["-fsS", "--max-time", "2", "http://127.0.0.1:10256/healthz"]).map(drop)
+}
+
 pub(super) fn start_in(mode: ProxyMode, node: &Host, address: Ipv4Addr, kubeconfig: &Path) -> Result<Process> {
     let mode = match mode {
         ProxyMode::Iptables => "iptables",

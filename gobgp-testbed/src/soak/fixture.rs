@@ -30,8 +30,6 @@ use crate::{clock, paths, wait};
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a restarted API server may take to become ready.
 const API_RECOVERY_TIMEOUT: Duration = Duration::from_secs(120);
-/// kube-proxy's health endpoint on its default port.
-const PROXY_HEALTH_URL: &str = "http://127.0.0.1:10256/healthz";
 /// A round lasts this much longer than the recovery, so that a delayed move is not blamed on the next one.
 const OBSERVATION: Duration = Duration::from_secs(4);
 /// How long one node must answer for an address to count as its owner.
@@ -107,8 +105,7 @@ impl<'a> SoakFixture<'a> {
         wait::until(&format!("kube-proxy on n{node} to be healthy"), RECOVERY_TIMEOUT, || {
             // A process that has exited ends the wait at once.
             self.proxies.values().try_for_each(Process::alive)?;
-            let host = self.cluster.site.node(node)?;
-            host.exec("curl", &["-sSf", "--max-time", "2", PROXY_HEALTH_URL]).map(drop)
+            kubeproxy::expect_healthy(self.cluster.site.node(node)?)
         })
     }
 

@@ -11,9 +11,9 @@ use super::{OTHER_IP, WEB_IP, start_bgp_nodes, start_kube_proxy, stop_forwarding
 use crate::cluster::Cluster;
 use crate::lab::{VIP, management_address};
 use crate::parts::api::Api;
-use crate::parts::apiserver;
 use crate::parts::router::{Router, RouterConfig, RouterKind};
 use crate::parts::service::{ADDRESSES, Service, not_ready_on, ready_on, terminating_on};
+use crate::parts::{apiserver, kubeproxy};
 use crate::process::Process;
 use crate::scenarios::TIMEOUT;
 use crate::scenarios::expect::{
@@ -115,6 +115,8 @@ fn start_proxies(cluster: &Cluster, api: &Api) -> Result<Vec<Process>> {
         register_node(api, cluster.site.node(number)?.name(), management_address(number).into())?;
         proxies.push(start_kube_proxy(cluster, number)?);
     }
+    // A node rightly withdraws while its kube-proxy is starting and another one is healthy.
+    wait::until("kube-proxy", TIMEOUT, || cluster.site.lab.nodes.iter().try_for_each(kubeproxy::expect_healthy))?;
     Ok(proxies)
 }
 

@@ -14,14 +14,13 @@ use crate::cluster::Cluster;
 use crate::events::event;
 use crate::outcome::timing;
 use crate::parts::api::{Api, NODES};
+use crate::parts::kubeproxy;
 use crate::parts::router::RouterKind;
 use crate::scenarios::TIMEOUT;
 use crate::scenarios::expect::{host_prefix, print_timing, start_multipath_router};
 use crate::{clock, wait};
 
 const EXCLUDE_LABEL: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
-/// Where kube-proxy reports its health.
-const KUBE_PROXY_HEALTH: &str = "127.0.0.1:10256/healthz";
 
 /// Just less than the 30 s for which vipcast tolerates a kube-proxy that does not respond.
 const WITHIN_RESTART_GRACE: Duration = Duration::from_secs(29);
@@ -47,7 +46,7 @@ pub(super) fn health(cluster: &mut Cluster) -> Result<()> {
     let mut vipcasts = Vec::new();
     for number in 1..=2 {
         // vipcast starts only after kube-proxy is healthy, and n1 first, so that n1 gets both addresses.
-        wait::until("kube-proxy", TIMEOUT, || cluster.site.node(number)?.exec("curl", &["-fsS", KUBE_PROXY_HEALTH]))?;
+        wait::until("kube-proxy", TIMEOUT, || kubeproxy::expect_healthy(cluster.site.node(number)?))?;
         let spec = lan_spec(cluster, number)?.switch("servicesHonorExcludeLabel");
         let spec = spec.switch("controlplane").flag("address", control_plane_vip);
         vipcasts.push(cluster.site.vipcast(number, &spec)?);
