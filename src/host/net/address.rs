@@ -32,6 +32,7 @@ use tokio::sync::Semaphore;
 
 use self::placement::Placement;
 use self::shared::SharedLifetime;
+use self::unbinding::DeferredResets;
 use super::address_cache::AddressCache;
 use super::error::{Error, FailureCount, kernel};
 use super::interface::{LOOPBACK_NAME, list_interfaces, name_of, names, primary_name};
@@ -107,6 +108,7 @@ pub struct Addresses {
     failures: FailureCount,
     /// When the last fence ended, or `None` if there was none. The `unbinding` module explains fences.
     fenced: publish::Sender<Option<Until>>,
+    deferred_resets: Arc<Mutex<DeferredResets>>,
 }
 
 /// How this process last bound an address.
@@ -166,6 +168,7 @@ impl Addresses {
             pacer: Pacer::default(),
             failures: FailureCount::default(),
             fenced: publish::Sender::default(),
+            deferred_resets: Arc::default(),
         })
     }
 
@@ -199,6 +202,7 @@ impl Addresses {
             form: self.form,
             owner: self.owner.clone(),
             fenced: self.fenced.clone(),
+            deferred_resets: self.deferred_resets.clone(),
             pacer: self.pacer.clone(),
             failures: self.failures.clone(),
         })

@@ -3,7 +3,7 @@
 //! A leader is *fenced* while it cannot rule out that a successor takes over. It unbinds its VIPs then, but often binds
 //! them again moments later. Connections are therefore reset only if the address is still unbound after the fence.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 
@@ -26,6 +26,31 @@ const FENCE_GRACE: Duration = Duration::from_secs(3);
 /// which a failed path delivers only when it recovers, and that recovery also ends the fence.
 const FENCE_LAG: Duration = Duration::from_secs(1);
 
+/// Identifies the resets that one unbinding has deferred.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct Batch(u64);
+
+/// The addresses whose connections may still be reset. Only the latest unbinding of an address decides. The timer of an
+/// earlier one would otherwise fire in the middle of the next fence.
+#[derive(Debug, Default)]
+pub(super) struct DeferredResets {
+    last_batch: Batch,
+    batches: BTreeMap<IpAddr, Batch>,
+}
+
+impl DeferredResets {
+    fn defer(&mut self, addresses: BTreeSet<IpAddr>) -> Batch {
+        self.last_batch.0 += 1;
+        self.batches.extend(addresses.into_iter().map(|address| (address, self.last_batch)));
+        self.last_batch
+    }
+
+    /// Removes and returns the addresses that have not been unbound again since `batch`.
+    fn take(&mut self, batch: Batch) -> BTreeSet<IpAddr> {
+        self.batches.extract_if(.., |_, latest| *latest == batch).map(|(address, _)| address).collect()
+    }
+}
+
 impl Addresses {
     /// The channel on which the caller publishes when the last fence ended. The value is `None` before the first fence,
     /// and `Forever` during one.
@@ -41,7 +66,9 @@ impl Addresses {
 
     /// Resets the connections of those addresses that stay unbound after the fence. Without the address no reset can be
     /// sent, but local clients and servers still see their connections end.
-    fn reset_later(&self, mut addresses: BTreeSet<IpAddr>) {
+    fn reset_later(&self, addresses: BTreeSet<IpAddr>) {
+        let deferred_resets = self.deferred_resets.clone();
+        let batch = locked(&deferred_resets).defer(addresses);
         let bound = self.bound.clone();
         let shared = self.shared.clone();
         let mut fenced = self.fenced.subscribe();
@@ -49,6 +76,7 @@ impl Addresses {
             // A fence ends when this node has renewed its lease, or has learned that another node holds it.
             let _ = fenced.wait_for(|until| *until != Some(Until::Forever)).await;
             tokio::time::sleep(FENCE_GRACE).await;
+            let mut addresses = locked(&deferred_resets).take(batch);
             addresses.retain(|address| !locked(&bound).contains_key(address));
             addresses.retain(|address| !locked(&shared).routed.contains(address));
             connections::reset_all(addresses).await;
@@ -180,5 +208,20 @@ impl Addresses {
             Err(rtnetlink::Error::NetlinkError(e)) if matches!(e.raw_code(), EADDRNOTAVAIL | ENODEV) => Ok(()),
             result => result.map_err(self.on_rejection("unbind", address)),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_address_that_was_bound_and_unbound_again_waits_for_its_latest_timer() {
+        let [lost, rebound] = [1, 2].map(|last| IpAddr::from([192, 0, 2, last]));
+        let mut resets = DeferredResets::default();
+        let batches = [BTreeSet::from([lost, rebound]), [rebound].into(), [rebound].into()]
+            .map(|addresses| resets.defer(addresses));
+        assert_eq!(batches.map(|batch| resets.take(batch)), [[lost].into(), BTreeSet::new(), [rebound].into()]);
+        assert!(resets.batches.is_empty());
     }
 }
