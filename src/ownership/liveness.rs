@@ -60,7 +60,7 @@ pub(crate) use client::{Client, Liveness, Summary};
 pub(crate) use contact::{Contact, Group, Key};
 #[cfg(feature = "daemon")]
 pub(crate) use evidence::Opinion;
-pub(crate) use evidence::{Evidence, Interest, Path};
+pub(crate) use evidence::{Evidence, Interest, Path, Pause, PauseCause};
 #[cfg(test)]
 pub(crate) use evidence::{Promise, Quality};
 pub(crate) use guard::{Guard, Protection};

@@ -9,7 +9,7 @@
 //!   and its entitlement void, while they may do so.
 //! - *Holdover* extends ownership beyond the entitlement while the lease store is down, but only if no successor could
 //!   go unnoticed.
-//! - An owner of routes that was fenced and not replaced names no successors for a while (`flap_damping`).
+//! - After a false alarm, owners ask for longer promises or name no successors for a while (`flap_damping`).
 //! - An owner that may have been replaced during an outage is *absent*, and serves nothing until it knows.
 //!
 //! The caller reports each write in three steps:
@@ -45,7 +45,8 @@ pub(crate) use fence::{BACKUP_PREPEND, Fences, SPREAD_TIME};
 pub use fence::{DEFAULT_STEP, LONGEST_STEP, MARGIN, standby_prepend};
 #[cfg(feature = "daemon")]
 pub(crate) use fence::{STALE_ROUTE_LIFETIME, configured_standby_prepend};
-use flap_damping::{FlapDamping, Heartbeats};
+pub(crate) use flap_damping::PatienceNotice;
+use flap_damping::{FlapDamping, Heartbeats, RouteDamping, Stake};
 pub(crate) use instance::{Relation, is_same_holder, is_same_host};
 
 /// The number of requests per retry period while the lease store fails.
@@ -101,7 +102,7 @@ pub(crate) struct Session {
     until: Option<Instant>,
     /// Chooses the successors, and decides from their acknowledgements whether the owner is fenced.
     guard: Guard,
-    /// Suspends the naming of successors after a needless withdrawal.
+    /// Makes early takeover slower, or suspends it, after a false alarm.
     flap_damping: FlapDamping,
     /// Whether any address depends on the Lease.
     has_addresses: bool,
@@ -120,12 +121,12 @@ impl Session {
         // During an outage, a successor takes over only placed Service addresses that are announced by ARP alone.
         let is_replaceable = policy == HoldoverPolicy::AnyMode && mode == AnnounceMode::Arp;
         Self {
+            flap_damping: FlapDamping::new(config.duration),
             config,
             mode,
             policy,
             until: None,
             guard: Guard::new(mode),
-            flap_damping: FlapDamping::default(),
             has_addresses: true,
             store: StoreHealth::default(),
             holdover: Holdover::default(),
@@ -274,12 +275,41 @@ impl Session {
         } else {
             Heartbeats::Normal
         };
-        self.flap_damping.update(now, heartbeats, self.config.duration);
+        self.flap_damping.routes.update(now, heartbeats, self.config.duration);
+
+        let stake = match (self.has_addresses, self.is_fenced()) {
+            (false, _) => Stake::None,
+            (true, false) => Stake::Serving,
+            (true, true) => Stake::Muted,
+        };
+        self.flap_damping.observe(now, self.guard.evidence(), stake);
+    }
+
+    /// Records that the evidence allows this process to replace the leader of `group`.
+    pub(crate) fn record_alarm(&mut self, group: &Group) {
+        if let Some(silence) = self.guard.evidence().silent.get(&group.leader.key) {
+            self.flap_damping.record_alarm(&group.leader, silence.since);
+        }
+    }
+
+    /// The patience to publish in a write that is sent now.
+    pub(crate) fn patience_notice(&self, now: Instant) -> Option<PatienceNotice> {
+        self.flap_damping.notice(now)
+    }
+
+    /// Applies the patience in a record that another process has just written.
+    pub(crate) fn adopt_patience(&mut self, now: Instant, notice: PatienceNotice) {
+        self.flap_damping.adopt(now, notice);
+    }
+
+    /// All Leases of a process share its heartbeats, so one without addresses must not slow them.
+    fn patience(&self, now: Instant) -> Option<Duration> {
+        if self.has_addresses { self.flap_damping.patience(now) } else { None }
     }
 
     /// Lets the owner name successors again, because the routes that it has withdrawn belong to another node now.
     pub(crate) const fn end_flap_damping(&mut self) {
-        self.flap_damping = FlapDamping::Off;
+        self.flap_damping.routes = RouteDamping::Off;
     }
 
     /// Sets the processes that could take over, best first.
@@ -289,18 +319,34 @@ impl Session {
 
     /// The group to name in a write that is sent now.
     pub(crate) fn group(&self, now: Instant) -> Option<Group> {
-        if self.flap_damping.forbids_successors() { None } else { self.guard.group(now) }
+        if self.flap_damping.routes.forbids_successors() { None } else { self.guard.group(now) }
     }
 
     /// What an owner needs from the failure detector: heartbeats to its possible successors.
     pub(crate) fn interest(&self, now: Instant) -> Interest {
-        Interest { targets: self.guard.targets(), is_store_failing: self.store.is_failing(now), ..Interest::default() }
+        Interest { targets: self.guard.targets(), patience: self.patience(now), ..self.follower_interest(now) }
+    }
+
+    /// What a process needs that may become an owner: promises that precede the first write with successors.
+    #[cfg(feature = "daemon")]
+    pub(crate) fn prospective_interest(&self, now: Instant) -> Interest {
+        let mut interest = self.interest(now);
+        if !self.guard.has_successors() {
+            interest.prospects.append(&mut interest.targets);
+        }
+        interest
+    }
+
+    /// What any process needs: to learn whether an owner that it has found to have failed returns.
+    pub(crate) fn follower_interest(&self, now: Instant) -> Interest {
+        let prospects = self.flap_damping.suspects(now);
+        Interest { prospects, is_store_failing: self.store.is_failing(now), ..Interest::default() }
     }
 
     /// How the Lease is protected, for the status. `obstacle` is the caller's own reason for naming no successors.
-    pub(crate) fn protection(&self, is_holding_over: bool, obstacle: Option<String>) -> Protection {
-        let mut protection = self.guard.protection(is_holding_over);
-        let is_damped = self.flap_damping.forbids_successors();
+    pub(crate) fn protection(&self, now: Instant, is_holding_over: bool, obstacle: Option<String>) -> Protection {
+        let mut protection = Protection { patience: self.patience(now), ..self.guard.protection(is_holding_over) };
+        let is_damped = self.flap_damping.routes.forbids_successors();
         let obstacle = if is_damped { Some(flap_damping::REASON.to_owned()) } else { obstacle };
         // The guard gives a reason only if the record names no successors. The caller's is then the real cause.
         if protection.reason.is_some() && obstacle.is_some() {

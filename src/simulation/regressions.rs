@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use super::fault::{Fault, FaultKind};
 use super::scenario::{CONTROL_PLANE, Fabric, Protocol, Topology};
-use super::simulate;
 use super::trace::Level;
+use super::world::World;
+use super::{WARM_UP, simulate};
 
 /// `faults` gets the time and the node of each address.
 fn assert_passes(topology: Topology, faults: impl FnOnce(Duration, &[usize]) -> Vec<Fault>) {
@@ -87,5 +88,24 @@ fn a_graceful_restart_of_the_leaders_leaf_interrupts_nothing() {
             let kind = FaultKind::GracefulRestart { node: owners[CONTROL_PLANE], away, sends_end_of_rib };
             vec![Fault { kind, start, duration: away + Duration::from_secs(15) }]
         });
+    }
+}
+
+#[test]
+fn only_the_first_of_four_pauses_moves_an_address() {
+    let kinds: [fn(usize) -> FaultKind; 3] = [FaultKind::Pause, FaultKind::Suspend, FaultKind::DeadLink];
+    for (seed, kind) in (0..12).zip(kinds.into_iter().cycle()) {
+        let protocol = if seed % 2 == 0 { Protocol::Arp } else { Protocol::Bgp };
+        let address = if seed < 6 { CONTROL_PLANE } else { CONTROL_PLANE + 1 };
+        let mut world = World::new(seed, Topology::new(protocol, 3), Level::Events);
+        // In its first 30 s, a cluster still spreads its Services.
+        world.run_for(WARM_UP + Duration::from_secs(30));
+        let owners = [(); 4].map(|()| {
+            let kind = kind(world.checker.owners()[address]);
+            world.add_fault(Fault { kind, start: world.now.since_boot(), duration: Duration::from_millis(700) });
+            world.run_for(Duration::from_secs(6));
+            world.checker.owners()[address]
+        });
+        assert_eq!((world.checker.violation, owners), (None, [owners[0]; 4]), "seed {seed}: {}", world.trace.text);
     }
 }

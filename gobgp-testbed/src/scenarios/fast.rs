@@ -5,6 +5,7 @@ mod blips;
 mod client;
 mod degraded;
 mod fabric_upgrade;
+mod false_alarms;
 mod fixture;
 mod holdover;
 mod leaf_restart;
@@ -57,6 +58,12 @@ pub(super) const FAST: &[Scenario] = &[
         description: "early takeover with the member election, and with etcd and heartbeats over IPv6",
         tags: Tags::full(Area::Failover).one_per_cpu(),
         run: Run::Site(takeover::stores),
+    },
+    Scenario {
+        name: "72-fast-false-alarms",
+        description: "BGP, ARP and a Service: only the first of four pauses of 0.7 s interrupts the address",
+        tags: Tags::full(Area::Failover).one_per_cpu(),
+        run: Run::Cluster(false_alarms::run),
     },
     Scenario {
         name: "72-fast-degraded",

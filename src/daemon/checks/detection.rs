@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use super::lasting::Lasting;
 use super::state::split_remedy;
-use crate::base::findings::{Code, Finding, Kind, summarize};
-use crate::base::time::Instant;
+use crate::base::findings::{Code, Finding, Kind, Severity, summarize};
+use crate::base::time::{Instant, PROMISE_INTERVALS};
 use crate::base::vip::NodeHealth;
 use crate::daemon::status::snapshot::Snapshot;
 use crate::ownership::election::candidates::GONE_AFTER;
@@ -15,6 +15,7 @@ use crate::wire::bfd::State;
 
 const HEARTBEATS_BLOCKED: Code = Code::new("heartbeats_blocked");
 const HEARTBEATS_UNAVAILABLE: Code = Code::new("heartbeats_unavailable");
+const HEARTBEATS_PAUSED: Code = Code::new("heartbeats_paused");
 const BFD_DOWN: Code = Code::new("bfd_down");
 
 /// A node that has lost power remains a candidate for [`GONE_AFTER`], and its silence is no fault of a firewall.
@@ -35,6 +36,7 @@ impl DetectionCheck {
     pub(super) fn check(&mut self, now: Instant, snapshot: &Snapshot, evidence: &Evidence) -> Vec<Finding> {
         let mut findings = Vec::from_iter(self.check_acknowledgements(now, snapshot));
         findings.extend(self.check_receiver(now, snapshot, evidence));
+        findings.extend(check_patience(snapshot));
         findings.extend(self.check_bfd(now, snapshot));
         findings
     }
@@ -82,6 +84,19 @@ impl DetectionCheck {
     }
 }
 
+/// Reports that a false alarm has slowed the failover of a lease that this node holds.
+fn check_patience(snapshot: &Snapshot) -> Option<Finding> {
+    let patience = snapshot.failover.leases.values().filter_map(|lease| lease.patience).max()?;
+    let cause = format!(
+        "have paused although the owner had not failed, so successors wait {:.1} s until ten minutes after the last pause",
+        patience.as_secs_f64()
+    );
+    let interval = (patience / PROMISE_INTERVALS).as_millis().next_multiple_of(50);
+    let remedy =
+        format!("if such pauses are normal here, set --heartbeatInterval {interval} to tolerate the first one too");
+    Some(Finding::new(Severity::Advice, HEARTBEATS_PAUSED, Kind::Other.named("heartbeats"), cause, remedy))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -119,5 +134,14 @@ mod tests {
         assert_eq!(codes_after(&[(40, "")], &off), [vec![]]);
         let on = Evidence { interval: Duration::from_millis(100), ..off };
         assert_eq!(codes_after(&[(20, ""), (20, "")], &on), [vec![], vec![HEARTBEATS_UNAVAILABLE]]);
+    }
+
+    #[test]
+    fn patience_is_advice_that_names_an_interval() {
+        let mut snapshot = Snapshot::empty(Instant::from_boot(Duration::ZERO));
+        let patience = Some(Duration::from_millis(1420));
+        snapshot.failover.leases.insert("lock".to_owned(), Protection { patience, ..Protection::default() });
+        let finding = check_patience(&snapshot).unwrap();
+        assert!(finding.is_advice() && finding.remedy.contains("--heartbeatInterval 300 "), "{finding}");
     }
 }

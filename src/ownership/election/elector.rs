@@ -381,6 +381,11 @@ impl Elector {
         self.session.set_evidence(at.now, evidence);
         self.apply_elapsed_time(at.now);
         self.failover.detect_failed_leader(at.now, &mut self.view, self.session.evidence());
+        if self.failover.is_claim_early()
+            && let Some(group) = self.failover.group()
+        {
+            self.session.record_alarm(group);
+        }
         self.advance(at);
     }
 
@@ -390,7 +395,7 @@ impl Elector {
             return self.session.interest(now);
         }
 
-        let mut interest = Interest { is_store_failing: self.session.store().is_failing(now), ..Interest::default() };
+        let mut interest = self.session.follower_interest(now);
         if matches!(self.view, View::Theirs { .. }) {
             interest.groups.extend(self.failover.group().cloned());
         }
@@ -424,7 +429,7 @@ impl Elector {
         }
         let is_holding_over = !self.is_leader && self.holdover(now).is_some();
         let obstacle = if self.is_shared(now) { Some(SHARED_REASON.to_owned()) } else { None };
-        Some(self.session.protection(is_holding_over, obstacle))
+        Some(self.session.protection(now, is_holding_over, obstacle))
     }
 
     /// Records whether any VIP of the lease is on this node. The Services lease may only elect a coordinator.

@@ -8,12 +8,13 @@
 //! - [`Prober`] tests by ARP or NDP whether the fault is in this node's own *path* to the network.
 //! - The [`UplinkMonitor`] tests whether it is in the uplink of this node's rack.
 //!
-//! `own_path` decides when to test the path, and `assessment` derives the evidence.
+//! `own_path` decides when to test the path, `pauses` measures interruptions, and `assessment` derives the evidence.
 //!
 //! The detector performs no I/O. Early or repeated calls are harmless.
 
 mod assessment;
 mod own_path;
+mod pauses;
 mod probing;
 mod sender;
 mod uplink;
@@ -27,6 +28,7 @@ use super::contact::{Contact, Group, Key};
 use super::evidence::{Interest, Unreachable};
 use super::message::{Body, Message};
 use crate::base::time::{Instant, PROMISE_INTERVALS};
+use pauses::PauseMeter;
 #[cfg(feature = "daemon")]
 pub(crate) use probing::Reachability;
 pub(crate) use probing::{Probe, ProbeResult};
@@ -89,6 +91,7 @@ pub(crate) struct Detector {
     senders: BTreeMap<Key, Sender>,
     /// The heartbeats that this process receives, by leader.
     watchers: BTreeMap<Key, Watcher>,
+    pauses: PauseMeter,
     prober: Prober,
     uplink: UplinkMonitor,
 
@@ -124,6 +127,7 @@ impl Detector {
             watchers: BTreeMap::new(),
             was_acknowledged: false,
             were_other_racks_silent: false,
+            pauses: PauseMeter::new(interval * SELF_FENCE_INTERVALS),
             prober: Prober::new(interval),
             uplink: UplinkMonitor::new(interval),
             recovery_ends_at: None,
@@ -162,15 +166,52 @@ impl Detector {
         self.addresses = interest.contacts().map(|contact| (contact.key, contact.addresses())).collect();
         self.addresses.remove(&self.key);
 
-        self.senders.retain(|key, _| interest.targets.iter().any(|target| target.key == *key));
-        for target in &interest.targets {
-            self.senders.entry(target.key).or_insert_with(|| Sender::new(now, self.interval));
+        let recipients: BTreeSet<Key> =
+            interest.targets.iter().chain(&interest.prospects).map(|contact| contact.key).collect();
+        let stated_interval = self.stated_interval(&interest);
+        self.senders.retain(|key, _| recipients.contains(key));
+        for key in recipients {
+            let sender = self.senders.entry(key).or_insert_with(|| Sender::new(now, self.interval));
+            sender.set_stated_interval(now, stated_interval);
         }
 
         self.update_watchers(now, &interest.groups);
         self.check_reported_losses(now, &interest.peers);
         self.interest = interest;
         self.update_uplink(now);
+    }
+
+    /// The interval in the heartbeats, from which a successor derives the length of its promise.
+    fn stated_interval(&self, interest: &Interest) -> Duration {
+        let wanted = interest.patience.unwrap_or_default() / PROMISE_INTERVALS;
+        // The leader must not rely on more than a message can state.
+        let millis = u16::try_from(wanted.as_millis()).unwrap_or(u16::MAX);
+        Duration::from_millis(millis.into()).max(self.interval)
+    }
+
+    /// The heartbeats on which a Lease of this process may depend.
+    fn target_senders(&self) -> impl Iterator<Item = (&Key, &Sender)> {
+        self.senders.iter().filter(|(key, _)| self.interest.is_target(**key))
+    }
+
+    /// Whether this process sends heartbeats for a Lease.
+    const fn is_leader(&self) -> bool {
+        !self.interest.targets.is_empty()
+    }
+
+    /// Whether a promise is in force on which a Lease may depend.
+    fn has_promise(&self, now: Instant) -> bool {
+        self.target_senders().any(|(_, sender)| sender.promise(now).is_some())
+    }
+
+    /// Measures the gap that an acknowledgement ends. The first one of a process shows a start, not a return.
+    fn measure_gap(&mut self, now: Instant, from: Key, sent: Instant) {
+        let previous = self.senders.get(&from).and_then(Sender::acknowledged_stamp);
+        let is_return = self.interest.is_target(from) && previous.is_some_and(|previous| previous < sent);
+        let newest = self.target_senders().filter_map(|(_, sender)| sender.acknowledged_stamp()).max();
+        if is_return && let Some(newest) = newest {
+            self.pauses.record_gap(newest, now);
+        }
     }
 
     /// Monitors the leaders of `groups`, which all name this process as a successor.
@@ -218,6 +259,7 @@ impl Detector {
             Body::Acknowledgement { .. } | Body::Answer { .. } if message.stamp > now => return None,
             Body::Acknowledgement { is_replaced } => {
                 self.record_response(now, from, message.stamp);
+                self.measure_gap(now, from, message.stamp);
                 self.senders.get_mut(&from)?.handle_acknowledgement(now, &message, is_replaced);
                 return None;
             }
@@ -264,6 +306,7 @@ impl Detector {
         self.track_path_failure(now);
         self.send_heartbeats(now, &mut requests);
         self.check_acknowledgements(now);
+        self.pauses.record_poll(now, self.was_acknowledged);
         self.check_leaders(now, &mut requests);
         self.check_uplink(now, &mut requests);
 
@@ -297,8 +340,8 @@ impl Detector {
         // and keep the successors from replacing it. A query earns no promise, and its answer shows the recovery.
         let was_muted = self.is_muted;
         self.is_muted = self.receives_nothing(now);
-        let body =
-            if self.is_muted { Body::Query { leader: self.key } } else { Body::Heartbeat { interval: self.interval } };
+        let interval = self.stated_interval(&self.interest);
+        let body = if self.is_muted { Body::Query { leader: self.key } } else { Body::Heartbeat { interval } };
 
         let message = self.message(now, body);
         for (key, sender) in &mut self.senders {
@@ -306,7 +349,9 @@ impl Detector {
                 sender.send_at_once();
             }
             if let Some(paths) = sender.poll_heartbeat(now) {
-                requests.push(Request { to: *key, paths, message });
+                // The flag makes an idle recipient test the lease store, which only an owner needs.
+                let is_store_failing = message.is_store_failing && self.interest.is_target(*key);
+                requests.push(Request { to: *key, paths, message: Message { is_store_failing, ..message } });
             }
         }
     }
@@ -338,9 +383,9 @@ impl Detector {
 
     /// Suspects the uplink when no node in another rack acknowledges heartbeats, and queries those racks.
     fn check_uplink(&mut self, now: Instant, requests: &mut Vec<Request>) {
-        let mut remote_senders = self.senders.iter().filter(|(key, _)| self.uplink.is_remote(**key)).peekable();
-        let has_remote_sender = remote_senders.peek().is_some();
-        let is_acknowledged = remote_senders.any(|(_, sender)| sender.is_recent(now));
+        let remote_senders = || self.target_senders().filter(|(key, _)| self.uplink.is_remote(**key));
+        let has_remote_sender = remote_senders().next().is_some();
+        let is_acknowledged = remote_senders().any(|(_, sender)| sender.is_recent(now));
         let are_other_racks_silent = has_remote_sender && !is_acknowledged;
         if are_other_racks_silent && !self.were_other_racks_silent {
             self.uplink.suspect(now);

@@ -19,6 +19,11 @@ pub(crate) struct Interest {
     pub(crate) peers: Vec<Contact>,
     /// The processes to send heartbeats to.
     pub(crate) targets: Vec<Contact>,
+    /// Further processes to send heartbeats to. No Lease depends on their promises, so their silence raises no
+    /// suspicion.
+    pub(crate) prospects: Vec<Contact>,
+    /// How long a promise to ask for. One of five intervals is the minimum.
+    pub(crate) patience: Option<Duration>,
     /// The groups of other leaders. The detector monitors those that name this process.
     pub(crate) groups: Vec<Group>,
     /// Whether this node's requests to the lease store fail. Every message passes that on.
@@ -31,6 +36,8 @@ impl Interest {
     pub(crate) fn merge(mut self, other: &Self) -> Self {
         self.peers.extend_from_slice(&other.peers);
         self.targets.extend_from_slice(&other.targets);
+        self.prospects.extend_from_slice(&other.prospects);
+        self.patience = self.patience.max(other.patience);
         self.groups.extend_from_slice(&other.groups);
         self.is_store_failing |= other.is_store_failing;
         self.replaced.extend(other.replaced.iter().cloned());
@@ -43,10 +50,14 @@ impl Interest {
         self.replaced.iter().any(|node| self.contacts().any(|contact| contact.key == key && contact.node == *node))
     }
 
+    pub(super) fn is_target(&self, key: Key) -> bool {
+        self.targets.iter().any(|target| target.key == key)
+    }
+
     /// All processes that are mentioned. Of several addresses for one key, the last is the most recent.
     pub(super) fn contacts(&self) -> impl Iterator<Item = &Contact> {
         let groups = self.groups.iter().flat_map(|group| group.successors.iter().chain([&group.leader]));
-        groups.chain(&self.targets).chain(&self.peers)
+        groups.chain(&self.targets).chain(&self.prospects).chain(&self.peers)
     }
 }
 
@@ -77,6 +88,40 @@ pub(crate) struct Evidence {
     pub(crate) silent: BTreeMap<Key, Silence>,
     /// Whether a leader reports that it cannot reach the lease store.
     pub(crate) is_store_doubted: bool,
+    /// The last interruption of this process's heartbeats that promises of five intervals would not have covered.
+    pub(crate) pause: Option<Pause>,
+}
+
+/// An interruption of a leader's heartbeats that has ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct Pause {
+    pub(crate) from: Instant,
+    pub(crate) until: Instant,
+    pub(crate) cause: PauseCause,
+}
+
+/// What is known about the cause of a [`Pause`], from least to most.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) enum PauseCause {
+    /// It may have been a dead link.
+    Unknown,
+    /// The process did not run.
+    Stall,
+}
+
+impl Pause {
+    pub(crate) fn length(self) -> Duration {
+        self.until.saturating_since(self.from)
+    }
+
+    /// The last pause, given a `later` observation. Observations that overlap describe one pause.
+    pub(super) fn followed_by(self, later: Self) -> Self {
+        if later.from >= self.until {
+            return later;
+        }
+        let longer = if later.length() > self.length() { later } else { self };
+        Self { cause: self.cause.max(later.cause), ..longer }
+    }
 }
 
 /// An uninterrupted series of promises from one process.

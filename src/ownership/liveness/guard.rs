@@ -61,6 +61,8 @@ pub(crate) struct Protection {
     pub(crate) is_fenced: bool,
     /// Whether the leader keeps serving although the Lease no longer protects it.
     pub(crate) is_holding_over: bool,
+    /// How long the successors wait for a heartbeat, if a false alarm has made that longer.
+    pub(crate) patience: Option<Duration>,
 }
 
 /// Compares the records that may be stored with the promises that are in force.
@@ -126,6 +128,11 @@ impl Guard {
     /// The successors in any record that may be stored.
     fn named_successors(&self) -> impl Iterator<Item = &Contact> + Clone {
         self.records.iter().flat_map(PossibleRecord::successors)
+    }
+
+    /// Whether a record that may be stored names a successor.
+    pub(crate) fn has_successors(&self) -> bool {
+        self.named_successors().next().is_some()
     }
 
     /// Whether each record that may be stored is safe from an early takeover, by an acceptable promise.
@@ -206,9 +213,8 @@ impl Guard {
     /// When to write next, if a renewal is due at `renew_at`.
     pub(crate) fn write_at(&self, renew_at: Instant) -> Instant {
         // Successors that are shutting down must be removed from the record before they exit.
-        let has_successors = self.named_successors().next().is_some();
         let is_any_successor_running = self.candidates.iter().any(|contact| self.is_named(contact));
-        let are_successors_leaving = has_successors && !is_any_successor_running;
+        let are_successors_leaving = self.has_successors() && !is_any_successor_running;
         if !self.is_threatened() && !are_successors_leaving {
             return renew_at;
         }
@@ -227,7 +233,7 @@ impl Guard {
         let successors: Vec<String> = stored_successors.map(|contact| contact.node.clone()).collect();
         let reason = if successors.is_empty() { Some(self.explain_missing_successors()) } else { None };
         let unanswered = if successors.is_empty() { self.unanswered() } else { Vec::new() };
-        Protection { successors, reason, unanswered, is_fenced: self.is_fenced(), is_holding_over }
+        Protection { successors, reason, unanswered, is_fenced: self.is_fenced(), is_holding_over, patience: None }
     }
 
     /// The nodes that receive heartbeats without acknowledging them, each with its address.

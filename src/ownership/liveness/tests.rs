@@ -2,6 +2,7 @@
 
 mod cluster;
 mod fabric;
+mod false_alarms;
 pub(crate) mod network;
 
 use std::time::Duration;

@@ -268,6 +268,7 @@ impl Agent {
                 self.is_dirty |= is_changed;
             }
             WatchEvent::Member(lease) => {
+                self.adopt_patience(at.now, &lease.report.value);
                 let is_changed = self.roster.observe(at, *lease, Source::Event);
                 self.is_dirty |= is_changed;
             }

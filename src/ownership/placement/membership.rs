@@ -270,6 +270,7 @@ impl Membership {
 
     /// The request to send now, if any, and otherwise when to poll again.
     pub(super) fn poll(&mut self, now: Instant, content: ReportContent<'_>) -> NextRequest<Request> {
+        self.session.set_has_addresses(content.is_owner);
         if self.in_flight.is_some() {
             return NextRequest::Idle;
         }
@@ -294,8 +295,9 @@ impl Membership {
         let content =
             ReportContent { state, profile: tentative_profile.as_ref().unwrap_or(content.profile), ..content };
 
-        let is_stored_report_current =
-            stored_report.as_ref().is_some_and(|stored| stored.epoch == epoch && self.is_up_to_date(stored, content));
+        let is_stored_report_current = stored_report
+            .as_ref()
+            .is_some_and(|stored| stored.epoch == epoch && self.is_up_to_date(now, stored, content));
         let write_at = self.session.write_at(self.renew_at);
         // A changed report does not wait for the next renewal. A fenced node whose path is dead stays silent though, so
         // that its epoch is revoked and its addresses move at once.
@@ -348,11 +350,16 @@ impl Membership {
 
     /// Whether `stored` has everything that must not wait for the next renewal. A change of the successors can wait. So
     /// can the coordinator's requests to change cells, whose writes are costly because every node receives them.
-    fn is_up_to_date(&self, stored: &Report, content: ReportContent<'_>) -> bool {
+    fn is_up_to_date(&self, now: Instant, stored: &Report, content: ReportContent<'_>) -> bool {
         // Having no cell report differs from having one without a cell: only the latter is assigned a cell.
         let stored_cell = stored.cell.as_ref().map(|cell| cell.id);
         let current_cell = self.cell.as_ref().map(|cell| cell.id);
+        // An idle successor may be the only witness of a false alarm, and renews rarely.
+        let stored_patience = stored.patience.map(|notice| notice.milliseconds);
+        let current_patience = self.session.patience_notice(now).map(|notice| notice.milliseconds);
+        let is_patience_due = content.state == MemberState::Idle && current_patience > stored_patience;
         stored.state == content.state
+            && !is_patience_due
             && stored.profile == *content.profile
             && stored.progress == *content.progress
             && stored.contact == self.session.evidence().own
@@ -372,6 +379,7 @@ impl Membership {
             contact: self.session.evidence().own.clone(),
             group: if needs_successors { self.session.group(now) } else { None },
             cell: self.cell.clone(),
+            patience: self.session.patience_notice(now),
         }
     }
 

@@ -13,6 +13,7 @@ use super::succession::CellReport;
 use crate::base::vip::Peering;
 use crate::ownership::election::record::Version;
 use crate::ownership::liveness::{Contact, Group};
+use crate::ownership::session::PatienceNotice;
 
 /// A record with its `resourceVersion`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -44,6 +45,9 @@ pub(crate) struct Report {
     /// The group of members that the node watches. It is set only in a large cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) cell: Option<CellReport>,
+    /// What the members that trade addresses with this one inherit from a false alarm.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) patience: Option<PatienceNotice>,
 }
 
 impl Report {

@@ -3,7 +3,7 @@
 //! The ownership is prolonged in short *extensions*, so the addresses still expire if the process dies. Another node
 //! may acquire the Lease meanwhile, so the owner announces in a way that loses to any successor.
 
-use super::{Announcement, FlapDamping, HoldoverPolicy, MIN_RECOVERY_PERIODS, Session};
+use super::{Announcement, HoldoverPolicy, MIN_RECOVERY_PERIODS, RouteDamping, Session};
 use crate::base::time::Instant;
 use crate::base::vip::{Assignment, FenceAttributes, Grant, Rank, Role, RoleGrant, Tenure};
 use crate::ownership::liveness::{AnnounceMode, Extension, Holdover};
@@ -52,7 +52,7 @@ impl Session {
     /// Heartbeats recover sooner than requests to the lease store, so at first the store seems to be down for everyone.
     /// The first successor to reach it would end the holdover, which withdraws the routes a second time.
     pub(super) fn holdover_resumes_at(&self) -> Option<Instant> {
-        if !matches!(self.flap_damping, FlapDamping::Withdrawn { .. }) {
+        if !matches!(self.flap_damping.routes, RouteDamping::Withdrawn { .. }) {
             return None;
         }
         let first_acknowledged = self.evidence().promises.values().map(|promise| promise.since).min()?;

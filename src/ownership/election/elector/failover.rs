@@ -16,6 +16,7 @@ use crate::base::time::Instant;
 use crate::base::vip::{Impairment, NodeHealth};
 use crate::ownership::election::record::Record;
 use crate::ownership::liveness::{Evidence, Group};
+use crate::ownership::session::PatienceNotice;
 
 const FAILOVER: &str = "vipcast.io/failover";
 
@@ -32,6 +33,9 @@ pub(super) struct FailoverNotice {
     /// Whether the leader keeps serving while the lease store is down.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(super) holdover: bool,
+    /// What the next leader inherits from a false alarm.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) patience: Option<PatienceNotice>,
 }
 
 impl FailoverNotice {
@@ -46,14 +50,14 @@ impl FailoverNotice {
     }
 
     /// Stores a notice that is valid for `record` only. Removes the annotation if there is nothing to announce.
-    pub(super) fn write(record: &mut Record, group: Option<Group>, holdover: bool) {
-        if !holdover && group.is_none() {
+    pub(super) fn write(record: &mut Record, group: Option<Group>, holdover: bool, patience: Option<PatienceNotice>) {
+        if !holdover && group.is_none() && patience.is_none() {
             record.annotations.remove(FAILOVER);
             return;
         }
 
         let renewed = record.spec.renew_time.map_or(0, |time| time.0);
-        match serde_json::to_string(&Self { renewed, group, holdover }) {
+        match serde_json::to_string(&Self { renewed, group, holdover, patience }) {
             Ok(text) => record.annotations.insert(FAILOVER.to_owned(), text),
             Err(_) => record.annotations.remove(FAILOVER),
         };

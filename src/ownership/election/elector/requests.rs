@@ -235,7 +235,7 @@ impl Elector {
         self.session.sending_write(now, group.clone());
 
         let holdover = is_sole_holder && self.session.allows_holdover();
-        FailoverNotice::write(record, group, holdover);
+        FailoverNotice::write(record, group, holdover, self.session.patience_notice(now));
     }
 }
 

@@ -405,6 +405,9 @@ impl Elector {
         self.fence.observe(now, &record);
         let lifetime = self.lifetime_of(&record);
         self.failover.watch_leader(now, &record, &self.author.identity, lifetime, self.health, self.impairment);
+        if let Some(patience) = FailoverNotice::of(&record).patience {
+            self.session.adopt_patience(now, patience);
+        }
         // The record has replaced this process's writes, and proves that the store accepts writes.
         self.session.forget_writes();
         self.session.store_answered(now);

@@ -15,14 +15,14 @@ impl Detector {
     /// What is known at `now`. Call it after [`Self::poll`].
     pub(crate) fn evidence(&self, now: Instant) -> Evidence {
         // After a fault that all nodes shared, the leader must become healthy first. Only the others wait.
-        let is_follower = !self.was_leader_when_path_died && self.senders.is_empty();
+        let is_follower = !self.was_leader_when_path_died && !self.is_leader();
         let is_in_recovery = self.recovery_ends_at.is_some_and(|at| now < at);
         let is_unaddressed = self.address_loss_deadline().is_some_and(|at| now >= at);
 
         // A leader that is also a successor may find its path dead up to one interval before the promises to it end,
         // because it misses the other leader's heartbeats first. It must not count as unhealthy before it is fenced.
         let promises = self.promises(now);
-        let is_path_lost = promises.is_empty() && self.path_loss_deadline().is_some_and(|at| now >= at);
+        let is_path_lost = !self.has_promise(now) && self.path_loss_deadline().is_some_and(|at| now >= at);
 
         let own = self.own.as_ref().ok().map(|own| Contact {
             uplink: self.uplink.state(now),
@@ -41,6 +41,7 @@ impl Detector {
             is_recovering: is_follower && is_in_recovery,
             is_isolated: self.uplink.is_isolated(now),
             is_sole_successor: self.interest.groups.iter().any(|group| self.is_sole_successor(group)),
+            pause: self.pauses.last(),
             silent: self.silent_leaders(now),
             is_store_doubted: self.watchers.values().any(|watcher| watcher.reports_store_failure(now)),
         }

@@ -38,8 +38,8 @@ impl Detector {
 
     /// Tests this node's own path when the last process stops acknowledging its heartbeats.
     pub(super) fn check_acknowledgements(&mut self, now: Instant) {
-        let is_acknowledged = self.senders.values().any(|sender| sender.is_recent(now));
-        if self.was_acknowledged && !is_acknowledged && !self.senders.is_empty() {
+        let is_acknowledged = self.target_senders().any(|(_, sender)| sender.is_recent(now));
+        if self.was_acknowledged && !is_acknowledged && self.is_leader() {
             self.prober.suspect_path(now);
         }
         self.was_acknowledged = is_acknowledged;
@@ -48,7 +48,7 @@ impl Detector {
     /// Whether all promises to this process have ended, and even a witness that used to answer is silent.
     pub(super) fn receives_nothing(&self, now: Instant) -> bool {
         let is_path_dead = self.prober.has_witness() && self.prober.path() == Path::Dead;
-        is_path_dead && self.senders.values().all(|sender| sender.promise(now).is_none())
+        is_path_dead && !self.has_promise(now)
     }
 
     /// Notes when this node's own path dies. When it recovers, discards what was observed meanwhile.
@@ -57,7 +57,7 @@ impl Detector {
         if is_dead && self.path_died_at.is_none() {
             self.path_died_at = Some(now);
             // This cannot be decided later, because a leader stops sending heartbeats while no other node is healthy.
-            self.was_leader_when_path_died = !self.senders.is_empty();
+            self.was_leader_when_path_died = self.is_leader();
         }
 
         if !is_dead && self.path_died_at.is_some() {

@@ -8,6 +8,10 @@
 //! | 2 | The process no longer counts as responsive, which can start a test of this node's own path. |
 //! | 2.5 | The promise is overdue, so the leader stops naming the process as a successor. |
 //! | 4 | The leader stops relying on the promise. |
+//!
+//! A heartbeat states an interval, and every release promises five of those. A patient leader states a longer one, and
+//! relies on four of them. It sends as often as before, and the burst and the overdue time keep their distance from the
+//! end.
 
 use std::time::Duration;
 
@@ -27,6 +31,8 @@ const BURST_HEARTBEATS: u32 = 5;
 #[derive(Clone, Copy, Debug)]
 struct AcknowledgedHeartbeat {
     sent: Instant,
+    /// The shortest interval that this heartbeat or a later one may have stated.
+    stated_interval: Duration,
     promise: Promise,
 }
 
@@ -35,6 +41,9 @@ struct AcknowledgedHeartbeat {
 pub(super) struct Sender {
     /// The heartbeat interval.
     interval: Duration,
+    /// The interval in the heartbeats that are sent after `stated_since`.
+    stated_interval: Duration,
+    stated_since: Instant,
     /// When the first heartbeat is due.
     created_at: Instant,
     /// When the last heartbeat was sent.
@@ -46,12 +55,40 @@ pub(super) struct Sender {
 
 impl Sender {
     pub(super) const fn new(now: Instant, interval: Duration) -> Self {
-        Self { interval, created_at: now, last_sent: None, last_acknowledged: None, steady_at: now }
+        Self {
+            interval,
+            stated_interval: interval,
+            stated_since: now,
+            created_at: now,
+            last_sent: None,
+            last_acknowledged: None,
+            steady_at: now,
+        }
     }
 
-    /// The time that is `intervals` after the last acknowledged heartbeat was sent.
+    /// Applies the interval that heartbeats state from now on. A longer one counts once it is acknowledged. A shorter
+    /// one counts at once, because it cuts the promise short even if its acknowledgement is lost.
+    pub(super) fn set_stated_interval(&mut self, now: Instant, interval: Duration) {
+        if interval == self.stated_interval {
+            return;
+        }
+        self.stated_interval = interval;
+        self.stated_since = now;
+        if let Some(last) = &mut self.last_acknowledged {
+            last.stated_interval = last.stated_interval.min(interval);
+        }
+    }
+
+    /// When the last acknowledged heartbeat was sent.
+    pub(super) fn acknowledged_stamp(&self) -> Option<Instant> {
+        self.last_acknowledged.map(|last| last.sent)
+    }
+
+    /// The time that is `intervals` after the last acknowledged heartbeat was sent, plus what patience adds.
     fn after_intervals(&self, intervals: u32) -> Option<Instant> {
-        self.last_acknowledged.map(|last| last.sent + self.interval * intervals)
+        let last = self.last_acknowledged?;
+        let extension = last.stated_interval.saturating_sub(self.interval) * SELF_FENCE_INTERVALS;
+        Some(last.sent + extension + self.interval * intervals)
     }
 
     /// Half an interval after the first heartbeat that is not acknowledged.
@@ -61,12 +98,12 @@ impl Sender {
 
     /// When the process stops counting as responsive.
     fn suspected_at(&self) -> Option<Instant> {
-        self.after_intervals(SUSPICION_INTERVALS)
+        Some(self.acknowledged_stamp()? + self.interval * SUSPICION_INTERVALS)
     }
 
     /// When the leader stops naming the process as a successor.
     fn overdue_at(&self) -> Option<Instant> {
-        Some(self.suspected_at()? + self.interval / 2)
+        Some(self.after_intervals(SUSPICION_INTERVALS)? + self.interval / 2)
     }
 
     /// When the leader stops relying on the promise.
@@ -139,7 +176,12 @@ impl Sender {
         let since = previous_promise.map_or(now, |promise| promise.since);
         // The quality depends on the time, so `Self::promise` replaces it.
         let promise = Promise { since, quality: Quality::New, is_store_failing: message.is_store_failing, is_replaced };
-        self.last_acknowledged = Some(AcknowledgedHeartbeat { sent: message.stamp, promise });
+        let stated_interval = if message.stamp > self.stated_since {
+            self.stated_interval
+        } else {
+            self.last_acknowledged.map_or(self.interval, |last| last.stated_interval)
+        };
+        self.last_acknowledged = Some(AcknowledgedHeartbeat { sent: message.stamp, stated_interval, promise });
     }
 
     /// Whether a heartbeat of the last [`SUSPICION_INTERVALS`] was acknowledged.
@@ -166,3 +208,6 @@ impl Sender {
         [Some(self.send_at()), self.suspected_at(), self.overdue_at(), self.expires_at()]
     }
 }
+
+#[cfg(all(test, feature = "daemon"))]
+mod tests;

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use super::super::plan::Node;
 use super::super::planner::SMALL_CLUSTER;
 use super::super::recovery::was_recently_disconnected;
-use super::super::report::{MemberState, Profile};
+use super::super::report::{MemberState, Profile, Report};
 use super::super::roster::Member;
 use super::super::succession::{AddressInputs, Interim, TakeoverInputs};
 use super::{Agent, AgentInputs};
@@ -118,6 +118,22 @@ impl Agent {
         if needs_update {
             self.is_dirty = true;
         }
+        for group in self.succession.failed().filter_map(|node| self.roster.get(node)?.report.group.as_ref()) {
+            self.membership.session_mut().record_alarm(group);
+        }
+    }
+
+    /// Learns from the false alarms in this node's cell, or in the whole of a small cluster.
+    pub(super) fn adopt_patience(&mut self, now: Instant, report: &Report) {
+        // A revocation repeats a report of any age.
+        let is_current = report.state != MemberState::Revoked;
+        let is_neighbor = !self.is_own_node(&report.node) && report.cell() == self.membership.cell();
+        if is_current
+            && is_neighbor
+            && let Some(patience) = report.patience
+        {
+            self.membership.session_mut().adopt_patience(now, patience);
+        }
     }
 
     /// Ranks the candidates for this node's successors, and updates the addresses that it serves for failed owners.
@@ -160,7 +176,9 @@ impl Agent {
 
     /// The processes to which the detector sends this node's own heartbeats.
     pub(crate) fn interest(&self, now: Instant) -> Interest {
-        let mut interest = self.membership.session().interest(now);
+        let session = self.membership.session();
+        let mut interest =
+            if self.duties().is_empty() { session.prospective_interest(now) } else { session.interest(now) };
         // A store that rejects requests is reachable, but an API server that has just started rejects the owners too.
         if self.failures.is_denied() && !self.membership.is_denial_new(now) {
             interest.is_store_failing = false;
@@ -183,7 +201,7 @@ impl Agent {
                  available node"
             ));
         }
-        Some(self.membership.session().protection(is_unleased || is_replacing, obstacle))
+        Some(self.membership.session().protection(now, is_unleased || is_replacing, obstacle))
     }
 
     /// The addresses that this node serves in place of a failed owner.

@@ -22,20 +22,24 @@ impl Agent {
         let sample: Vec<_> = own_demands.flat_map(|demands| demands.iter()).take(SAMPLE_SIZE).collect();
         let count_servable = |name: &str, profile: &Profile| count_servable_demands(&sample, name, profile, inputs);
 
-        // A node without addresses needs no successors.
+        // A node without addresses has candidates too, so that it can name successors with its first one.
         let is_owner = !sample.is_empty();
+        let may_own = is_owner || profile.is_available();
         let node = &self.settings.node;
         let mut candidates = Vec::new();
         // The coordinator prefers its cell too, which goes on watching it after it has lost that role.
-        if is_owner && let Some(cell) = self.membership.cell() {
+        if may_own && let Some(cell) = self.membership.cell() {
             let members = self.roster.iter().filter(|(_, member)| member.report.cell() == Some(cell));
             candidates = rank_candidates(node, profile, members, count_servable);
         }
 
         // During an API outage, holdover needs successors in a cluster of any size.
         self.is_unmonitored = candidates.is_empty() && self.would_overload_coordinator() && !self.was_api_failing;
-        // Without a usable cell, any member that the watch shows will do.
-        if is_owner && candidates.is_empty() && !self.is_unmonitored {
+        // Without a usable cell, any member that the watch shows will do. In a large cluster that is the
+        // coordinator, which only owners may burden.
+        let is_large = self.plan().is_some_and(|plan| plan.is_large);
+        let accepts_any = is_owner || (may_own && !is_large);
+        if accepts_any && candidates.is_empty() && !self.is_unmonitored {
             candidates = rank_candidates(node, profile, self.roster.iter(), count_servable);
         }
         self.membership.session_mut().set_candidates(candidates);

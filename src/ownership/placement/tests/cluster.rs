@@ -75,7 +75,7 @@ pub(super) struct Node {
     messages: Vec<(Instant, Message)>,
     deadline: Option<Instant>,
     /// The addresses that the host answers for: until when, in which term, and whether it is handing them over.
-    serving: BTreeMap<IpAddr, (Instant, u64, bool)>,
+    pub(super) serving: BTreeMap<IpAddr, (Instant, u64, bool)>,
     /// The state of its addresses at the last poll.
     local: BTreeMap<IpAddr, LocalState>,
 }

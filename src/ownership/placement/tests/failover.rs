@@ -418,3 +418,38 @@ fn a_node_that_was_alone_needs_confirmation_for_holdover_once_another_has_joined
         assert_eq!(cluster.owners(address(0)), [1], "{fifths}");
     }
 }
+
+#[test]
+fn an_owner_has_successors_as_soon_as_it_serves_its_first_address() {
+    for (nodes, announce_mode) in [(4, AnnounceMode::Arp), (4, AnnounceMode::Bgp), (20, AnnounceMode::Bgp)] {
+        // The model replaces the coordinator, n0, only by the lease timer.
+        let mut cluster = monitored(nodes, announce_mode, vec![on(&[1, 2, 3], demand(0))]);
+        for round in 0..2 {
+            cluster.downtime.clear();
+            cluster.power_off(owners(&cluster)[0].unwrap());
+            while cluster.owners(address(0)).is_empty() {
+                cluster.run(STEP);
+                assert!(longest_downtime(&cluster) < SECOND, "{nodes} {announce_mode:?}, round {round}");
+            }
+        }
+    }
+}
+
+#[test]
+fn only_the_first_pause_of_an_owner_moves_its_address() {
+    for nodes in [3, 8] {
+        let mut cluster = monitored(nodes, AnnounceMode::Bgp, vec![on(&[1, nodes - 1], demand(0))]);
+        let moves = [(); 4].map(|()| {
+            let owner = owners(&cluster)[0].unwrap();
+            // Like a paused virtual machine, it answers nothing meanwhile.
+            cluster.nodes[owner].serving.clear();
+            let epoch = cluster.agent(owner).membership().epoch();
+            for (is_frozen, time) in [(true, SECOND * 9 / 10), (false, SECOND * 6)] {
+                cluster.nodes[owner].is_frozen = is_frozen;
+                cluster.run(time);
+            }
+            cluster.agent(owner).membership().epoch() != epoch
+        });
+        assert_eq!(moves, [true, false, false, false], "{nodes}");
+    }
+}
