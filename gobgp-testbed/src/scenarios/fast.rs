@@ -41,6 +41,12 @@ pub(super) const FAST: &[Scenario] = &[
         run: Run::Cluster(takeover::arp),
     },
     Scenario {
+        name: "72-fast-with-api-server",
+        description: "early takeover after a power loss of the leader, whose API server the successors use",
+        tags: Tags::full(Area::Api).one_per_cpu(),
+        run: Run::Cluster(takeover::with_api_server),
+    },
+    Scenario {
         name: "72-fast-services",
         description: "early takeover of a Service, in ARP mode and by BGP with --servicesElection",
         // Dual ownership is measured in milliseconds.

@@ -9,12 +9,14 @@ use super::setups;
 use super::status::wait_failover_field;
 use crate::clock;
 use crate::cluster::Cluster;
+use crate::events::event;
 use crate::heartbeats::{MAX_SUCCESSORS, Role};
 use crate::host::Host;
-use crate::lab::{Cut, Net, OPS_HOST, node_address6, node_numbers};
+use crate::lab::{Cut, Net, OPS_HOST, management_address, node_address6, node_numbers};
 use crate::lan;
 use crate::nodes::Fault;
 use crate::outcome::SetupFailed;
+use crate::parts::apiserver::PORT;
 use crate::parts::etcd::Etcd;
 use crate::parts::router::{Neighbor, RouterConfig, RouterKind};
 use crate::scenarios::TIMEOUT;
@@ -79,6 +81,25 @@ pub(super) fn services(cluster: &mut Cluster) -> Result<()> {
     let bird = cluster.site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
     let (fixture, client) = setups::bgp_service(cluster, &bird)?;
     run_failovers(&mut cluster.site, fixture, client, &[Fault::Killed])
+}
+
+/// All nodes use the leader's API server, so the successors' connections go silent with it.
+pub(super) fn with_api_server(cluster: &mut Cluster) -> Result<()> {
+    const LEADER: u8 = 1;
+    cluster.wait_all_servers_listed()?;
+    let client = setups::control_plane_client(&mut cluster.site, LanHost::FIRST)?;
+    let mut fixture = FailoverFixture::start(&mut cluster.site, Role::Leader, Vec::new())?;
+    for number in node_numbers() {
+        let spec = cluster.lan_spec(number, Net::Data.device())?.flag("address", lan::vip());
+        // Nothing listens at this port, so the node has no local API server to prefer or to check.
+        let spec = spec.flag("port", PORT + 1).flag("controlPlaneHealthCheckAddress", "off");
+        let spec = spec.flag("k8sConfigPath", cluster.kubeconfig(LEADER)?.display());
+        fixture.nodes.start(&mut cluster.site, number, spec)?;
+        let discovery = event("api_endpoints").field_has("endpoints", management_address(LEADER + 1));
+        fixture.nodes.vipcast(number)?.wait_log(&discovery, TIMEOUT)?;
+        cluster.wait_holder(cluster.site.node(LEADER)?.name(), TIMEOUT)?;
+    }
+    run_failovers(&mut cluster.site, fixture, client, &[Fault::PowerLoss])
 }
 
 /// The elections that need no Kubernetes.
