@@ -64,6 +64,13 @@ pub enum Error {
     NotDrained(Duration, String),
 }
 
+impl Error {
+    /// Whether the daemon has answered, but with more than a client reads.
+    pub(crate) fn is_too_large(&self) -> bool {
+        matches!(self, Self::Io(_, error) if error.kind() == ErrorKind::FileTooLarge)
+    }
+}
+
 /// Sends a request and reads the response.
 pub(crate) fn send(path: &Path, request: &Request) -> Result<NodeStatus, Error> {
     let status = match call(path, request)? {
@@ -195,6 +202,11 @@ fn exchange(path: &Path, request: &impl Serialize) -> io::Result<Vec<u8>> {
 
     let mut response = Vec::new();
     stream.take(MAX_RESPONSE_BYTES as u64).read_to_end(&mut response)?;
+    if response.len() == MAX_RESPONSE_BYTES {
+        let megabytes = MAX_RESPONSE_BYTES >> 20;
+        let reason = format!("the status exceeds {megabytes} MiB; check the log for Services that are refused");
+        return Err(io::Error::new(ErrorKind::FileTooLarge, reason));
+    }
     Ok(response)
 }
 

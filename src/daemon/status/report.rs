@@ -490,9 +490,11 @@ impl Report<'_> {
         for claim in &claims {
             if let Owner::Service(name) = &claim.owner {
                 let names = services.entry(claim.vip).or_default();
-                names.push(name.to_string());
+                let name = name.to_string();
                 // A Service that uses both ARP and BGP has two claims, which are adjacent.
-                names.dedup();
+                if names.last() != Some(&name) {
+                    names.push(name);
+                }
             }
         }
 

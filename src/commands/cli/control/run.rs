@@ -130,7 +130,14 @@ pub(in crate::commands::cli) fn send(request: &ControlRequest, caller: &Caller) 
     if matches!(operation, Operation::Drain { .. }) {
         return drain_selected_process(operation, &own, &other_sockets(&own));
     }
-    send_to_all(operation, own, Vec::new())
+    let prints_table = matches!(operation, Operation::Status { json: false, .. });
+    match send_to_all(operation, own, Vec::new()) {
+        // Older manifests run this as their probe. Nothing limits how many invalid Services a tenant creates.
+        Err(Error::Client(error)) if prints_table && error.is_too_large() => {
+            Ok(Outcome { notes: vec![error.to_string()], ..probe(request, caller)? })
+        }
+        result => result,
+    }
 }
 
 /// Like [`send`] for `status`, but without the table. A single process is asked only for its readiness.
@@ -537,6 +544,33 @@ mod tests {
         assert_eq!(scopes(request(None, DRAIN)), [true, true, false]);
         assert_eq!(scopes(request(None, READY)), [true, false, false]);
         assert_eq!(scopes(request(Some("/s"), DRAIN)), [false, false, false]);
+    }
+
+    #[test]
+    fn a_status_that_is_too_large_to_read_does_not_fail_the_liveness_probe() {
+        let dir = Dir::new("too-large");
+        let socket = dir.0.join("a.sock");
+        let listener = UnixListener::bind(&socket).unwrap();
+        thread::spawn(move || {
+            for mut stream in listener.incoming().take(5).map(Result::unwrap) {
+                let line = BufReader::new(&stream).lines().next().unwrap().unwrap();
+                if serde_json::from_str::<Request>(&line).is_ok() {
+                    // This ends when the client closes the connection.
+                    std::io::copy(&mut std::io::repeat(b' '), &mut stream).unwrap_err();
+                    continue;
+                }
+                let response = Response::Readiness { unready_reason: Some("unhealthy".to_owned()) };
+                stream.write_all(&serde_json::to_vec(&response).unwrap()).unwrap();
+            }
+        });
+        let run = |json, ready| {
+            let request = ControlRequest { socket: Some(socket.clone()), what: Operation::Status { json, ready } };
+            send(&request, &Caller::default()).map_err(|error| error.to_string())
+        };
+        let too_large = run(true, false).unwrap_err();
+        assert!(too_large.contains("exceeds 64 MiB"), "{too_large}");
+        assert_eq!(run(false, false), Ok(Outcome { notes: vec![too_large], ..Outcome::default() }));
+        assert_eq!(run(false, true), Err("unhealthy".to_owned()));
     }
 
     #[test]
