@@ -324,6 +324,7 @@ impl Rules<'_> {
         let lease_expiry = self.lease_expiry(fault);
         match fault.kind {
             FaultKind::PowerLoss(node)
+            | FaultKind::Suspend(node)
             | FaultKind::CarrierLoss(node)
             | FaultKind::DeadLink(node)
             | FaultKind::OutboundLoss(node)
