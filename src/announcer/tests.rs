@@ -448,7 +448,7 @@ async fn many_services_cost_one_renewal_and_the_control_plane_is_bound_first() {
     let mut calls = harness.kernel.calls();
     // On a slow machine, rounding can make further renewals worthwhile.
     calls.retain(|call| call != "renew 1" && call != "renew 2");
-    assert_eq!(calls, ["bind 192.0.2.1", "share 250", "share 1000", "share 250"]);
+    assert_eq!(calls, ["bind 192.0.2.1", "share 1000", "share 500"]);
 }
 
 #[tokio::test]

@@ -20,8 +20,6 @@ use crate::host::net::Binding;
 
 /// The maximum number of addresses per job. Those of one job are advertised while the next one runs.
 const BATCH_SIZE: usize = 1000;
-/// The same for a node's first addresses, unless they need probes. Their ARP announcements outlast the next job.
-const FIRST_BATCH_SIZE: usize = 250;
 /// The number of IPv4 routes that one periodic verification covers.
 const ROUTES_PER_TURN: usize = 64;
 /// How long after the last verification a series of binds may still postpone the next one.
@@ -264,8 +262,7 @@ impl Reconciler {
                 probes_left -= 1;
             }
             batch.push(vip);
-            let is_first = self.state.bound.len() < FIRST_BATCH_SIZE && probes_left == max_probes;
-            if batch.len() == if is_first { FIRST_BATCH_SIZE } else { BATCH_SIZE } {
+            if batch.len() == BATCH_SIZE {
                 break;
             }
         }

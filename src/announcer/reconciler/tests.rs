@@ -281,7 +281,7 @@ fn a_change_among_thousands_of_addresses_evaluates_one_and_a_renewal_none() {
     let mut node = Node::new(true, BTreeSet::new());
     node.facts.services = (0..2000).map(|number| (vip(number), Arc::from([service(number, placed())]))).collect();
     node.renew_role();
-    assert_eq!(node.settle(), (4000, vec![250, 1000, 750]));
+    assert_eq!(node.settle(), (4000, vec![1000, 1000]));
 
     let before = node.applied.clone();
     node.now = node.now + Duration::from_secs(1);

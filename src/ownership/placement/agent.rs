@@ -450,18 +450,13 @@ impl Agent {
         }
 
         // The duties come first, because the successors are ranked by the addresses that this node serves.
-        let previous_count = self.duties().len();
         self.update_duties(at.now, inputs);
-        let new_duty_count = self.duties().len().saturating_sub(previous_count);
         self.evaluate_failover(at.now, inputs, profile);
         self.progress.replaces = self.replaced().map(ToString::to_string).collect();
         self.progress.is_absent = self.is_absent();
         self.progress.is_withdrawn = self.is_withdrawn();
         self.progress.follows_leases = self.ignored_revision();
 
-        if self.is_coordinator && self.is_large(new_duty_count) {
-            return self.postpone_round(at.now);
-        }
         let decision = self.decide(at, inputs);
         self.decision_form = decision.as_ref().map(|decision| self.choose_form(at.now, &decision.plan));
         self.decision = decision.unwrap_or_default();

@@ -111,7 +111,7 @@ pub(crate) struct Succession {
 
 impl Succession {
     /// Applies the failure detector's evidence, and extends or ends the service of the interim addresses. Returns
-    /// whether the agent has to evaluate again, which calls [`Self::update`].
+    /// whether [`Self::update`] must be called.
     ///
     /// `address_lifetime` is the time for which a dead process's kernel may answer for its addresses. It is `None` if
     /// this node must not take addresses without the lease store.
@@ -123,9 +123,7 @@ impl Succession {
         roster: &Roster,
         address_lifetime: Option<Duration>,
     ) -> bool {
-        let had_failed_owner = !self.failed_owners.is_empty();
         self.update_failed(evidence, roster);
-        let have_revocations_ended = had_failed_owner && self.failed_owners.is_empty();
 
         let vacancies = match address_lifetime {
             Some(lifetime) if store.is_failing(now) => find_vacancies(now, evidence, roster, lifetime),
@@ -149,7 +147,7 @@ impl Succession {
             self.replaced_owners.clear();
             self.takeover = Takeover::default();
         }
-        have_vacancies_changed || must_stop || have_revocations_ended
+        have_vacancies_changed || must_stop
     }
 
     /// Finds the owners whose epochs this node may revoke.

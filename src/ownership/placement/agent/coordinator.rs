@@ -31,7 +31,7 @@ impl Agent {
     /// information.
     pub(super) fn decide(&mut self, at: Moment, inputs: &AgentInputs<'_>) -> Option<Decision> {
         let term = inputs.term?;
-        if !self.can_plan() || self.has_unreported_disconnection(at.now) || self.awaits_revocation() {
+        if !self.can_plan() || self.has_unreported_disconnection(at.now) {
             return None;
         }
 
@@ -60,27 +60,6 @@ impl Agent {
         // The planner copies this flag from the stored plan, but runs only once a suspension is over.
         decision.plan.is_suspended = false;
         Some(decision)
-    }
-
-    /// Whether a round for this many addresses takes long enough to delay a failover.
-    pub(super) const fn is_large(&self, address_count: usize) -> bool {
-        address_count > self.settings.limits.max_whole_entries
-    }
-
-    /// Leaves the round to the next poll, so that the caller can pass new duties on first. The last decision is outdated,
-    /// and is not written meanwhile.
-    pub(super) fn postpone_round(&mut self, now: Instant) {
-        self.decision_form = None;
-        self.decision.revoke.clear();
-        self.decision.deadline = Some(now);
-    }
-
-    /// Whether a new coordinator is still revoking the epoch of a failed owner. Its first round covers all addresses,
-    /// so it would delay the revocation, and would have to be repeated after it.
-    fn awaits_revocation(&self) -> bool {
-        let is_first_round = self.decision.plan.entries.is_empty();
-        let has_large_plan = self.plan_store.plan().is_some_and(|plan| self.is_large(plan.entries.len()));
-        is_first_round && has_large_plan && self.succession.failed().next().is_some()
     }
 
     /// Whether this node knows all members, so that it may write a plan.
