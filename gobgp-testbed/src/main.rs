@@ -29,7 +29,7 @@ Tests:
 
 Benchmarks (reports go to target/bench/; published results are in docs/benchmarks.md):
   bench [PART...]               Print the medians of several runs (parts: start, table, idle, services, egress)
-  bench scale [PART...] [--size N] [--peer NAME]
+  bench scale [PART...] [--size N] [--peer NAME] [--failovers N]
                                 Measure the cost of Services by number and by nodes (parts: local, nodes, ecmp, arp, bgp)
   bench failover [--fabric] [--speaker PROGRAM] [--runs N] [--case NAME] [--only NAME]
                                 Measure BGP failover with two routers (1 hour), or in three racks

@@ -76,6 +76,8 @@ struct Options {
     sizes: Vec<u32>,
     /// The programs to compare with, from `--peer`. `None` stands for all.
     peers: Option<Vec<Program>>,
+    /// The number of power losses in the part `arp`, from `--failovers`.
+    failovers: Option<usize>,
 }
 
 impl Options {
@@ -86,9 +88,12 @@ impl Options {
         while let Some(arg) = args.next() {
             match arg {
                 "--size" => options.add_size(args.next().unwrap_or_default())?,
+                "--failovers" => options.set_failovers(args.next().unwrap_or_default())?,
                 "--peer" => options.add_peer(args.next().unwrap_or_default())?,
                 part if part_names.contains(&part) => options.parts.push(part.to_owned()),
-                other => bail!("invalid argument {other:?}; expected --size, --peer or one of {part_names:?}"),
+                other => {
+                    bail!("invalid argument {other:?}; expected --size, --peer, --failovers or one of {part_names:?}")
+                }
             }
         }
         options.sizes.sort_unstable();
@@ -98,6 +103,14 @@ impl Options {
     fn add_size(&mut self, text: &str) -> Result<()> {
         let Ok(size @ 1..) = text.parse::<u32>() else { bail!("invalid --size {text:?}; expected a positive number") };
         self.sizes.push(size);
+        Ok(())
+    }
+
+    fn set_failovers(&mut self, text: &str) -> Result<()> {
+        let Ok(count @ 1..) = text.parse::<usize>() else {
+            bail!("invalid --failovers {text:?}; expected a positive number")
+        };
+        self.failovers = Some(count);
         Ok(())
     }
 
@@ -129,7 +142,7 @@ impl Options {
     }
 }
 
-/// Runs `bench scale [PART].. [--size N].. [--peer NAME]..`, and prints one line per result.
+/// Runs `bench scale [PART].. [--size N].. [--peer NAME].. [--failovers N]`, and prints one line per result.
 ///
 /// # Errors
 /// If the arguments are invalid or a measurement of vipcast fails.

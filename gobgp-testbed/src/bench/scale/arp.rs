@@ -38,7 +38,7 @@ const WINDOW: Duration = Duration::from_secs(15);
 const OBSERVER_HOST: u8 = 70;
 /// The number of *sweeps* while idle. A sweep sends one ARP request for each address.
 const SWEEPS: usize = 5;
-/// The number of failovers of vipcast. Those of the other programs take too long to repeat.
+/// The default number of failovers of vipcast. Those of the other programs take too long to repeat.
 const FAILOVERS: usize = 3;
 /// How long kube-vip or MetalLB gets to start on the second node.
 const JOIN_TIME: Duration = Duration::from_secs(5);
@@ -67,7 +67,7 @@ pub(super) fn measure(cluster: &mut Cluster, options: &Options) -> Result<()> {
         let addresses: Vec<Ipv4Addr> = (0..size).map(arp::address).collect();
         for program in options.programs() {
             let trial = Trial { cluster, observer: &observer, program, addresses: &addresses };
-            let result = trial.measure();
+            let result = trial.measure(options.failovers.unwrap_or(FAILOVERS));
             trial.clean_up()?;
             print_row(cluster, program, size, result)?;
         }
@@ -91,7 +91,7 @@ struct Speaker {
 
 impl Trial<'_> {
     /// Runs all steps, and returns the line to print.
-    fn measure(&self) -> Result<String> {
+    fn measure(&self, vipcast_failovers: usize) -> Result<String> {
         let (mut owner, mut start_result) = self.measure_start()?;
         let idle_result = self.measure_idle(&owner)?;
         if self.program.is_vipcast() {
@@ -101,7 +101,7 @@ impl Trial<'_> {
         }
 
         let mut failovers = Vec::new();
-        let failover_count = if self.program.is_vipcast() { FAILOVERS } else { 1 };
+        let failover_count = if self.program.is_vipcast() { vipcast_failovers } else { 1 };
         for _ in 0..failover_count {
             let other_node = if owner.node == FIRST_OWNER { SECOND_OWNER } else { FIRST_OWNER };
             let successor = self.start(other_node)?;
