@@ -12,6 +12,7 @@ pub(crate) mod findings;
 pub(crate) mod keyed;
 #[cfg(feature = "daemon")]
 pub(crate) mod memory;
+pub(crate) mod message;
 #[cfg(feature = "daemon")]
 pub(crate) mod observed;
 pub(crate) mod peer;

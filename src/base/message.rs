@@ -1,0 +1,68 @@
+//! A cause and its remedy, kept apart from where they arise to where they are shown. Performs no I/O.
+
+use std::fmt;
+
+use super::findings::{Code, Finding, Object, Severity};
+
+/// What is wrong, before the object and the severity are known. Nothing parses its texts.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Message {
+    pub(crate) cause: String,
+    pub(crate) remedy: Option<String>,
+}
+
+impl Message {
+    pub(crate) fn new(cause: impl Into<String>, remedy: impl Into<String>) -> Self {
+        Self { cause: cause.into(), remedy: Some(remedy.into()) }
+    }
+
+    /// A cause without a remedy of its own.
+    pub(crate) fn plain(cause: impl Into<String>) -> Self {
+        Self { cause: cause.into(), remedy: None }
+    }
+
+    /// Puts `prefix` directly before the cause.
+    pub(crate) fn prefixed(self, prefix: impl fmt::Display) -> Self {
+        Self { cause: format!("{prefix}{}", self.cause), ..self }
+    }
+
+    pub(crate) fn into_finding(self, severity: Severity, code: Code, object: Object, default_remedy: &str) -> Finding {
+        let remedy = self.remedy.unwrap_or_else(|| default_remedy.to_owned());
+        Finding::new(severity, code, object, self.cause, remedy)
+    }
+}
+
+impl fmt::Display for Message {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.remedy {
+            Some(remedy) => write!(f, "{}; {remedy}", self.cause),
+            None => f.write_str(&self.cause),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::findings::Kind;
+
+    /// Lets tests compare a message with the line that an operator reads.
+    impl<T: AsRef<str>> PartialEq<T> for Message {
+        fn eq(&self, expected: &T) -> bool {
+            let line = self.to_string();
+            line == expected.as_ref()
+        }
+    }
+
+    #[test]
+    fn no_punctuation_moves_text_into_the_remedy() {
+        let parts = |message: Message| {
+            let finding = message.into_finding(Severity::Error, Code::new("test"), Kind::Node.named("n1"), "default");
+            [finding.cause, finding.remedy]
+        };
+        for cause in ["a; b", "an open \" quote", "an open ( parenthesis", "a trailing \\", ""] {
+            assert_eq!(parts(Message::new(cause, "fix it; or not")), [cause, "fix it; or not"]);
+            assert_eq!(parts(Message::plain(cause)), [cause, "default"]);
+        }
+    }
+}
