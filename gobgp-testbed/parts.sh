@@ -262,6 +262,56 @@ build_release() {
     mark_built "$bin/vipcast-$commit" "$commit"
 }
 
+# Debian 13's FRR and BIRD 3. They are unpacked with their libraries, so they run beside the host's own versions.
+provide_current_routers() {
+    local stamp directory=$TESTBED_CACHE/routers
+    stamp=$(declare -f fetch_current_routers wrap_current_routers | sha256sum)$directory
+    ! up_to_date "$directory/bin/bird" "$stamp" || return 0
+    rm -rf "$directory"
+    mkdir -p "$directory"/{bin,root,versions,apt/{lists,archives}/partial}
+    quiet "fetching Debian 13's FRR and BIRD" fetch_current_routers "$directory"
+    wrap_current_routers "$directory"
+    mark_built "$directory/bin/bird" "$stamp"
+}
+
+# Uses the host's mirror, with package lists of its own. An empty status file makes apt fetch every dependency.
+fetch_current_routers() (
+    cd "$1"
+    local mirror package keyring=/usr/share/keyrings/debian-archive-keyring.gpg
+    local apt=(apt-get -o "Dir::State=$1/apt" -o "Dir::State::status=$1/apt/status" -o "Dir::Cache=$1/apt"
+        -o "Dir::Etc::SourceList=$1/apt/sources.list" -o Dir::Etc::SourceParts=-)
+    [ -n "$(debian_mirror)" ] || apt-get update
+    mirror=$(debian_mirror)
+    [ -n "$mirror" ] || die "apt has no Debian mirror; add one to /etc/apt/sources.list"
+    echo "deb [signed-by=$keyring target=Packages] $mirror trixie main" >apt/sources.list
+    touch apt/status
+    "${apt[@]}" update --error-on=any
+    "${apt[@]}" install --download-only --yes --no-install-recommends frr bird3
+    for package in apt/archives/*.deb; do
+        dpkg-deb --extract "$package" root
+    done
+    for package in frr bird3; do
+        dpkg-deb --field apt/archives/"$package"_*.deb Version >"versions/$package"
+    done
+    rm -r apt
+)
+
+debian_mirror() {
+    # shellcheck disable=SC2016 # expanded by apt
+    apt-get indextargets --format '$(REPO_URI)' 'Label: Debian' 'Identifier: Packages' | sed -n 1p
+}
+
+# Writes a script for each program, which starts it through Debian 13's loader.
+wrap_current_routers() {
+    local program libraries
+    libraries=$1/root/usr/lib/$(uname -m)-linux-gnu
+    for program in "$1"/root/usr/{lib/frr/{bgpd,bfdd,zebra,mgmtd},bin/vtysh,sbin/{birdc,bird}}; do
+        printf '#!/bin/bash\nexec %q --library-path %q %q "$@"\n' \
+            "$libraries"/ld-linux-*.so.? "$libraries:$libraries/frr" "$program" >"$1/bin/${program##*/}"
+        chmod +x "$1/bin/${program##*/}"
+    done
+}
+
 # Debian's kernel and an initramfs, for scenarios that need features the host kernel may lack.
 build_machine() {
     local stamp directory=$TESTBED_CACHE/machine
