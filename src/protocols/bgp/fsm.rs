@@ -34,7 +34,7 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 #[cfg(feature = "daemon")]
-pub(crate) use fallback::Objection;
+pub(crate) use fallback::{Objection, needed_family};
 pub use negotiation::Negotiated;
 #[cfg(feature = "daemon")]
 pub(super) use negotiation::families_of;

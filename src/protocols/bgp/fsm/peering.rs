@@ -72,6 +72,14 @@ impl Peering {
         }
     }
 
+    /// Sets the family that remains if the router rejects the OPEN without a reason.
+    #[cfg(feature = "daemon")]
+    pub(crate) fn set_needed_family(&mut self, side: Side, family: crate::wire::bgp::Family) {
+        if let Some(fallback) = &mut self.machines[side].fallback {
+            fallback.needed = family;
+        }
+    }
+
     /// Whether the router has rejected the first offer of address families, and has yet to answer the second.
     #[cfg(feature = "daemon")]
     pub(crate) fn is_falling_back(&self, side: Side) -> bool {
