@@ -84,7 +84,8 @@ async fn await_kernel<B: Binder>(request: impl Future<Output = Outcomes<B::Error
 }
 
 fn bind_failure<B: Binder>(error: B::Error) -> BindFailure {
-    BindFailure { text: error.to_string(), is_everywhere: B::is_everywhere(&error) }
+    let text = error.to_string();
+    if B::is_everywhere(&error) { BindFailure::everywhere(text) } else { BindFailure::local(text) }
 }
 
 /// Whether a job has failed only because the kernel, or this process, was too slow.

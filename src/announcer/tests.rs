@@ -230,7 +230,7 @@ async fn an_address_that_cannot_be_bound_is_never_announced() {
         }
     })
     .await;
-    let refused = Map::from([(vip(), BindFailure { text: "refused".to_owned(), is_everywhere: false })]);
+    let refused = Map::from([(vip(), BindFailure::local("refused"))]);
     within_deadline("reason", harness.state.wait_for(|state| state.failures == refused)).await.unwrap();
     harness.facts.send(withdraw(Leftovers::Remove));
     harness.bound(false).await;

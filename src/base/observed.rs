@@ -56,6 +56,15 @@ impl BindFailure {
     pub(crate) fn local(text: impl Into<String>) -> Self {
         Self { text: text.into(), is_everywhere: false }
     }
+
+    /// A failure that every node would have, such as an address conflict.
+    pub(crate) fn everywhere(text: impl Into<String>) -> Self {
+        Self { text: text.into(), is_everywhere: true }
+    }
+
+    pub(crate) fn is_everywhere(&self) -> bool {
+        self.is_everywhere
+    }
 }
 
 impl fmt::Display for BindFailure {

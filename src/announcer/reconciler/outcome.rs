@@ -156,7 +156,7 @@ impl Reconciler {
         self.taken_over.remove(&vip);
         self.retry_at = now + RETRY_INTERVAL;
         let text = format!("keep {vip}: another host has announced the address, or the link has failed");
-        Some(BindFailure { text, is_everywhere: true })
+        Some(BindFailure::everywhere(text))
     }
 
     /// Updates the state of a VIP whose bind or unbind has failed, and returns the failure to report.

@@ -173,7 +173,7 @@ impl Tallies {
 /// Whether the VIP is new and another host uses it. Every node would fail to serve it, so it does not
 /// delay a handover.
 fn has_conflict(claim: &Claim, announcer: &AnnouncerState) -> bool {
-    claim.is_new && announcer.failures.get(&claim.vip).is_some_and(|failure| failure.is_everywhere)
+    claim.is_new && announcer.failures.get(&claim.vip).is_some_and(|failure| failure.is_everywhere())
 }
 
 /// The term in which the VIP is bound and advertised.

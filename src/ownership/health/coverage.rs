@@ -230,7 +230,7 @@ impl CoverageTracker {
     fn bind_error(&self, vip: Vip) -> Option<String> {
         let failure = self.announcer.failures.get(&vip)?;
         // A failure that every node shares is no reason for a handover.
-        if failure.is_everywhere || self.announcer.bound.contains(&vip) {
+        if failure.is_everywhere() || self.announcer.bound.contains(&vip) {
             return None;
         }
         Some(failure.to_string())

@@ -154,7 +154,7 @@ impl Announcer {
         if binding.gives_way && !context.host.addresses.contains_key(&vip) {
             let users = &context.network.bound_on[Settings::index_of(vip)];
             if users.iter().any(|user| *user != context.node && context.network.connects(context.node, *user)) {
-                return Err(BindFailure { text: "bind: address conflict".to_owned(), is_everywhere: true });
+                return Err(BindFailure::everywhere("bind: address conflict"));
             }
         }
 

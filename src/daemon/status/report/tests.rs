@@ -347,7 +347,7 @@ fn a_missing_route_has_a_reason() {
         Snapshot { announcer: AnnouncerState { failures, ..AnnouncerState::default() }, ..holder() }.why_not()
     };
     assert_eq!(unbound(Map::new()).as_deref(), Some("binding the VIP"));
-    let failure = [(vip(), BindFailure { text: "no such device".to_owned(), is_everywhere: false })].into();
+    let failure = [(vip(), BindFailure::local("no such device"))].into();
     assert_eq!(unbound(failure).as_deref(), Some("failed to bind the VIP: no such device"));
 }
 

@@ -76,7 +76,7 @@ fn change(random: &mut StdRng, facts: &mut Facts, announcer: &mut AnnouncerState
         3 => announcer.backend.outstanding.put(vip, !is_set),
         4 => announcer.backend.advertised.put(vip, is_set.then_some(term)),
         _ => {
-            let failure = BindFailure { text: String::new(), is_everywhere: random.random() };
+            let failure = if random.random() { BindFailure::everywhere("") } else { BindFailure::local("") };
             announcer.failures.put(vip, is_set.then_some(failure))
         }
     };

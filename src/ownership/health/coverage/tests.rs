@@ -62,10 +62,7 @@ fn a_vip_is_missing_if_it_is_not_bound_or_not_advertised() {
     };
     let facts = Facts { control_plane: claims.into(), grants: [(Nodes::Healthy, grant)].into(), ..Facts::default() };
     let coverage_with = |bound: &[u8], failed: &[u8], peers: &[(PeerKey, PeerStatus)]| {
-        let failures = failed
-            .iter()
-            .map(|last| (vip(*last), BindFailure { text: format!("bind {last}"), is_everywhere: false }))
-            .collect();
+        let failures = failed.iter().map(|last| (vip(*last), BindFailure::local(format!("bind {last}")))).collect();
         let state =
             AnnouncerState { bound: bound.iter().copied().map(vip).collect(), failures, ..AnnouncerState::default() };
         coverage(&facts, &state, &peers.iter().cloned().collect())
