@@ -199,8 +199,8 @@ fn describe_probe(subject: String, peer: &PeerSettings, outcome: Result<Reach, E
             Check::pass(subject, format!("is reachable from {}, and is in AS {asn}", from.ip()))
         }
         Ok(Reach::Answers { from, asn: None }) => Check::pass(subject, format!("is reachable from {}", from.ip())),
-        Ok(Reach::Rejects(reason)) => Check::fail(subject, format!("rejected the session: {reason}"))
-            .remedy("configure this node as a neighbour on the router, and check the router's log"),
+        Ok(Reach::Rejects(notification)) => Check::fail(subject, format!("rejected the session: {notification}"))
+            .remedy(remedy(Obstacle::Received(notification.error()))),
         Ok(Reach::Closes) => {
             Check::fail(subject, "accepted the connection and closed it immediately").remedy(remedy(Obstacle::Closed))
         }

@@ -41,7 +41,7 @@ pub async fn reach(peer: &PeerSettings, config: &SpeakerConfig, limit: Duration)
     Ok(match bgp::reach(&peer.to_internal(), &config.to_internal(), bgp::Probe::Connect, limit).await? {
         bgp::Reach::Answers { from, asn } => Reach::Answers { from, asn },
         bgp::Reach::Closes => Reach::Closes,
-        bgp::Reach::Rejects(reason) => Reach::Rejects(reason),
+        bgp::Reach::Rejects(notification) => Reach::Rejects(notification.to_string()),
         bgp::Reach::Mismatch(mismatch) => Reach::Rejects(mismatch.cause()),
         bgp::Reach::Refused => Reach::Refused,
         bgp::Reach::TimedOut => Reach::Silent,

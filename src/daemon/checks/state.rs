@@ -16,7 +16,7 @@ use crate::ownership::health::HealthState;
 use crate::ownership::paxos::survey::{Outcome, Survey};
 use crate::ownership::peering::is_on_this_host;
 use crate::protocols::bgp::adj_out::Unsendable;
-use crate::protocols::bgp::{CONFLICT_REMEDY, PeerKey, PeerStatus};
+use crate::protocols::bgp::{Obstacle, PeerKey, PeerStatus};
 use crate::settings::{Config, LeaseConfig, advise_on_med};
 
 const CONFIG_WARNING: Code = Code::new("config_warning");
@@ -46,7 +46,7 @@ const HOOK_FAILING: Code = Code::new("hook_failing");
 pub(crate) const OTHER_RACK: &str = "ignore this if the router serves another rack";
 /// The end of the error of a health check that was refused. Its start names only parts of the HTTP client.
 const CONNECTION_REFUSED: &str = "(os error 111)";
-const CHECK_LINK: &str = "check the link to the router, and the router's log";
+const CHECK_LINK: &str = Obstacle::Lost.remedy(false);
 const CHECK_STORE: &str = "run `vipcast check` on this node to test the lease store";
 
 /// The lease duration of the recipe for slow disks.
@@ -175,15 +175,15 @@ fn check_sessions(peers: &BTreeMap<PeerKey, PeerStatus>) -> Vec<Finding> {
         let code = if peer.established_count == 0 { PEER_UNREACHABLE } else { SESSION_DOWN };
         let default = "check that the router has this node as a neighbour, with the same port and password";
         let specific = peer.obstacle.map_or(default, |obstacle| obstacle.remedy(peer.has_password));
-        let (error, remedy) = match error.strip_suffix(CONFLICT_REMEDY) {
-            Some(conflict) => (conflict.trim_end_matches([';', ':', ' ']), CONFLICT_REMEDY.to_owned()),
-            None if code == SESSION_DOWN && peer.obstacle.is_some() => {
-                (error, format!("{CHECK_LINK}; if this lasts, {specific}"))
-            }
-            None if code == SESSION_DOWN => (error, CHECK_LINK.to_owned()),
-            None if has_session => (error, format!("{OTHER_RACK}; otherwise {specific}")),
-            None => (error, specific.to_owned()),
+        let remedy = match peer.obstacle {
+            Some(obstacle) if !obstacle.suggests_absent_router() => specific.to_owned(),
+            Some(_) if code == SESSION_DOWN => format!("{CHECK_LINK}; if this lasts, {specific}"),
+            None if code == SESSION_DOWN => CHECK_LINK.to_owned(),
+            Some(_) | None if has_session => format!("{OTHER_RACK}; otherwise {specific}"),
+            Some(_) | None => specific.to_owned(),
         };
+        // An error is also logged, so it may repeat its remedy.
+        let error = error.trim_end_matches(specific).trim_end_matches([';', ':', ' ']);
         let cause = format!("no session: {error}");
         findings.push(Finding::new(severity, code, Kind::Peer.named(key), cause, remedy));
     }
@@ -405,7 +405,7 @@ mod tests {
     use crate::ownership::health::{Failure, Health};
     use crate::ownership::paxos::voting::{Greeting, VotingState};
     use crate::protocols::bgp::fsm::StateName;
-    use crate::protocols::bgp::{Mismatch, Obstacle, PeerHost};
+    use crate::protocols::bgp::{CONFLICT_REMEDY, Mismatch, PeerHost};
 
     const NOW: Instant = Instant::from_boot(Duration::ZERO);
 
@@ -444,6 +444,16 @@ mod tests {
     }
 
     #[test]
+    fn a_notification_is_not_blamed_on_the_link_or_on_another_rack() {
+        for established_count in [0, 1] {
+            for obstacle in [Obstacle::Received((6, 0)), Obstacle::Received((6, 2)), Obstacle::Sent((2, 6))] {
+                let peer = PeerStatus { established_count, obstacle: Some(obstacle), ..down() };
+                assert_eq!(check_sessions(&peers([peer, up()])).remove(0).remedy, obstacle.remedy(false));
+            }
+        }
+    }
+
+    #[test]
     fn a_later_reset_does_not_hide_the_wrong_as() {
         let mismatch = Mismatch::LocalAs(65009);
         let rejected = PeerStatus { mismatch: Some(mismatch), ..down() };
@@ -452,7 +462,11 @@ mod tests {
 
     #[test]
     fn a_conflict_with_another_speaker_keeps_its_own_remedy() {
-        let blocked = PeerStatus { last_error: Some(format!("bird has a session; {CONFLICT_REMEDY}")), ..down() };
+        let blocked = PeerStatus {
+            last_error: Some(format!("bird has a session; {CONFLICT_REMEDY}")),
+            obstacle: Some(Obstacle::OtherSpeaker),
+            ..down()
+        };
         let finding = check_sessions(&peers([blocked])).remove(0);
         assert_eq!([finding.cause, finding.remedy], ["no session: bird has a session", CONFLICT_REMEDY]);
     }

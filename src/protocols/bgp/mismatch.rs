@@ -1,6 +1,7 @@
 //! Explains a rejected OPEN or an exceeded prefix limit: the setting on which this node and the router disagree.
 
 use std::collections::BTreeSet;
+use std::net::Ipv4Addr;
 
 use super::fsm::Objection;
 use crate::base::findings::{Code, Finding, Kind, summarize};
@@ -22,6 +23,8 @@ pub(crate) enum Mismatch {
         expected: Option<u32>,
     },
     RouterId,
+    /// An iBGP peer has this node's router ID.
+    SameRouterId(Ipv4Addr),
     HoldTime,
     Capabilities(Objection),
     /// The router's limit, if it has stated one.
@@ -48,6 +51,7 @@ impl Mismatch {
             Self::PeerAs { actual, expected: Some(expected) } => format!("is in AS {actual}, not {expected}"),
             Self::PeerAs { actual, expected: None } => format!("is in AS {actual}, which is not an external AS"),
             Self::RouterId => "rejects this node's router ID".to_owned(),
+            Self::SameRouterId(id) => format!("has the same router ID as this node, {id}"),
             Self::HoldTime => "rejects this node's hold time".to_owned(),
             Self::PrefixLimit(Some(limit)) => {
                 format!("ends the session, because this node exceeds its prefix limit of {limit}")
@@ -79,7 +83,7 @@ impl Mismatch {
                 let setting = setting("--peerAS, or the peer's second field in --bgppeers,", "peerASN");
                 (WRONG_PEER_AS, format!("set {setting} to {actual}, if that is the right router"))
             }
-            Self::RouterId => {
+            Self::RouterId | Self::SameRouterId(_) => {
                 let setting = setting("--bgpRouterID (bgp_routerid)", "routerID");
                 (OPEN_REJECTED, format!("set {setting} to an ID that no other speaker has"))
             }

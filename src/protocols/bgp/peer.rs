@@ -121,6 +121,8 @@ pub(super) struct Peer {
     links: BySide<Link>,
     /// The FSM requested an outgoing connection while the previous one was still closing.
     dial_pending: bool,
+    /// Why the last outgoing attempt that failed has done so.
+    dial_failure: Obstacle,
     rotation: Rotation,
     reporter: Reporter,
     /// Keeps the session down for other BGP speakers on this node.
@@ -166,6 +168,7 @@ impl Peer {
             context,
             links: BySide::default(),
             dial_pending: false,
+            dial_failure: Obstacle::Unreachable,
             bfd,
             routes_changed: true,
             routes_open: true,
@@ -311,9 +314,11 @@ impl Peer {
         let now = clock::now();
         match event {
             Event::Discovered(Ok(address)) => self.on_discovered(now, address),
-            Event::Discovered(Err(error)) => self.fsm.handle(now, side, Input::Down(error.to_string())),
+            Event::Discovered(Err(error)) => self.fail_attempt(now, Obstacle::NotDiscovered, error.to_string()),
             Event::Dialed(Ok(())) => self.on_connected(now),
-            Event::Dialed(Err(error)) => self.fsm.handle(now, side, Input::Down(format!("connect: {error}"))),
+            Event::Dialed(Err(error)) => {
+                self.fail_attempt(now, Obstacle::of_handshake(&error), format!("connect: {error}"));
+            }
             Event::Readable => self.read(now, side),
             // The next round of `run_ready_work` writes.
             Event::Writable => {}
@@ -368,7 +373,7 @@ impl Peer {
         let has_other_connection = self.fsm.state().name() >= StateName::OpenConfirm;
         let is_failure = to == StateName::Idle && !is_intended && !has_other_connection;
 
-        let obstacle = Obstacle::of(from, reason, || self.dialer.target.is_out_of_reach());
+        let obstacle = Obstacle::of(from, reason, self.dial_failure, || self.dialer.target.is_out_of_reach());
         let transition = Transition { side, from, to, text, is_failure, obstacle };
         self.reporter.log_transition(&transition, &self.settings);
         self.reporter.report_state(now, transition, self.fsm.state(), local);

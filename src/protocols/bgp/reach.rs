@@ -16,7 +16,7 @@ use super::other_speaker::{self, Endpoints, OtherSpeaker};
 use super::settings::{PeerSettings, SpeakerConfig};
 use super::socket::{STEP_CONNECT, STEP_FIND_ROUTE};
 use super::{BGP_PORT, Mismatch};
-use crate::wire::bgp::{Inbox, MAX_LEN, Message, Outgoing, Session, decode, encode};
+use crate::wire::bgp::{Inbox, MAX_LEN, Message, Notification, Outgoing, Session, decode, encode};
 
 /// How far an attempt goes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -40,8 +40,8 @@ pub(crate) enum Reach {
     },
     /// The peer closed the connection at once.
     Closes,
-    /// The peer sent a NOTIFICATION, given as text.
-    Rejects(String),
+    /// The peer sent this NOTIFICATION.
+    Rejects(Notification),
     /// The peer rejected a setting in the OPEN.
     Mismatch(Mismatch),
     /// The connection was refused.
@@ -128,7 +128,7 @@ async fn classify_connection(
             Some(Message::Notification(notification)) => {
                 return Ok(match Mismatch::reported_by(&notification, config.local_as, &peer.families) {
                     Some(mismatch) if probe == Probe::Open => Reach::Mismatch(mismatch),
-                    Some(_) | None => Reach::Rejects(notification.to_string()),
+                    Some(_) | None => Reach::Rejects(notification),
                 });
             }
             Some(Message::Open(open)) => asn.replace(open.asn).is_none(),

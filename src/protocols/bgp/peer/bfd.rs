@@ -12,6 +12,7 @@ use crate::base::time::Instant;
 use crate::host::net::primary_name;
 use crate::protocols::bfd::session::Snapshot;
 use crate::protocols::bfd::{BfdSettings, HopMode, Path, Service, SessionHandle, SessionStatus};
+use crate::protocols::bgp::Obstacle;
 use crate::protocols::bgp::fsm::STABLE_AFTER;
 use crate::protocols::bgp::gtsm::MAX_TTL;
 use crate::protocols::bgp::next_hops::is_link_local;
@@ -212,7 +213,10 @@ impl Bfd {
                 event = "bfd_blocks_session",
                 "rejecting incoming connections until BFD is up"
             );
-            status.update(|status| status.last_error = Some(reason.to_owned()));
+            status.update(|status| {
+                status.last_error = Some(reason.to_owned());
+                status.obstacle = Some(Obstacle::BfdDown);
+            });
         }
         self.logged_reason = obstacle.map(str::to_owned);
     }

@@ -18,10 +18,10 @@ use tokio::task::JoinSet;
 use super::status::StatusWriter;
 use crate::base::clock::{self, sleep_until};
 use crate::base::time::Instant;
-use crate::protocols::bgp::BGP_PORT;
 use crate::protocols::bgp::fsm::{Reason, StateName};
 use crate::protocols::bgp::other_speaker::{self, Endpoints, REMEDY};
 use crate::protocols::bgp::settings::PeerSettings;
+use crate::protocols::bgp::{BGP_PORT, Obstacle};
 use crate::wire::bgp::error;
 
 /// How often a blocked session checks whether the other speaker has gone.
@@ -197,7 +197,10 @@ impl Conflict {
                 event = "bgp_speaker_conflict",
                 "keeping the session down for another BGP speaker"
             );
-            status.update(|status| status.last_error = Some(reason.clone()));
+            status.update(|status| {
+                status.last_error = Some(reason.clone());
+                status.obstacle = Some(Obstacle::OtherSpeaker);
+            });
         }
 
         self.block = Some(block);

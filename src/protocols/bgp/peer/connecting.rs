@@ -18,6 +18,7 @@ use super::exchange::copy_routes;
 use super::link::{ConnectedLink, Link};
 use crate::base::clock;
 use crate::base::time::Instant;
+use crate::protocols::bgp::Obstacle;
 use crate::protocols::bgp::fsm::{Admission, Close, Input, SessionState, Side};
 use crate::protocols::bgp::listener::refuse;
 use crate::protocols::bgp::other_speaker::Endpoints;
@@ -48,15 +49,23 @@ impl Peer {
 
     /// Opens the TCP connection, unless another speaker on this node or BFD strict mode rules it out.
     fn connect(&mut self, now: Instant) {
-        let obstacle = self.outgoing_conflict(now).or_else(|| self.strict_bfd_obstacle());
-        if let Some(reason) = obstacle {
-            return self.fsm.handle(now, Side::Outgoing, Input::Down(reason));
+        if let Some(reason) = self.outgoing_conflict(now) {
+            return self.fail_attempt(now, Obstacle::OtherSpeaker, reason);
+        }
+        if let Some(reason) = self.strict_bfd_obstacle() {
+            return self.fail_attempt(now, Obstacle::BfdDown, reason);
         }
         let result = self.dialer.connect(now, self.rotation.in_use().cloned(), self.is_vip());
         match result {
             Ok(stream) => self.links.outgoing = Link::Dialing(stream),
-            Err(error) => self.fsm.handle(now, Side::Outgoing, Input::Down(error.to_string())),
+            Err(error) => self.fail_attempt(now, Obstacle::of_setup(&error), error.to_string()),
         }
+    }
+
+    /// Ends the outgoing attempt, and keeps its cause for the report of that transition.
+    pub(super) fn fail_attempt(&mut self, now: Instant, obstacle: Obstacle, reason: String) {
+        self.dial_failure = obstacle;
+        self.fsm.handle(now, Side::Outgoing, Input::Down(reason));
     }
 
     /// Returns the reason if another speaker rules out an outgoing connection.
@@ -82,7 +91,11 @@ impl Peer {
                 self.links.outgoing = Link::Connected(Box::new(ConnectedLink::new(connection, guard, local)));
                 self.fsm.handle(now, Side::Outgoing, Input::Connected);
             }
-            Err(error) => self.fsm.handle(now, Side::Outgoing, Input::Down(error.to_string())),
+            // The router has reset the connection already.
+            Err(error) if error.kind() == io::ErrorKind::NotConnected => {
+                self.fail_attempt(now, Obstacle::Closed, error.to_string());
+            }
+            Err(error) => self.fail_attempt(now, Obstacle::Socket, error.to_string()),
         }
     }
 

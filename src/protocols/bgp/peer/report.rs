@@ -1,7 +1,7 @@
 //! Logs, counts and publishes the state transitions, messages and routes of a peer.
 
 use std::collections::BTreeSet;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 
 use ipnetwork::IpNetwork;
 
@@ -12,7 +12,7 @@ use crate::protocols::bgp::adj_out::{AdjOut, PendingUpdate, Unsendable};
 use crate::protocols::bgp::fsm::{Input, Reason, SessionState, Side, StateName, families_of};
 use crate::protocols::bgp::settings::{Connect, PeerSettings};
 use crate::protocols::bgp::{Mismatch, Obstacle};
-use crate::wire::bgp::error::BAD_PEER_AS;
+use crate::wire::bgp::error::{BAD_IDENTIFIER, BAD_PEER_AS};
 use crate::wire::bgp::{Family, Message, MessageType, Origin, Outcome, Outgoing, Route, Update};
 
 /// How many consecutive attempts with the same failure are logged.
@@ -29,6 +29,8 @@ pub(super) struct Reporter {
     repeated_failure: RepeatedFailure,
     /// The address families in the last OPEN that was sent.
     offered: BTreeSet<Family>,
+    /// The router ID in the last OPEN that was received.
+    remote_id: Option<Ipv4Addr>,
 }
 
 impl Reporter {
@@ -38,6 +40,7 @@ impl Reporter {
             status,
             repeated_failure: RepeatedFailure::default(),
             offered: BTreeSet::new(),
+            remote_id: None,
         }
     }
 
@@ -49,6 +52,12 @@ impl Reporter {
             // An OPEN with an invalid AS is not recorded, so the last one may be that of an earlier session.
             let actual = self.traffic.remote_as().filter(|asn| Some(*asn) != expected)?;
             return Some(Mismatch::PeerAs { actual, expected });
+        }
+        if let Reason::Sent(notification) = reason
+            && notification.error() == BAD_IDENTIFIER
+        {
+            // Only zero and this node's own ID are rejected.
+            return self.remote_id.filter(|id| !id.is_unspecified()).map(Mismatch::SameRouterId);
         }
         let Reason::Received(notification) = reason else { return None };
         Mismatch::reported_by(notification, local_as, &self.offered)
@@ -142,14 +151,17 @@ impl Reporter {
     }
 
     /// Updates the counters and the status from a received message.
-    pub(super) fn record_received(&self, now: Instant, input: &Input, settings: &PeerSettings) {
+    pub(super) fn record_received(&mut self, now: Instant, input: &Input, settings: &PeerSettings) {
         if let Input::Received(message) = input {
             self.traffic.record_received(now, message.kind());
             tracing::debug!(peer = %settings.key(), event = "bgp_received", "received {}", message.kind().name());
         }
 
         match input {
-            Input::Received(Message::Open(open)) => self.traffic.record_remote_as(open.asn),
+            Input::Received(Message::Open(open)) => {
+                self.traffic.record_remote_as(open.asn);
+                self.remote_id = Some(open.id);
+            }
             Input::Received(Message::Update(update)) => log_malformed_update(settings, &update.outcome),
             Input::Received(Message::Notification(notification)) => {
                 let record = StatusMessage { at: now, text: notification.to_string() };

@@ -60,7 +60,7 @@ pub(crate) struct PeerStatus {
     pub(crate) bfd: Option<bfd::SessionStatus>,
     /// Why the last session or attempt ended.
     pub(crate) last_error: Option<String>,
-    /// The type of `last_error`, if the router had sent no message.
+    /// The cause of `last_error`.
     pub(crate) obstacle: Option<Obstacle>,
     /// Why the router last rejected an OPEN or the number of routes, until a session is established. It outlasts
     /// `last_error`, because a router then refuses connections for a while.
