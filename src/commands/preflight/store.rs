@@ -10,7 +10,7 @@ use tokio::time::timeout;
 use super::{Check, LeaseState, Verdict};
 use crate::daemon::checks::state::check_lease_duration;
 use crate::integrations::kube::{CallError, Endpoint, Rejection, Vips};
-use crate::ownership::election::store::etcd::{EtcdStore, is_http_only};
+use crate::ownership::election::store::etcd::{EtcdError, EtcdStore};
 use crate::ownership::election::store::kubernetes;
 use crate::ownership::election::store::members::local_member;
 use crate::settings::{Config, EtcdConfig, LeaseConfig, MembersConfig};
@@ -70,7 +70,7 @@ pub(super) async fn check_etcd(config: &Config, etcd: &EtcdConfig, vips: &Vips) 
 
     let results = store.probe(READ_TIMEOUT).await;
     // An endpoint that serves only HTTP and no gRPC can never work, so it is reported even if another one does.
-    let http_only = results.iter().find(|(_, result)| result.as_ref().is_err_and(is_http_only));
+    let http_only = results.iter().find(|(_, result)| matches!(result, Err(EtcdError::HttpOnly)));
     if let Some((url, Err(error))) = http_only {
         let is_any_usable = results.iter().any(|(_, result)| result.is_ok());
         let verdict = if is_any_usable { Verdict::Warning } else { Verdict::Wrong };
@@ -91,7 +91,7 @@ pub(super) async fn check_etcd(config: &Config, etcd: &EtcdConfig, vips: &Vips) 
                 }
                 return checks;
             }
-            Err(CallError::Denied(error)) => {
+            Err(EtcdError::Call(CallError::Denied(error))) => {
                 return vec![Check::fail(name, format!("{url}: {error}")).remedy(format!(
                     "run `etcdctl role grant-permission ROLE --prefix readwrite PREFIX` for each of {}",
                     store.prefixes().join(", ")

@@ -17,10 +17,9 @@
 use k8s_openapi::api::coordination::v1::Lease;
 
 use crate::base::vip::ObjectName;
-use crate::integrations::kube::CallError;
 use crate::ownership::election::record::{RESUMED, TERM};
 use crate::ownership::election::store::conflict;
-use crate::ownership::election::store::etcd::client::Client;
+use crate::ownership::election::store::etcd::client::{Client, EtcdError};
 use crate::ownership::election::store::etcd::proto::{
     Compare, KeyValue, RangeRequest, RequestOp, TxnRequest, TxnResponse,
 };
@@ -81,7 +80,7 @@ impl Interlock {
     }
 
     /// The node on which kube-vip leads, if any.
-    pub(crate) async fn leader(&self, client: &Client) -> Result<Option<String>, CallError> {
+    pub(crate) async fn leader(&self, client: &Client) -> Result<Option<String>, EtcdError> {
         let read = TxnRequest { success: self.ranges().map(RequestOp::range).into(), ..TxnRequest::default() };
         let response = client.txn(read).await?;
         match self.evaluate_election(&response) {
@@ -91,14 +90,14 @@ impl Interlock {
     }
 
     /// Stores `lease`, unless that would make it compete with kube-vip.
-    pub(crate) async fn write(&self, client: &Client, lease: Lease) -> Result<Lease, CallError> {
+    pub(crate) async fn write(&self, client: &Client, lease: Lease) -> Result<Lease, EtcdError> {
         let mut txn = compare_and_swap(&lease)?;
         let holder = lease.spec.as_ref().and_then(|spec| spec.holder_identity.clone()).unwrap_or_default();
         if holder.is_empty() {
             // A release lets kube-vip lead at once.
             txn.success.extend(self.delete_guards());
             let response = client.txn(txn).await?;
-            return stored_lease(&response, lease);
+            return Ok(stored_lease(&response, lease)?);
         }
 
         // The elector counts its entitlement from before this call, so the guards outlive it.
@@ -109,7 +108,7 @@ impl Interlock {
         txn.failure = self.ranges().map(RequestOp::range).into();
         let renewal = client.txn(txn).await?;
         if renewal.succeeded {
-            return stored_lease(&renewal, lease);
+            return Ok(stored_lease(&renewal, lease)?);
         }
 
         // Otherwise the transaction has read kube-vip's directories instead.
@@ -117,14 +116,14 @@ impl Interlock {
             KubeVipState::Leads(node) => {
                 self.store_kube_vip_leader(client, &lease, node).await?;
                 // The conflict makes the elector read the placeholder.
-                Err(conflict(&lease))
+                Err(conflict(&lease).into())
             }
             KubeVipState::Absent(conditions) => self.claim(client, lease, &holder, conditions).await,
         }
     }
 
     /// Stores the placeholder that names `leader` in place of `claim`, and gives up the guards.
-    async fn store_kube_vip_leader(&self, client: &Client, claim: &Lease, leader: String) -> Result<(), CallError> {
+    async fn store_kube_vip_leader(&self, client: &Client, claim: &Lease, leader: String) -> Result<(), EtcdError> {
         let mut txn = compare_and_swap(&placeholder(claim, Some(leader)))?;
         txn.success.extend(self.delete_guards());
         client.txn(txn).await?;
@@ -138,7 +137,7 @@ impl Interlock {
         lease: Lease,
         holder: &str,
         conditions: Vec<Compare>,
-    ) -> Result<Lease, CallError> {
+    ) -> Result<Lease, EtcdError> {
         let kube_vip_has_led =
             lease.metadata.annotations.as_ref().is_some_and(|annotations| annotations.contains_key(LEADER_ANNOTATION));
         let final_placeholder = if kube_vip_has_led { Some(placeholder(&lease, None)) } else { None };
@@ -148,7 +147,7 @@ impl Interlock {
 
         let response = client.txn(txn).await?;
         // The conflict makes the elector read the placeholder, and wait for it to expire.
-        if kube_vip_has_led { Err(conflict(&lease)) } else { stored_lease(&response, lease) }
+        if kube_vip_has_led { Err(conflict(&lease).into()) } else { Ok(stored_lease(&response, lease)?) }
     }
 
     fn delete_guards(&self) -> [RequestOp; 2] {

@@ -11,9 +11,9 @@ pub(crate) mod proto;
 
 use std::time::Duration;
 
-use futures::StreamExt as _;
 use futures::future::join_all;
 use futures::stream::{self, BoxStream};
+use futures::{StreamExt as _, TryFutureExt as _};
 use k8s_openapi::api::coordination::v1::Lease;
 
 use super::failover::{Events, Failover};
@@ -23,7 +23,7 @@ use crate::base::vip::ObjectName;
 use crate::integrations::kube::{CallError, Rejection, Selector, Vips, WatchScope, WatchUpdate};
 use crate::ownership::legacy::Interlock;
 use crate::settings::{EtcdConfig, LeaseConfig};
-pub(crate) use client::is_http_only;
+pub(crate) use client::EtcdError;
 use client::{Client, call_error};
 use endpoint::Endpoint;
 use proto::{
@@ -69,7 +69,7 @@ impl EtcdStore {
     }
 
     /// Checks quorum and permissions at every endpoint without modifying a key. Returns each URL with its result.
-    pub(crate) async fn probe(&self, timeout: Duration) -> Vec<(String, Result<Probe, CallError>)> {
+    pub(crate) async fn probe(&self, timeout: Duration) -> Vec<(String, Result<Probe, EtcdError>)> {
         let probes = self.failover.endpoints().iter().map(async |endpoint: &Endpoint| {
             let result = endpoint.clone().run(timeout, |client| self.probe_with(client)).await;
             (endpoint.to_string(), result)
@@ -77,7 +77,7 @@ impl EtcdStore {
         join_all(probes).await
     }
 
-    async fn probe_with(&self, client: Client) -> Result<Probe, CallError> {
+    async fn probe_with(&self, client: Client) -> Result<Probe, EtcdError> {
         // etcd authorizes both branches of a transaction. Without comparisons it never executes the failure branch.
         let failure = self.prefixes().iter().map(|prefix| RequestOp::put(prefix, "", None)).collect();
         client.txn(TxnRequest { failure, ..TxnRequest::default() }).await?;
@@ -98,7 +98,7 @@ impl LeaseStore for EtcdStore {
     fn get(&mut self, name: ObjectName, timeout: Duration) -> Call<'_, Option<Lease>> {
         Box::pin(self.failover.call(timeout, move |endpoint| {
             let key = key_of(&name);
-            endpoint.run(timeout, |client| read(client, key))
+            endpoint.run(timeout, |client| read(client, key)).map_err(CallError::from)
         }))
     }
 
@@ -107,7 +107,7 @@ impl LeaseStore for EtcdStore {
         Box::pin(self.failover.call(timeout, move |endpoint| {
             let lease = lease.clone();
             let interlock = interlock.clone();
-            endpoint.run(timeout, |client| write(client, lease, interlock))
+            endpoint.run(timeout, |client| write(client, lease, interlock)).map_err(CallError::from)
         }))
     }
 
@@ -120,7 +120,7 @@ impl LeaseStore for EtcdStore {
         self.failover.watch(timeout, idle, move |endpoint| {
             let scope = scope.clone();
             // Watches must not use up the server's stream limit on the connection that carries renewals.
-            endpoint.dedicated().run(timeout, |client| list_and_watch(client, scope))
+            endpoint.dedicated().run(timeout, |client| list_and_watch(client, scope)).map_err(CallError::from)
         })
     }
 }
@@ -129,19 +129,21 @@ fn key_of(name: &ObjectName) -> String {
     format!("{ROOT}/{name}")
 }
 
-async fn read(client: Client, key: String) -> Result<Option<Lease>, CallError> {
+async fn read(client: Client, key: String) -> Result<Option<Lease>, EtcdError> {
     let response = client.range(RangeRequest::single(&key)).await?;
     let lease = response.kvs.first().map(decode).transpose();
-    lease.map_err(|error| CallError::Failed(format!("etcd key {key} is not a valid Lease ({error}); delete the key")))
+    lease.map_err(|error| {
+        CallError::Failed(format!("etcd key {key} is not a valid Lease ({error}); delete the key")).into()
+    })
 }
 
 /// Stores `lease`. `interlock` is set if it is the control-plane Lease.
-async fn write(client: Client, lease: Lease, interlock: Option<Interlock>) -> Result<Lease, CallError> {
+async fn write(client: Client, lease: Lease, interlock: Option<Interlock>) -> Result<Lease, EtcdError> {
     if let Some(interlock) = interlock {
         return interlock.write(&client, lease).await;
     }
     let response = client.txn(compare_and_swap(&lease)?).await?;
-    stored_lease(&response, lease)
+    Ok(stored_lease(&response, lease)?)
 }
 
 /// The transaction that stores `lease` if its key is still at the lease's `resourceVersion`.
@@ -175,7 +177,7 @@ pub(crate) fn stored_lease(response: &TxnResponse, mut lease: Lease) -> Result<L
 }
 
 /// Lists the Leases, and watches them from the next revision, so that no change is missed.
-async fn list_and_watch(client: Client, WatchScope { namespace, select }: WatchScope) -> Result<Events, CallError> {
+async fn list_and_watch(client: Client, WatchScope { namespace, select }: WatchScope) -> Result<Events, EtcdError> {
     let range = match &select {
         Selector::Named(name) => RangeRequest::single(&key_of(&ObjectName::new(&namespace, name))),
         Selector::Labels(_) | Selector::All => RangeRequest::under(&format!("{ROOT}/{namespace}")),
@@ -192,7 +194,7 @@ async fn list_and_watch(client: Client, WatchScope { namespace, select }: WatchS
     let responses = client.watch(WatchCreateRequest { key, range_end, start_revision, prev_kv: true }).await?;
     let changes = responses.map(move |response| match response {
         Ok(response) => watch_updates(response, &select),
-        Err(status) => vec![Err(call_error(status))],
+        Err(status) => vec![Err(call_error(status).into())],
     });
     let updates = changes.flat_map(stream::iter);
     Ok(stream::iter([Ok(list)]).chain(updates).boxed())

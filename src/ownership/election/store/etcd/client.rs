@@ -1,7 +1,6 @@
 //! etcd's gRPC methods on one connection, and the translation of their errors into advice for the operator.
 //!
-//! Some causes are recognized by their text, because they arrive as a generic gRPC status or as a wrapped TLS error.
-//! [`CallError`] is shared by all stores and has no variants for them, so this module also matches its own texts.
+//! Some causes arrive only as a text of etcd or rustls. They are classified here, and become an [`EtcdError`].
 
 use std::error::Error;
 
@@ -23,22 +22,33 @@ use super::proto::{
 };
 use crate::integrations::kube::CallError;
 
-/// The error for an endpoint without gRPC.
-pub(super) const HTTP_ONLY: &str = "the endpoint serves only HTTP (etcd's --listen-client-http-urls port, or a proxy), \
-                                    but the election requires gRPC; set --etcdEndpoints to etcd's \
-                                    --listen-client-urls";
-/// Appended to HTTP/2 connection errors.
-const HTTP2_REMEDY: &str = "; if this persists, check --etcdCert and that --etcdEndpoints names etcd's \
-                            --listen-client-urls, not --listen-client-http-urls";
-
-/// Whether `error` means that the endpoint does not serve gRPC, which no retry can fix.
-pub(crate) fn is_http_only(error: &CallError) -> bool {
-    matches!(error, CallError::Failed(text) if text == HTTP_ONLY)
+/// Why a request to etcd has failed.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum EtcdError {
+    /// The endpoint does not serve gRPC, which no retry can fix.
+    #[error(
+        "the endpoint serves only HTTP (etcd's --listen-client-http-urls port, or a proxy), but the election requires \
+         gRPC; set --etcdEndpoints to etcd's --listen-client-urls"
+    )]
+    HttpOnly,
+    /// The HTTP/2 connection itself has failed.
+    #[error(
+        "{0}; if this persists, check --etcdCert and that --etcdEndpoints names etcd's --listen-client-urls, not \
+         --listen-client-http-urls"
+    )]
+    Http2(String),
+    /// A failure that any lease store can have.
+    #[error(transparent)]
+    Call(#[from] CallError),
 }
 
-/// Whether `error` is a failure of the HTTP/2 connection itself.
-pub(super) fn is_http2_error(error: &CallError) -> bool {
-    error.to_string().ends_with(HTTP2_REMEDY)
+impl From<EtcdError> for CallError {
+    fn from(error: EtcdError) -> Self {
+        match error {
+            EtcdError::HttpOnly | EtcdError::Http2(_) => Self::Failed(error.to_string()),
+            EtcdError::Call(error) => error,
+        }
+    }
 }
 
 /// An open connection.
@@ -58,11 +68,11 @@ impl Client {
         self.sender.is_closed()
     }
 
-    pub(super) async fn range(&self, request: RangeRequest) -> Result<RangeResponse, CallError> {
+    pub(super) async fn range(&self, request: RangeRequest) -> Result<RangeResponse, EtcdError> {
         self.unary("/etcdserverpb.KV/Range", request).await.map_err(call_error)
     }
 
-    pub(crate) async fn txn(&self, request: TxnRequest) -> Result<TxnResponse, CallError> {
+    pub(crate) async fn txn(&self, request: TxnRequest) -> Result<TxnResponse, EtcdError> {
         self.unary("/etcdserverpb.KV/Txn", request).await.map_err(call_error)
     }
 
@@ -70,12 +80,12 @@ impl Client {
     pub(super) async fn watch(
         &self,
         create_request: WatchCreateRequest,
-    ) -> Result<Streaming<WatchResponse>, CallError> {
+    ) -> Result<Streaming<WatchResponse>, EtcdError> {
         self.stream("/etcdserverpb.Watch/Watch", WatchRequest { create_request }).await.map_err(call_error)
     }
 
     /// Restarts the TTL of the etcd lease `id`, and grants the lease if it does not exist.
-    pub(crate) async fn keep_alive(&self, id: i64, ttl: i64) -> Result<(), CallError> {
+    pub(crate) async fn keep_alive(&self, id: i64, ttl: i64) -> Result<(), EtcdError> {
         let response: LeaseKeepAliveResponse =
             self.unary("/etcdserverpb.Lease/LeaseKeepAlive", LeaseKeepAliveRequest { id }).await.map_err(call_error)?;
         // etcd answers with a TTL of zero if the lease does not exist.
@@ -120,13 +130,15 @@ impl Client {
 /// Rejects the 404 page of an HTTP server, which tonic would decode as a corrupt message.
 fn require_grpc(response: hyper::Result<Response<Incoming>>) -> Result<Response<Incoming>, Status> {
     match response {
-        Ok(response) if response.status() == StatusCode::NOT_FOUND => Err(Status::unavailable(HTTP_ONLY)),
+        Ok(response) if response.status() == StatusCode::NOT_FOUND => {
+            Err(Status::from_error(Box::new(EtcdError::HttpOnly)))
+        }
         response => response.map_err(|error| Status::from_error(Box::new(error))),
     }
 }
 
 /// Converts a gRPC status, and adds the remedy for common misconfigurations.
-pub(super) fn call_error(status: Status) -> CallError {
+pub(super) fn call_error(status: Status) -> EtcdError {
     // Only a status that was created on the client has a source.
     if let Some(source) = status.source() {
         return transport_error(source);
@@ -138,23 +150,28 @@ pub(super) fn call_error(status: Status) -> CallError {
         return CallError::Denied(format!(
             "{message}; the Common Name of --etcdCert must be an etcd user with access to the prefixes that \
              `vipcast check` lists"
-        ));
+        ))
+        .into();
     }
     if status.code() == Code::Unimplemented {
         return CallError::Failed(format!(
             "{message}; set --etcdEndpoints to etcd's --listen-client-urls, which serve gRPC"
-        ));
+        ))
+        .into();
     }
-    CallError::Failed(message.to_owned())
+    CallError::Failed(message.to_owned()).into()
 }
 
 /// Reports the innermost cause of `error`, and the options to check for common misconfigurations.
-pub(super) fn transport_error(error: &(dyn Error + 'static)) -> CallError {
+pub(super) fn transport_error(error: &(dyn Error + 'static)) -> EtcdError {
+    if matches!(error.downcast_ref(), Some(EtcdError::HttpOnly)) {
+        return EtcdError::HttpOnly;
+    }
     let chain = std::iter::successors(Some(error), |&error| error.source());
     let cause = chain.last().unwrap_or(error).to_string();
     // The server has refused HTTP/2 in the TLS handshake (ALPN).
     if cause.contains("NoApplicationProtocol") {
-        return CallError::Failed(HTTP_ONLY.to_owned());
+        return EtcdError::HttpOnly;
     }
 
     let remedy = if cause.contains("peer certificate") {
@@ -162,9 +179,21 @@ pub(super) fn transport_error(error: &(dyn Error + 'static)) -> CallError {
     } else if cause.contains("fatal alert") {
         "; check that etcd accepts the client certificate in --etcdCert"
     } else if error.is::<hyper::Error>() {
-        HTTP2_REMEDY
+        return EtcdError::Http2(cause);
     } else {
         ""
     };
-    CallError::Failed(format!("{cause}{remedy}"))
+    CallError::Failed(format!("{cause}{remedy}")).into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_cause_is_recognized_by_its_type_and_not_by_its_text() {
+        assert_eq!(call_error(Status::from_error(Box::new(EtcdError::HttpOnly))), EtcdError::HttpOnly);
+        let text = EtcdError::HttpOnly.to_string();
+        assert_eq!(call_error(Status::unavailable(text.clone())), EtcdError::Call(CallError::Failed(text)));
+    }
 }

@@ -16,7 +16,7 @@ use tokio_rustls::rustls::pki_types::ServerName;
 use tokio_util::either::Either;
 use tower::BoxError;
 
-use super::client::{Client, HTTP_ONLY, is_http2_error, transport_error};
+use super::client::{Client, EtcdError, transport_error};
 use crate::base::publish;
 use crate::integrations::http::keepalive;
 use crate::integrations::http::tls::{self, Identity, Trust};
@@ -80,9 +80,9 @@ impl Endpoint {
     }
 
     /// Runs `request`, connecting first if necessary. `timeout` applies to each step.
-    pub(super) async fn run<T, F>(self, timeout: Duration, request: impl FnOnce(Client) -> F) -> Result<T, CallError>
+    pub(super) async fn run<T, F>(self, timeout: Duration, request: impl FnOnce(Client) -> F) -> Result<T, EtcdError>
     where
-        F: Future<Output = Result<T, CallError>>,
+        F: Future<Output = Result<T, EtcdError>>,
     {
         let open_client = Option::clone(&self.connection.get()).filter(|client| !client.is_closed());
         let is_new_plaintext = open_client.is_none() && !self.is_tls();
@@ -97,27 +97,27 @@ impl Endpoint {
             Err(_) => {
                 // A half-open connection would stall every later request.
                 self.connection.send(None);
-                CallError::timeout(timeout)
+                CallError::timeout(timeout).into()
             }
         };
 
         // Without TLS, etcd's HTTP port closes HTTP/2 connections without a response. A request in HTTP/1 tells
         // that port from a failed server, so that the error can name the remedy.
-        if is_new_plaintext && is_http2_error(&error) {
+        if is_new_plaintext && matches!(error, EtcdError::Http2(_)) {
             let serves_http1 = tokio::time::timeout(timeout, self.serves_http1()).await.unwrap_or(false);
             if serves_http1 {
-                return Err(CallError::Failed(HTTP_ONLY.to_owned()));
+                return Err(EtcdError::HttpOnly);
             }
         }
         Err(error)
     }
 
     /// Opens a new connection, and shares it with this endpoint's clones.
-    async fn reconnect(&self, timeout: Duration) -> Result<Client, CallError> {
+    async fn reconnect(&self, timeout: Duration) -> Result<Client, EtcdError> {
         let client = match tokio::time::timeout(timeout, self.connect()).await {
             Ok(Ok(client)) => client,
             Ok(Err(error)) => return Err(transport_error(&*error)),
-            Err(_) => return Err(CallError::Failed(format!("connection timed out after {timeout:?}"))),
+            Err(_) => return Err(CallError::Failed(format!("connection timed out after {timeout:?}")).into()),
         };
         self.connection.send(Some(client.clone()));
         Ok(client)
