@@ -7,7 +7,7 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
-use crate::integrations::http::Client;
+use crate::integrations::http::{Client, RequestError};
 
 /// The size limit of a response, as on the control socket.
 const MAX_RESPONSE_BYTES: usize = 64 << 20;
@@ -41,6 +41,11 @@ pub(crate) enum Error {
 impl Error {
     pub(super) fn transport(error: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> Self {
         Self::Transport(error.into())
+    }
+
+    pub(super) fn is_connection_refused(&self) -> bool {
+        let Self::Transport(error) = self else { return false };
+        error.downcast_ref::<RequestError>().is_some_and(RequestError::is_connection_refused)
     }
 
     /// Whether a working server rejected the request.

@@ -6,6 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -43,14 +45,18 @@ pub(super) enum NodeError {
     #[error("through the API server: {0}")]
     Proxy(api::Error),
     /// The error of each path, in the order of the paths.
-    #[error("{}", .0.join("; "))]
-    AllPaths(Vec<String>),
+    #[error("{}", .errors.join("; "))]
+    AllPaths { errors: Vec<String>, is_refused: bool },
 }
 
 impl NodeError {
-    /// Whether the host is up, and nothing listens on the port. The errors of the paths are known only as text.
+    /// Whether the host is up, and nothing listens on the port.
     pub(super) fn is_refused(&self) -> bool {
-        self.to_string().contains("Connection refused")
+        match self {
+            Self::Direct { source, .. } => source.is_connection_refused(),
+            Self::AllPaths { is_refused, .. } => *is_refused,
+            Self::NoAddress | Self::Client(_) | Self::OtherNode { .. } | Self::Proxy(_) => false,
+        }
     }
 }
 
@@ -156,25 +162,35 @@ pub(super) async fn first_success<T: Send + 'static>(
     // The first attempt starts at once, and the policy schedules the others.
     let first_index = 0;
     let mut policy = InOrder::new(first_index + 1..attempts.len());
-    let response =
-        hedge::call(&mut policy, first_index, limit, |index: usize| start_attempt(attempts.get(index))).await;
+    let is_refused = Arc::new(AtomicBool::new(false));
+    let start = |index: usize| start_attempt(attempts.get(index), is_refused.clone());
+    let response = hedge::call(&mut policy, first_index, limit, start).await;
     match response.map(|response| response.result) {
         Some(Ok(value)) => Ok(value),
         // The response has only one error, but the policy has collected them all.
-        Some(Err(_)) => Err(NodeError::AllPaths(policy.errors.into_values().collect())),
+        Some(Err(_)) => Err(NodeError::AllPaths {
+            errors: policy.errors.into_values().collect(),
+            is_refused: is_refused.load(Ordering::Relaxed),
+        }),
         None => Err(NodeError::Client(api::Error::Timeout(timeout))),
     }
 }
 
 /// Starts an attempt, with the error type that [`hedge::call`] expects. The policy yields only valid indexes, so
-/// `attempt` is never `None`.
-fn start_attempt<T>(attempt: Option<&Attempt<T>>) -> impl Future<Output = Result<T, CallError>> + use<T> {
+/// `attempt` is never `None`. A refused connection sets `is_refused`.
+fn start_attempt<T>(
+    attempt: Option<&Attempt<T>>,
+    is_refused: Arc<AtomicBool>,
+) -> impl Future<Output = Result<T, CallError>> + use<T> {
     let request = attempt.map(|attempt| attempt());
     async move {
         let result = match request {
             Some(request) => request.await,
             None => Err(NodeError::NoAddress),
         };
+        if result.as_ref().is_err_and(NodeError::is_refused) {
+            is_refused.store(true, Ordering::Relaxed);
+        }
         result.map_err(|error| CallError::Failed(error.to_string()))
     }
 }

@@ -118,17 +118,18 @@ fn a_node_that_is_not_meant_to_run_vipcast_is_not_listed() {
         }
         Overview::new(&ClusterData { responses: vec![first, response], ..ClusterData::default() }, NOW).nodes.len() == 2
     };
-    let mentioned = |state: &str, error: &str| {
+    let mentioned = |state: &str, is_refused: bool| {
         let other = json!({"node": "n2", "state": state, "reason": null, "page": "http://10.0.0.2:2112/"});
         let instance = discovery::unqueried_candidates(&[reachable("n1", json!({"other_nodes": [other]}))]).remove(0);
-        NodeResponse { instance, status: Err(NodeError::AllPaths(vec![error.to_owned()])) }
+        NodeResponse { instance, status: Err(NodeError::AllPaths { errors: Vec::new(), is_refused }) }
     };
-    assert!(!is_listed(true, mentioned("unknown", "timed out")));
-    assert!(!is_listed(false, mentioned("unknown", "Connection refused")));
+    let (timed_out, refused) = (false, true);
+    assert!(!is_listed(true, mentioned("unknown", timed_out)));
+    assert!(!is_listed(false, mentioned("unknown", refused)));
     assert!(!is_listed(true, unreachable("n2", 9000)));
 
-    assert!(is_listed(false, mentioned("unknown", "timed out")));
-    assert!(is_listed(true, mentioned("fit", "Connection refused")));
+    assert!(is_listed(false, mentioned("unknown", timed_out)));
+    assert!(is_listed(true, mentioned("fit", refused)));
     assert!(is_listed(true, unreachable("n2", 1)));
     assert!(is_listed(false, unreachable("n2", 9000)));
 }
@@ -281,6 +282,15 @@ fn serve_status(listener: TcpListener, node: &str) {
         let response = format!("HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n{body}", body.len());
         stream.write_all(response.as_bytes()).await.unwrap();
     });
+}
+
+#[tokio::test]
+async fn a_closed_port_counts_as_refused() {
+    let socket = tokio::net::TcpSocket::new_v4().unwrap();
+    socket.bind("127.0.0.2:0".parse().unwrap()).unwrap();
+    let lease = candidate("cp", "n1", &format!("http://{}/", socket.local_addr().unwrap()), 1);
+    let responses = query_all(discovery::instances(&[lease], &[], "ns"), None, Duration::from_secs(5)).await;
+    assert!(responses[0].status.as_ref().is_err_and(NodeError::is_refused), "{responses:?}");
 }
 
 #[tokio::test]
