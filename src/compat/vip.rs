@@ -515,7 +515,7 @@ convert_fields! {
     cloned: [reason],
     renamed: [heard_by = established_sessions],
     converted: [fitness = health],
-    newer: |_| { impairment: None }
+    newer: |_| { impairment: None, cause: None }
 }
 
 /// The earliest time at which the kernel expires each address.

@@ -7,6 +7,7 @@ pub(crate) mod api_server;
 pub(crate) mod catalog;
 pub(crate) mod cilium;
 mod detection;
+mod health;
 pub(crate) mod host;
 mod lasting;
 pub(crate) mod network;

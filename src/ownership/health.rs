@@ -42,7 +42,7 @@ pub(crate) use timeout::{SHARED_SILENCE_LIMIT, TimedGate, Timeout};
 #[cfg(feature = "daemon")]
 pub(crate) use tracker::{ConditionTracker, Observation, PathState};
 
-use crate::base::vip::{Condition, NodeHealth};
+use crate::base::vip::{Condition, HealthCause, NodeHealth};
 
 /// Combines the inputs. In order of precedence: the health check, draining, the ability to serve VIPs, connectivity.
 #[must_use]
@@ -53,30 +53,45 @@ pub(crate) fn condition(
     drained: bool,
 ) -> Condition {
     let error = health.last_error.as_ref().map(|error| error.text.clone());
-    let (node_health, reason) = match health.state {
+    match health.state {
         HealthState::Unknown => {
-            (NodeHealth::Unknown, error.unwrap_or_else(|| "waiting for the first health check".to_owned()))
+            faultless(NodeHealth::Unknown, error.as_deref().unwrap_or("waiting for the first health check"))
         }
-        HealthState::Bad => (NodeHealth::Unhealthy, error.unwrap_or_default()),
+        HealthState::Bad => {
+            let is_refused = health.last_error.as_ref().is_some_and(|error| error.is_refused);
+            let cause = if is_refused { HealthCause::CheckRefused } else { HealthCause::CheckFailed };
+            faulty(NodeHealth::Unhealthy, cause, error.unwrap_or_default())
+        }
         // Without a configured health check, the other inputs decide as if it had passed.
-        HealthState::Off | HealthState::Good if drained => (NodeHealth::Drained, "drained by the operator".to_owned()),
-        HealthState::Off | HealthState::Good => data_path_health(serving, connectivity),
-    };
-    Condition { health: node_health, reason, ..Condition::default() }
+        HealthState::Off | HealthState::Good if drained => faultless(NodeHealth::Drained, "drained by the operator"),
+        HealthState::Off | HealthState::Good => data_path_condition(serving, connectivity),
+    }
 }
 
-/// The health of a node that passes its health check and is not drained, with the reason.
-fn data_path_health(serving: ServingStatus, connectivity: Connectivity) -> (NodeHealth, String) {
+/// The condition of a node that passes its health check and is not drained.
+fn data_path_condition(serving: ServingStatus, connectivity: Connectivity) -> Condition {
     match (serving, connectivity) {
-        (ServingStatus::Failed(reason), _) => (NodeHealth::Unhealthy, format!("failed to {reason}")),
-        (_, Connectivity::Disconnected(reason)) => (NodeHealth::Disconnected, reason),
-        // A node that serves some VIPs ranks like one without a router: behind healthy nodes, before unhealthy ones.
-        (ServingStatus::Degraded(reason), _) => (NodeHealth::Disconnected, format!("failed to {reason}")),
-        (ServingStatus::Healthy, Connectivity::Starting) => {
-            (NodeHealth::Starting, "waiting for the first BGP session".to_owned())
+        (ServingStatus::Failed(reason), _) => {
+            faulty(NodeHealth::Unhealthy, HealthCause::Addresses, format!("failed to {reason}"))
         }
-        (ServingStatus::Healthy, Connectivity::Connected) => (NodeHealth::Healthy, String::new()),
+        (_, Connectivity::Disconnected(reason)) => faulty(NodeHealth::Disconnected, HealthCause::Path, reason),
+        // A node that serves some VIPs ranks like one without a router: behind healthy nodes, before unhealthy ones.
+        (ServingStatus::Degraded(reason), _) => {
+            faulty(NodeHealth::Disconnected, HealthCause::Addresses, format!("failed to {reason}"))
+        }
+        (ServingStatus::Healthy, Connectivity::Starting) => {
+            faultless(NodeHealth::Starting, "waiting for the first BGP session")
+        }
+        (ServingStatus::Healthy, Connectivity::Connected) => faultless(NodeHealth::Healthy, ""),
     }
+}
+
+fn faultless(health: NodeHealth, reason: &str) -> Condition {
+    Condition { health, reason: reason.to_owned(), ..Condition::default() }
+}
+
+fn faulty(health: NodeHealth, cause: HealthCause, reason: String) -> Condition {
+    Condition { health, reason, cause: Some(cause), ..Condition::default() }
 }
 
 #[cfg(test)]
@@ -101,10 +116,6 @@ mod tests {
         Connectivity::Disconnected("no session".to_owned())
     }
 
-    fn expected(health: NodeHealth, reason: &str) -> Condition {
-        Condition { health, reason: reason.to_owned(), ..Condition::default() }
-    }
-
     #[test]
     fn the_health_check_takes_precedence() {
         for (state, connectivity, drained, node_health) in [
@@ -115,25 +126,26 @@ mod tests {
             (HealthState::Unknown, disconnected(), IN_SERVICE, NodeHealth::Unknown),
         ] {
             let actual = condition(&health(state), ServingStatus::Healthy, connectivity, drained);
-            assert_eq!(actual, expected(node_health, CHECK_ERROR));
+            let cause = (state == HealthState::Bad).then_some(HealthCause::CheckFailed);
+            assert_eq!(actual, Condition { cause, ..faultless(node_health, CHECK_ERROR) });
         }
         let at_startup = condition(&Health::UNKNOWN, ServingStatus::Healthy, disconnected(), IN_SERVICE);
-        assert_eq!(at_startup, expected(NodeHealth::Unknown, "waiting for the first health check"));
+        assert_eq!(at_startup, faultless(NodeHealth::Unknown, "waiting for the first health check"));
     }
 
     #[test]
     fn a_drain_takes_precedence_over_connectivity() {
         let actual = condition(&health(HealthState::Good), ServingStatus::Healthy, disconnected(), DRAINED);
-        assert_eq!(actual, expected(NodeHealth::Drained, "drained by the operator"));
+        assert_eq!(actual, faultless(NodeHealth::Drained, "drained by the operator"));
     }
 
     #[test]
     fn connectivity_decides_if_the_check_passes_or_is_off() {
         for state in [HealthState::Good, HealthState::Off] {
             for (connectivity, expected_condition) in [
-                (disconnected(), expected(NodeHealth::Disconnected, "no session")),
-                (Connectivity::Starting, expected(NodeHealth::Starting, "waiting for the first BGP session")),
-                (Connectivity::Connected, expected(NodeHealth::Healthy, "")),
+                (disconnected(), faulty(NodeHealth::Disconnected, HealthCause::Path, "no session".to_owned())),
+                (Connectivity::Starting, faultless(NodeHealth::Starting, "waiting for the first BGP session")),
+                (Connectivity::Connected, faultless(NodeHealth::Healthy, "")),
             ] {
                 let actual = condition(&health(state), ServingStatus::Healthy, connectivity, IN_SERVICE);
                 assert_eq!(actual, expected_condition);
@@ -146,9 +158,21 @@ mod tests {
         let serves_none = ServingStatus::Failed("all".to_owned());
         let serves_some = ServingStatus::Degraded("some".to_owned());
         for (serving, connectivity, expected_condition) in [
-            (serves_none, disconnected(), expected(NodeHealth::Unhealthy, "failed to all")),
-            (serves_some.clone(), disconnected(), expected(NodeHealth::Disconnected, "no session")),
-            (serves_some, Connectivity::Starting, expected(NodeHealth::Disconnected, "failed to some")),
+            (
+                serves_none,
+                disconnected(),
+                faulty(NodeHealth::Unhealthy, HealthCause::Addresses, "failed to all".to_owned()),
+            ),
+            (
+                serves_some.clone(),
+                disconnected(),
+                faulty(NodeHealth::Disconnected, HealthCause::Path, "no session".to_owned()),
+            ),
+            (
+                serves_some,
+                Connectivity::Starting,
+                faulty(NodeHealth::Disconnected, HealthCause::Addresses, "failed to some".to_owned()),
+            ),
         ] {
             assert_eq!(condition(&health(HealthState::Good), serving, connectivity, IN_SERVICE), expected_condition);
         }

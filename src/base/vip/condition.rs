@@ -34,6 +34,22 @@ pub(crate) enum Impairment {
     CheckFailed,
 }
 
+/// Why a node is unhealthy or disconnected.
+#[cfg_attr(not(feature = "daemon"), allow(dead_code, reason = "only the daemon derives all of them"))]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) enum HealthCause {
+    /// Nothing accepts the connections of the health check.
+    CheckRefused,
+    /// The health check fails in any other way.
+    CheckFailed,
+    /// The node cannot bind or advertise some of its VIPs, or recently could not.
+    Addresses,
+    /// The provider is unavailable, or does not assign an Elastic IP to the node.
+    ElasticIp,
+    /// The node lacks its link or its BGP sessions.
+    Path,
+}
+
 /// The health that a node reports.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Condition {
@@ -41,6 +57,8 @@ pub(crate) struct Condition {
     pub(crate) health: NodeHealth,
     /// Why the node is unhealthy; empty if it is healthy.
     pub(crate) reason: String,
+    /// What `reason` describes. It is not stored, so only the node itself knows it.
+    pub(crate) cause: Option<HealthCause>,
     /// The number of established BGP sessions.
     pub(crate) established_sessions: usize,
     pub(crate) impairment: Option<Impairment>,

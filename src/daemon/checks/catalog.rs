@@ -46,7 +46,7 @@ const SECTIONS: &[(&str, &[Row])] = &[
             "The node waits for its first health check, session or list, or for its configuration.",
             "If this lasts, provide what the cause names."],
         ["node_unhealthy",
-            "The [health check](health.md#probe-failures) fails, or the node has lost its links or sessions.",
+            "The [health check](health.md#probe-failures) fails, or the node has lost its links or sessions. This is advice on a possible [replica](health.md#other-servers) while a healthy node leads.",
             "Repair the server, or resolve the node's other findings."],
         ["api_port_closed",
             "The API server is healthy, but does not listen at the VIP.",

@@ -3,16 +3,14 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::api_server::WRONG_API_PORT;
-use super::network::INTERFACE_DOWN;
+use super::health::{NODE_UNHEALTHY, check_health};
 use crate::base::findings::{Code, Finding, Kind, Severity};
 use crate::base::time::Instant;
-use crate::base::vip::{NodeHealth, Nodes};
+use crate::base::vip::Nodes;
 use crate::daemon::hooks::Progress;
 use crate::daemon::reload::ReloadStatus;
-use crate::daemon::status::snapshot::{Snapshot, has_no_api_server};
+use crate::daemon::status::snapshot::Snapshot;
 use crate::ownership::election::Leadership;
-use crate::ownership::health::HealthState;
 use crate::ownership::paxos::survey::{Outcome, Survey};
 use crate::ownership::peering::is_on_this_host;
 use crate::protocols::bgp::adj_out::Unsendable;
@@ -23,13 +21,12 @@ const CONFIG_WARNING: Code = Code::new("config_warning");
 const CONFIG_REJECTED: Code = Code::new("config_rejected");
 const RESTART_NEEDED: Code = Code::new("restart_needed");
 const NODE_STARTING: Code = Code::new("node_starting");
-const NODE_UNHEALTHY: Code = Code::new("node_unhealthy");
 const SESSION_DOWN: Code = Code::new("session_down");
 const PEER_UNREACHABLE: Code = Code::new("peer_unreachable");
 const ROUTE_NOT_SENT: Code = Code::new("route_not_sent");
-const BIND_FAILED: Code = Code::new("bind_failed");
-const ADDRESS_PROBLEM: Code = Code::new("address_problem");
-const ELASTIC_IP_FAILED: Code = Code::new("elastic_ip_failed");
+pub(super) const BIND_FAILED: Code = Code::new("bind_failed");
+pub(super) const ADDRESS_PROBLEM: Code = Code::new("address_problem");
+pub(super) const ELASTIC_IP_FAILED: Code = Code::new("elastic_ip_failed");
 const LEASE_VACANT: Code = Code::new("lease_vacant");
 const LEASE_FAILING: Code = Code::new("lease_failing");
 const LEASE_DURATION: Code = Code::new("lease_duration");
@@ -44,8 +41,6 @@ const HOOK_FAILING: Code = Code::new("hook_failing");
 
 /// The remedy for a peer that does not answer, while another one does.
 pub(crate) const OTHER_RACK: &str = "ignore this if the router serves another rack";
-/// The end of the error of a health check that was refused. Its start names only parts of the HTTP client.
-const CONNECTION_REFUSED: &str = "(os error 111)";
 const CHECK_LINK: &str = Obstacle::Lost.remedy(false);
 const CHECK_STORE: &str = "run `vipcast check` on this node to test the lease store";
 
@@ -64,8 +59,7 @@ pub(super) fn check_all(config: &Config, snapshot: &Snapshot, now: Instant) -> V
     let mut findings = check_configuration(&snapshot.reload);
     let peers = check_sessions(&snapshot.peers);
     let addresses = check_addresses(snapshot);
-    let health = check_health(&config.node_name, snapshot)
-        .map(|finding| finding.caused_by(cause_of_health(snapshot, &peers, &addresses)));
+    let health = check_health(config, snapshot, &peers, now);
     let health_code = health.as_ref().map(|finding| finding.code.clone());
     for finding in check_leases(config, snapshot, now) {
         let cause = if finding.code == LEASE_VACANT { health_code.clone() } else { None };
@@ -105,61 +99,6 @@ fn check_configuration(reload: &ReloadStatus) -> Vec<Finding> {
 pub(crate) fn starting(node: &str, reason: &str) -> Finding {
     let cause = if reason.is_empty() { "is not ready yet".to_owned() } else { format!("is not ready: {reason}") };
     Finding::warning(NODE_STARTING, Kind::Node.named(node), cause, "if this lasts, run `vipcast check` on this node")
-}
-
-fn check_health(node: &str, snapshot: &Snapshot) -> Option<Finding> {
-    if snapshot.is_not_voting {
-        return Some(starting(node, "this election member is not voting yet"));
-    }
-    // A worker serves only Services, so its API server check is expected to fail.
-    let is_worker = has_no_api_server(&snapshot.health) && snapshot.for_services.health != NodeHealth::Unknown;
-    let condition = if is_worker { &snapshot.for_services } else { &snapshot.condition };
-    let (state, remedy) = match condition.health {
-        NodeHealth::Healthy | NodeHealth::Drained => return None,
-        NodeHealth::Unknown | NodeHealth::Starting => return Some(starting(node, &condition.reason)),
-        NodeHealth::Unhealthy | NodeHealth::Disconnected if is_due_to_elastic_ip(snapshot, &condition.reason) => {
-            ("unable to get an Elastic IP", "check the API token, this node's device and the reservation")
-        }
-        NodeHealth::Unhealthy
-            if snapshot.health.state != HealthState::Bad && snapshot.health.state != HealthState::Unknown =>
-        {
-            ("unhealthy", "resolve the findings about its addresses and interfaces")
-        }
-        NodeHealth::Unhealthy if condition.reason.contains(CONNECTION_REFUSED) => {
-            let cause = "is unhealthy: nothing accepts connections at the address of its health check";
-            let remedy = "start the server, or correct --port (port) or --controlPlaneHealthCheckAddress";
-            return Some(Finding::error(NODE_UNHEALTHY, Kind::Node.named(node), cause, remedy));
-        }
-        NodeHealth::Unhealthy => (
-            "unhealthy",
-            "repair the server, or correct --controlPlaneHealthCheckAddress or --controlPlaneHealthCheckCommand",
-        ),
-        NodeHealth::Disconnected => ("degraded", "restore this node's links and BGP sessions"),
-    };
-    Some(Finding::error(NODE_UNHEALTHY, Kind::Node.named(node), format!("is {state}: {}", condition.reason), remedy))
-}
-
-/// The code of the finding that explains this node's health, in the order in which the health is derived.
-fn cause_of_health(snapshot: &Snapshot, peers: &[Finding], addresses: &[Finding]) -> Option<Code> {
-    let is_worker = has_no_api_server(&snapshot.health);
-    if snapshot.health.state == HealthState::Bad && !(is_worker && snapshot.for_services.health != NodeHealth::Unknown)
-    {
-        return is_worker.then_some(WRONG_API_PORT);
-    }
-    if snapshot.is_not_voting || snapshot.condition.health == NodeHealth::Unknown {
-        return None;
-    }
-    if !snapshot.peers.is_empty() && !snapshot.peers.values().any(PeerStatus::established) {
-        return peers.first().map(|finding| finding.code.clone());
-    }
-    let quoted = addresses.iter().find(|finding| snapshot.condition.reason.contains(&finding.cause));
-    Some(quoted.map_or(INTERFACE_DOWN, |finding| finding.code.clone()))
-}
-
-/// Whether the reason for a node's condition is a current failure of an Elastic IP.
-fn is_due_to_elastic_ip(snapshot: &Snapshot, reason: &str) -> bool {
-    let mut failures = snapshot.elastic_ips.iter().flatten().filter_map(|(_, status)| status.failure.as_deref());
-    failures.any(|failure| reason.contains(failure))
 }
 
 fn check_sessions(peers: &BTreeMap<PeerKey, PeerStatus>) -> Vec<Finding> {
@@ -402,7 +341,6 @@ mod tests {
     use super::*;
     use crate::base::vip::ObjectName;
     use crate::ownership::election::groups::ElectionState;
-    use crate::ownership::health::{Failure, Health};
     use crate::ownership::paxos::voting::{Greeting, VotingState};
     use crate::protocols::bgp::fsm::StateName;
     use crate::protocols::bgp::{CONFLICT_REMEDY, Mismatch, PeerHost};
@@ -545,24 +483,5 @@ mod tests {
         assert_eq!(advice(Some(NOW), "5", 3600), []);
         assert_eq!(advice(Some(NOW), "15", 0), []);
         assert_eq!(advice(None, "5", 0), []);
-    }
-
-    #[test]
-    fn a_worker_is_judged_by_its_health_for_services() {
-        let check = |was_good, for_services| {
-            let refused = Failure { at: NOW, text: "refused".to_owned(), is_refused: true };
-            let mut snapshot = Snapshot::empty(NOW);
-            snapshot.health = Health { was_good, last_error: Some(refused), ..Health::UNKNOWN };
-            snapshot.condition.health = NodeHealth::Unhealthy;
-            snapshot.for_services.health = for_services;
-            codes(check_health("n1", &snapshot))
-        };
-        let unhealthy = [(Severity::Error, NODE_UNHEALTHY)];
-        assert_eq!(check(false, NodeHealth::Healthy), []);
-        assert_eq!(check(false, NodeHealth::Drained), []);
-        assert_eq!(check(false, NodeHealth::Disconnected), unhealthy);
-        // Services are off, or the node had an API server.
-        assert_eq!(check(false, NodeHealth::Unknown), unhealthy);
-        assert_eq!(check(true, NodeHealth::Healthy), unhealthy);
     }
 }

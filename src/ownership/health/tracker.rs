@@ -4,10 +4,12 @@
 
 use std::time::Duration;
 
-use super::{ConnectivityTracker, Coverage, Health, HealthState, ServingTracker, Sessions, condition};
+use super::{
+    ConnectivityTracker, Coverage, Health, HealthState, ServingTracker, Sessions, condition, faultless, faulty,
+};
 use crate::base::provider::{AssignmentProgress, ProviderAccess, ProviderStatus};
 use crate::base::time::{Instant, LogThrottle};
-use crate::base::vip::{Condition, Impairment, NodeHealth};
+use crate::base::vip::{Condition, HealthCause, Impairment, NodeHealth};
 
 /// How long a rate-limited change of reason is delayed.
 const REPUBLISH_INTERVAL: Duration = Duration::from_secs(60);
@@ -78,6 +80,8 @@ pub(crate) struct ConditionTracker {
     /// Whether the link of the last BGP sessions has lost its carrier. Without a session, that link is unknown.
     has_lost_session_link: bool,
     serving: ServingTracker,
+    /// The cause of the last failure that `serving` has recorded.
+    serving_cause: HealthCause,
     /// Rate-limits changes of the reason alone.
     reason_throttle: LogThrottle,
     /// The condition as last published. It lags while a change of the reason is rate-limited.
@@ -94,6 +98,7 @@ impl ConditionTracker {
             has_lost_session_link: false,
             serving: ServingTracker::default(),
             reason_throttle: LogThrottle::default(),
+            serving_cause: HealthCause::Addresses,
             published: Condition::default(),
             republish_at: None,
         }
@@ -113,6 +118,10 @@ impl ConditionTracker {
             Some(Sessions::None) | None => {}
         }
         if let Some(coverage) = observation.assigned_coverage() {
+            if matches!(coverage, Coverage::Partial(_) | Coverage::Failed(_)) {
+                let is_all_bound = observation.coverage == Some(Coverage::Complete);
+                self.serving_cause = if is_all_bound { HealthCause::ElasticIp } else { HealthCause::Addresses };
+            }
             self.serving.update(now, coverage);
         }
 
@@ -124,6 +133,9 @@ impl ConditionTracker {
         let connectivity = self.connectivity.connectivity(now);
         let without_provider = condition(health, serving, connectivity, observation.is_drained);
         let mut current = with_provider_access(without_provider, &observation.provider.access);
+        if current.cause == Some(HealthCause::Addresses) {
+            current.cause = Some(self.serving_cause);
+        }
         current.established_sessions = observation.path.established_sessions;
         current.impairment = self.impairment(now, current.health, &observation);
 
@@ -172,12 +184,13 @@ fn with_provider_access(condition: Condition, access: &ProviderAccess) -> Condit
     if condition.health != NodeHealth::Healthy {
         return condition;
     }
-    let (health, reason) = match access {
-        ProviderAccess::Available => return condition,
-        ProviderAccess::Pending => (NodeHealth::Starting, "waiting for the API of the Elastic IPs".to_owned()),
-        ProviderAccess::Unavailable(reason) => (NodeHealth::Disconnected, format!("failed to {reason}")),
-    };
-    Condition { health, reason, ..condition }
+    match access {
+        ProviderAccess::Available => condition,
+        ProviderAccess::Pending => faultless(NodeHealth::Starting, "waiting for the API of the Elastic IPs"),
+        ProviderAccess::Unavailable(reason) => {
+            faulty(NodeHealth::Disconnected, HealthCause::ElasticIp, format!("failed to {reason}"))
+        }
+    }
 }
 
 /// Whether to publish `condition`. Each change causes an API write, so changes of the reason alone are rate-limited.
@@ -217,7 +230,10 @@ mod tests {
                 lacks_family: false,
             };
             tracker.update(Instant::from_boot(Duration::from_secs(seconds)), observation);
-            tracker.condition().health
+            let Condition { health, cause, .. } = *tracker.condition();
+            let has_fault = matches!(health, NodeHealth::Unhealthy | NodeHealth::Disconnected);
+            assert_eq!(cause, has_fault.then_some(HealthCause::ElasticIp));
+            health
         };
         use AssignmentProgress::{AllRefused, Complete, Incomplete};
         use ProviderAccess::{Available, Pending, Unavailable};
