@@ -12,6 +12,7 @@ pub(crate) mod host;
 mod lasting;
 pub(crate) mod network;
 pub(crate) mod permissions;
+mod redundancy;
 pub(crate) mod state;
 
 use std::convert::Infallible;
@@ -24,13 +25,14 @@ use tokio::time::sleep;
 
 use self::agreement::AgreementCheck;
 use self::detection::DetectionCheck;
+use self::redundancy::RedundancyCheck;
 use crate::base::clock::now;
 use crate::base::findings::{Finding, Findings, Publisher, Severity};
 use crate::base::publish;
 use crate::base::tasks::Tasks;
 use crate::daemon::status::snapshot::{Sources, has_no_api_server};
 use crate::host::net::Links;
-use crate::integrations::kube::Endpoints;
+use crate::integrations::kube::{Endpoint, Endpoints};
 use crate::ownership::election::initial_holdover;
 use crate::ownership::health::HealthState;
 use crate::ownership::health::vip_port::{Reachability, VipPort};
@@ -66,20 +68,21 @@ impl Checks {
     pub(crate) fn start(self, tasks: &mut Tasks, api: Option<Endpoints>) {
         Publisher::new(&self.list).set(host::check_process(&self.config.get()).collect());
         tasks.spawn("API server checks", self.clone().follow_api_server(api.clone()));
-        if let Some(api) = api {
+        if let Some(api) = api.clone() {
             tasks.spawn("Cilium checks", cilium::follow(self.clone(), api.clone()));
             tasks.spawn("permission checks", self.clone().follow_permissions(api));
         }
         tasks.spawn("host checks", self.clone().follow_host());
-        tasks.spawn("state checks", self.follow_state());
+        tasks.spawn("state checks", self.follow_state(api));
     }
 
-    async fn follow_state(mut self) -> Infallible {
+    async fn follow_state(mut self, api: Option<Endpoints>) -> Infallible {
         let mut publisher = Publisher::new(&self.list);
         let mut routes = Publisher::new(&self.list);
         let mut peers = Arc::default();
         let mut agreement = AgreementCheck::new();
         let mut detection = DetectionCheck::new();
+        let mut redundancy = RedundancyCheck::new();
         loop {
             let sources = &mut self.sources;
             // A dual-stack cluster has many routes that one of its sessions does not carry.
@@ -97,6 +100,8 @@ impl Checks {
             }
             findings.extend(agreement.check(now(), &self.config.get().node_name, &sources.candidate_settings.get()));
             findings.extend(detection.check(now(), &snapshot, &sources.evidence.get()));
+            let api_servers = api.iter().flat_map(Endpoints::list).filter(Endpoint::is_on_other_node).count();
+            findings.extend(redundancy.check(now(), &self.config.get(), &snapshot, api_servers));
             drop(snapshot);
             if let Some(hooks) = &sources.hooks {
                 findings.extend(state::check_hooks(&hooks.get()));
