@@ -35,6 +35,7 @@ pub(crate) mod workstation;
 
 pub(crate) use backend_probe::BackendProber;
 pub use credentials::CredentialsError;
+pub(crate) use credentials::RANCHER_KUBECONFIGS;
 pub use endpoints::{Endpoint, EndpointUpdater, Endpoints};
 pub(crate) use endpoints::{EndpointSettings, initial_endpoints};
 pub use fault::{CallError, Rejection};

@@ -165,6 +165,7 @@ pub(super) fn generate(
                 generate_workload(&options)?
             };
             manifest.notes.extend(note);
+            manifest.notes.extend(volumes::kubeconfig_note(&options, read));
             Ok(manifest)
         }
     }

@@ -22,7 +22,7 @@ pub(super) const KUBEADM_KUBECONFIG: &str = "/etc/kubernetes/admin.conf";
 /// The kubeconfig that bypasses RBAC, which kubeadm 1.29 and later writes next to `admin.conf`.
 const SUPER_ADMIN: &str = "super-admin.conf";
 /// The kubeconfigs of k3s and RKE2, tried if the default does not exist.
-const RANCHER_KUBECONFIGS: [&str; 2] = ["/etc/rancher/k3s/k3s.yaml", "/etc/rancher/rke2/rke2.yaml"];
+pub(crate) const RANCHER_KUBECONFIGS: [&str; 2] = ["/etc/rancher/k3s/k3s.yaml", "/etc/rancher/rke2/rke2.yaml"];
 /// Tried next, relative to the home directory, as in kube-vip.
 const HOME_KUBECONFIG: &str = ".kube/config";
 /// Where the kubelet mounts a pod's service account.

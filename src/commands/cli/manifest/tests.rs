@@ -867,3 +867,24 @@ fn a_password_without_its_peer_gets_no_file() {
     let yaml = printed("manifest pod --config-file /etc/vipcast/unknown.yaml --peerPass Sesame").yaml;
     assert!(yaml.contains("value: /etc/kubernetes/vipcast/bgp-peer\n") && !yaml.contains("Sesame"), "{yaml}");
 }
+
+#[test]
+fn a_host_with_k3s_or_rke2_gets_the_option_for_its_kubeconfig() {
+    let advised = |command: &str, files: &[&str]| {
+        let line = format!("vipcast manifest {command} {CONTROL_PLANE_FLAGS} --bgppeers 10.77.0.1:65001");
+        let Ok(Action::Manifest(request, flags)) = parse(line.split(' ').map(Into::into)) else { panic!("{line}") };
+        let read = |path: &Path| {
+            let exists = files.iter().any(|file| Path::new(file) == path);
+            Err(if exists { ReadError::Io(std::io::ErrorKind::PermissionDenied.into()) } else { ReadError::NotFound })
+        };
+        let notes = generate(&request, flags, Vec::new(), &read).unwrap().notes;
+        notes.iter().find_map(|note| Some(note.split_once("add --k8sConfigPath ")?.1.to_owned()))
+    };
+    let [k3s, rke2] = ["/etc/rancher/k3s/k3s.yaml", "/etc/rancher/rke2/rke2.yaml"];
+    assert_eq!(advised("pod", &[k3s]).as_deref(), Some(k3s));
+    assert_eq!(advised("daemonset", &[rke2]).as_deref(), Some(rke2));
+    assert_eq!(advised("pod", &[]), None);
+    assert_eq!(advised("pod", &[k3s, "/etc/kubernetes/admin.conf"]), None);
+    assert_eq!(advised("pod --k8sConfigPath /k", &[k3s]), None);
+    assert_eq!(advised("daemonset --inCluster", &[k3s]), None);
+}

@@ -6,6 +6,7 @@
 
 use std::path::Path;
 
+use super::config_file::ReadFile;
 use super::files::{TlsFile, dedicated_directory, operator_secret_files, tls_files};
 use super::mounts::{HostPathType, Mounts};
 use super::options::Options;
@@ -13,7 +14,9 @@ use super::probes::status_command;
 use super::requirements::Requirements;
 use super::secrets::{OBJECT_NAME, SECRET_DIRECTORY, Secrets};
 use super::{ManifestKind, option_error};
+use crate::commands::cli::file::ReadError;
 use crate::commands::cli::processes::SOCKET_OFF;
+use crate::integrations::kube::RANCHER_KUBECONFIGS;
 use crate::settings::ConfigErrors;
 use crate::settings::hooks::Program;
 use crate::settings::options::{
@@ -60,6 +63,22 @@ fn mount_kubeconfig(options: &Options<'_>, mounts: &mut Mounts) {
         // With the type File, the kubelet waits for it. FileOrCreate would leave an empty file that breaks kubeadm.
         mounts.add_host_path("kubeconfig", path, HostPathType::File, mount_path);
     }
+}
+
+/// The note for a host with k3s or RKE2. `vipcast check` finds their kubeconfig, but a pod sees only what it mounts.
+pub(super) fn kubeconfig_note(options: &Options<'_>, read: ReadFile<'_>) -> Option<String> {
+    if options.request.in_cluster || !options.values(&KUBECONFIG).is_empty() {
+        return None;
+    }
+    // A file that only root may read counts too.
+    let exists = |path: &str| !matches!(read(Path::new(path)), Err(ReadError::NotFound | ReadError::IsDirectory));
+    let found = RANCHER_KUBECONFIGS.into_iter().find(|path| exists(path))?;
+    if exists(ADMIN_CONF) || !Requirements::derive(options).ok()?.needs_kubeconfig {
+        return None;
+    }
+    Some(format!(
+        "note: the pod mounts {ADMIN_CONF}, which this host lacks, so it cannot start here; add --k8sConfigPath {found}"
+    ))
 }
 
 /// Mounts passwords, tokens, certificates and keys.
