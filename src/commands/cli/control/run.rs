@@ -395,7 +395,7 @@ fn undrain_message(status: &NodeStatus) -> String {
 #[cfg(test)]
 mod tests {
     use std::io::{BufRead as _, BufReader, Write as _};
-    use std::os::unix::net::UnixListener;
+    use std::os::unix::net::{UnixListener, UnixStream};
     use std::time::Duration;
 
     use serde_json::{Value, json};
@@ -421,17 +421,34 @@ mod tests {
     }
 
     fn process_with(dir: &Dir, name: &str, mut status: NodeStatus) -> PathBuf {
+        serve(dir, name, 1, move |request, stream| {
+            if request.unwrap().command == Command::Drain {
+                status.drain.done = true;
+            }
+            respond(stream, &Response::Status(Box::new(status.clone())));
+        })
+    }
+
+    /// Listens on a new socket, and passes the first `count` requests to `answer`.
+    fn serve(
+        dir: &Dir,
+        name: &str,
+        count: usize,
+        mut answer: impl FnMut(serde_json::Result<Request>, &mut UnixStream) + Send + 'static,
+    ) -> PathBuf {
         let socket = dir.0.join(name);
         let listener = UnixListener::bind(&socket).unwrap();
         thread::spawn(move || {
-            let (mut stream, _) = listener.accept().unwrap();
-            let line = BufReader::new(&stream).lines().next().unwrap().unwrap();
-            if serde_json::from_str::<Request>(&line).unwrap().command == Command::Drain {
-                status.drain.done = true;
+            for mut stream in listener.incoming().take(count).map(Result::unwrap) {
+                let line = BufReader::new(&stream).lines().next().unwrap().unwrap();
+                answer(serde_json::from_str(&line), &mut stream);
             }
-            stream.write_all(&serde_json::to_vec(&Response::Status(Box::new(status))).unwrap()).unwrap();
         });
         socket
+    }
+
+    fn respond(stream: &mut UnixStream, response: &Response) {
+        stream.write_all(&serde_json::to_vec(response).unwrap()).unwrap();
     }
 
     #[test]
@@ -549,18 +566,12 @@ mod tests {
     #[test]
     fn a_status_that_is_too_large_to_read_does_not_fail_the_liveness_probe() {
         let dir = Dir::new("too-large");
-        let socket = dir.0.join("a.sock");
-        let listener = UnixListener::bind(&socket).unwrap();
-        thread::spawn(move || {
-            for mut stream in listener.incoming().take(5).map(Result::unwrap) {
-                let line = BufReader::new(&stream).lines().next().unwrap().unwrap();
-                if serde_json::from_str::<Request>(&line).is_ok() {
-                    // This ends when the client closes the connection.
-                    std::io::copy(&mut std::io::repeat(b' '), &mut stream).unwrap_err();
-                    continue;
-                }
-                let response = Response::Readiness { unready_reason: Some("unhealthy".to_owned()) };
-                stream.write_all(&serde_json::to_vec(&response).unwrap()).unwrap();
+        let socket = serve(&dir, "a.sock", 5, |request, stream| {
+            if request.is_ok() {
+                // This ends when the client closes the connection.
+                std::io::copy(&mut std::io::repeat(b' '), stream).unwrap_err();
+            } else {
+                respond(stream, &Response::Readiness { unready_reason: Some("unhealthy".to_owned()) });
             }
         });
         let run = |json, ready| {
@@ -576,17 +587,9 @@ mod tests {
     #[test]
     fn a_probe_of_an_earlier_release_falls_back_to_the_status() {
         let dir = Dir::new("earlier");
-        let socket = dir.0.join("a.sock");
-        let listener = UnixListener::bind(&socket).unwrap();
-        thread::spawn(move || {
-            for mut stream in listener.incoming().take(4).map(Result::unwrap) {
-                let line = BufReader::new(&stream).lines().next().unwrap().unwrap();
-                let response = match serde_json::from_str::<Request>(&line) {
-                    Ok(_) => Response::Status(Box::new(status("unfit"))),
-                    Err(error) => Response::Error(error.to_string()),
-                };
-                stream.write_all(&serde_json::to_vec(&response).unwrap()).unwrap();
-            }
+        let socket = serve(&dir, "a.sock", 4, |request, stream| match request {
+            Ok(_) => respond(stream, &Response::Status(Box::new(status("unfit")))),
+            Err(error) => respond(stream, &Response::Error(error.to_string())),
         });
         let results = [false, true].map(|ready| {
             let request =
