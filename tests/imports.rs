@@ -24,7 +24,7 @@ const AREAS: &[(&str, &str)] = &[
     ("wire", ""),
 ];
 
-/// Modules that must stay free of clocks and sockets.
+/// Modules that must stay free of clocks and sockets, in addition to the files whose headers say so.
 const PURE: &[&str] = &[
     "src/announcer/arp/announcements.rs",
     "src/announcer/arp/cadence.rs",
@@ -255,33 +255,57 @@ fn areas_import_only_the_areas_below_them() {
     assert_eq!(violations, Vec::<String>::new());
 }
 
+/// What pure code must not mention.
+const IMPURE: &[&str] = &[
+    "base::clock",
+    "base::publish",
+    "tokio",
+    "async ",
+    "rustix",
+    "socket2",
+    "std::thread",
+    "rand::",
+    "std::net::Tcp",
+    "TcpStream",
+    "TcpListener",
+    "UdpSocket",
+];
+
+/// Whether the header calls the file itself pure, and not only a module that it drives.
+fn claims_purity(text: &str) -> bool {
+    let header: String = text.lines().filter_map(|line| line.strip_prefix("//!")).collect();
+    let claims =
+        ["Pure.", "Pure:", "Pure;", "Pure,", "module is pure", "Performs no I/O", "performs no I/O", "does no I/O"];
+    claims.iter().any(|claim| header.contains(claim))
+}
+
+#[test]
+fn a_header_claims_purity_only_for_its_own_file() {
+    assert!(claims_purity("//! Ranks nodes. Pure.\n"));
+    assert!(claims_purity("//! Ranks nodes. Performs no\n//! I/O.\n"));
+    assert!(!claims_purity("//! Drives the pure planner.\n\n/// Pure.\nfn rank() {}\n"));
+}
+
 #[test]
 fn the_pure_core_uses_no_clock_and_no_async() {
-    let mut wrong = vec![];
+    let mut files = BTreeMap::new();
+    for (name, text) in sources(Path::new("src")) {
+        if claims_purity(&text) {
+            let without_tests = text.split("\nmod tests {").next().unwrap();
+            files.insert(name, without_tests.to_owned());
+        }
+    }
     for path in PURE {
         assert!(Path::new(path).exists(), "{path} is in the list of the pure part, but not there");
-        for (name, text) in sources(Path::new(path)) {
-            if name.ends_with("tests.rs") {
-                continue;
-            }
-            let code = text.lines().filter(|line| !line.trim_start().starts_with("//"));
-            for word in [
-                "base::clock",
-                "base::publish",
-                "tokio",
-                "async ",
-                "rustix",
-                "socket2",
-                "std::thread",
-                "rand::",
-                "std::net::Tcp",
-                "TcpStream",
-                "TcpListener",
-                "UdpSocket",
-            ] {
-                if code.clone().any(|line| line.contains(word)) {
-                    wrong.push(format!("{name} mentions {word}"));
-                }
+        files.extend(sources(Path::new(path)));
+    }
+
+    let mut wrong = vec![];
+    for (name, text) in files.iter().filter(|(name, _)| !name.ends_with("tests.rs")) {
+        let code = text.lines().filter(|line| !line.trim_start().starts_with("//"));
+        for word in IMPURE {
+            if code.clone().any(|line| line.contains(word)) {
+                wrong.push(format!("{name} mentions {word}"));
             }
         }
     }
