@@ -100,7 +100,7 @@ const SECTIONS: &[(&str, &[Row])] = &[
             "Enable BFD on the router, and open its [port](operations.md#ports)."],
         ["med_not_compared",
             "Advice: routers cannot compare the nodes' MEDs, so they keep a [stale route](bgp.md#stale-routes).",
-            "Use BFD or `--bgpFence origin`."],
+            "Use BFD or `--bgpFence origin`, unless the routers exchange these routes by iBGP."],
     ]),
     ("Addresses", &[
         ["wrong_interface",

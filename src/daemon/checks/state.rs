@@ -244,7 +244,7 @@ fn check_fence(config: &Config, snapshot: &Snapshot) -> Option<Finding> {
     let cause = format!(
         "routers cannot compare this node's MED with that of {node}, so after a power loss clients wait {wait}"
     );
-    let remedy = format!("use {remedies} on all nodes");
+    let remedy = format!("use {remedies} on all nodes, unless their routers exchange these routes by iBGP");
     Some(Finding::new(Severity::Advice, MED_NOT_COMPARED, Kind::Setting.named("--bgpFence (bgp_fence)"), cause, remedy))
 }
 
@@ -460,7 +460,8 @@ mod tests {
             check_fence(&config, &snapshot).map(|advice| (advice.severity, advice.message()))
         };
         let message = "routers cannot compare this node's MED with that of n2, so after a power loss clients wait up to \
-                       60.1 s (twice the hold time of 30 s); use BFD or --bgpFence origin on all nodes";
+                       60.1 s (twice the hold time of 30 s); use BFD or --bgpFence origin on all nodes, unless their \
+                       routers exchange these routes by iBGP";
         assert_eq!(advice(Some("n2"), &[]), Some((Severity::Advice, message.to_owned())));
         assert_eq!(advice(None, &[]), None);
         let choices = [("bgpFence", "origin"), ("bgpFence", "none"), ("bgpOrigin", "igp"), ("bgpASPathFence", "3")];

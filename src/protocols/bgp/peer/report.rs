@@ -1,7 +1,7 @@
 //! Logs, counts and publishes the state transitions, messages and routes of a peer.
 
 use std::collections::BTreeSet;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::SocketAddr;
 
 use ipnetwork::IpNetwork;
 
@@ -29,8 +29,6 @@ pub(super) struct Reporter {
     repeated_failure: RepeatedFailure,
     /// The address families in the last OPEN that was sent.
     offered: BTreeSet<Family>,
-    /// The router ID in the last OPEN that was received.
-    remote_id: Option<Ipv4Addr>,
 }
 
 impl Reporter {
@@ -40,7 +38,6 @@ impl Reporter {
             status,
             repeated_failure: RepeatedFailure::default(),
             offered: BTreeSet::new(),
-            remote_id: None,
         }
     }
 
@@ -57,7 +54,7 @@ impl Reporter {
             && notification.error() == BAD_IDENTIFIER
         {
             // Only zero and this node's own ID are rejected.
-            return self.remote_id.filter(|id| !id.is_unspecified()).map(Mismatch::SameRouterId);
+            return self.traffic.remote_id().filter(|id| !id.is_unspecified()).map(Mismatch::SameRouterId);
         }
         let Reason::Received(notification) = reason else { return None };
         Mismatch::reported_by(notification, local_as, &self.offered)
@@ -151,17 +148,14 @@ impl Reporter {
     }
 
     /// Updates the counters and the status from a received message.
-    pub(super) fn record_received(&mut self, now: Instant, input: &Input, settings: &PeerSettings) {
+    pub(super) fn record_received(&self, now: Instant, input: &Input, settings: &PeerSettings) {
         if let Input::Received(message) = input {
             self.traffic.record_received(now, message.kind());
             tracing::debug!(peer = %settings.key(), event = "bgp_received", "received {}", message.kind().name());
         }
 
         match input {
-            Input::Received(Message::Open(open)) => {
-                self.traffic.record_remote_as(open.asn);
-                self.remote_id = Some(open.id);
-            }
+            Input::Received(Message::Open(open)) => self.traffic.record_open(open.asn, open.id),
             Input::Received(Message::Update(update)) => log_malformed_update(settings, &update.outcome),
             Input::Received(Message::Notification(notification)) => {
                 let record = StatusMessage { at: now, text: notification.to_string() };

@@ -1,7 +1,7 @@
 //! The published status of a peer.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{Ipv6Addr, SocketAddr};
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use ipnetwork::IpNetwork;
@@ -143,6 +143,14 @@ impl PeerStatus {
         }
         self.traffic.remote_as()
     }
+
+    /// The router's BGP Identifier, once a session has been established.
+    pub(crate) fn remote_id(&self) -> Option<Ipv4Addr> {
+        if self.established_count == 0 {
+            return None;
+        }
+        self.traffic.remote_id()
+    }
 }
 
 /// The status of all peers, each written by its own task.
@@ -222,6 +230,8 @@ struct TrafficState {
     counts: Counts,
     /// The AS number in the last OPEN that was received.
     remote_as: Option<u32>,
+    /// The BGP Identifier in that OPEN.
+    remote_id: Option<Ipv4Addr>,
 }
 
 /// Always equal, so that counter updates do not count as status changes.
@@ -243,8 +253,14 @@ impl Traffic {
         self.lock().remote_as
     }
 
-    pub(super) fn record_remote_as(&self, asn: u32) {
-        self.lock().remote_as = Some(asn);
+    pub(super) fn remote_id(&self) -> Option<Ipv4Addr> {
+        self.lock().remote_id
+    }
+
+    pub(super) fn record_open(&self, asn: u32, id: Ipv4Addr) {
+        let mut state = self.lock();
+        state.remote_as = Some(asn);
+        state.remote_id = Some(id);
     }
 
     pub(super) fn record_sent(&self, kind: MessageType, count: u64) {
