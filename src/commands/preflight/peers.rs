@@ -13,6 +13,7 @@ use crate::base::clock::now;
 use crate::daemon::checks::state::OTHER_RACK;
 use crate::daemon::status::document::NodeStatus;
 use crate::host::net::{Identity, router_id};
+use crate::protocols::bgp::fsm::needed_family;
 use crate::protocols::bgp::{
     CONFLICT_REMEDY, Error, Mismatch, Obstacle, PeerSettings, Probe, Reach, SpeakerConfig, connected_speaker, reach,
 };
@@ -162,6 +163,12 @@ async fn probe(subject: String, peer: &PeerSettings, speaker: &SpeakerConfig, de
             // A session would offer other families too.
             Ok(Reach::Mismatch(Mismatch::Capabilities(objection))) if may_fall_back => {
                 attempt.families = objection.next_offer(&peer.families, peer.transport());
+                deadline = now() + IDLE_HOLD_TIME;
+                sleep(RETRY_INTERVAL).await;
+            }
+            // FRR rejects a family with a Cease that has no subcode.
+            Ok(Reach::Rejects(cease)) if cease.error() == (6, 0) && may_fall_back && peer.families.len() > 1 => {
+                attempt.families = [needed_family(peer.avoid_source.iter().copied(), peer.host.address())].into();
                 deadline = now() + IDLE_HOLD_TIME;
                 sleep(RETRY_INTERVAL).await;
             }

@@ -112,7 +112,11 @@ fn check_sessions(peers: &BTreeMap<PeerKey, PeerStatus>) -> Vec<Finding> {
         }
         let error = peer.last_error.as_deref().unwrap_or("waiting for a connection");
         let code = if peer.established_count == 0 { PEER_UNREACHABLE } else { SESSION_DOWN };
-        let default = "check that the router has this node as a neighbour, with the same port and password";
+        // An error without an obstacle has arisen on this node, before any attempt.
+        let default = match peer.last_error {
+            Some(_) => "correct this node's settings for the peer, and read its log",
+            None => "check that the router has this node as a neighbour, with the same port and password",
+        };
         let specific = peer.obstacle.map_or(default, |obstacle| obstacle.remedy(peer.has_password));
         let remedy = match peer.obstacle {
             Some(obstacle) if !obstacle.suggests_absent_router() => specific.to_owned(),
@@ -138,7 +142,10 @@ pub(super) fn check_routes(peers: &BTreeMap<PeerKey, PeerStatus>) -> Vec<Finding
             let remedy = match reason {
                 Unsendable::OtherPeers | Unsendable::FamilyNotNegotiated if has_other_peer => continue,
                 Unsendable::OtherPeers => "select one of this node's peers for the address",
-                Unsendable::FamilyNotNegotiated => "enable the address family for this node on the router",
+                Unsendable::FamilyNotNegotiated => {
+                    "enable the address family for this node on the router, give the router's interface an address of \
+                     that family, and clear the session there"
+                }
                 Unsendable::NoNextHop | Unsendable::NextHopIsVip | Unsendable::MartianNextHop => {
                     "give this node a routable address of that family, or set the peer's next hop"
                 }

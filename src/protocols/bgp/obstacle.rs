@@ -151,10 +151,7 @@ const fn remedy_for_received(code: ErrorCode) -> &'static str {
         (3, _) => "read in the router's log which route or attribute it rejects",
         (4, _) => "check this node's load and the packet loss towards the router, or raise the hold time",
         (5, _) => "clear the session on the router; if this recurs, report it with the router's log",
-        (6, 0) => {
-            "read the reason in the router's log; FRR sends this if its interface lacks an address of an offered \
-             family, so add one there, or set families in --bgpPeerOptions"
-        }
+        (6, 0) => "read the router's log; FRR sends this if IPv6 is offered and its interface has no IPv6 address",
         error::CEASE_MAXIMUM_PREFIXES => "raise the prefix limit for this node on the router",
         error::CEASE_ADMINISTRATIVE_SHUTDOWN => "enable the session on the router, where it has been shut down",
         error::CEASE_PEER_DECONFIGURED => "start BGP on the router, or restore this node as its neighbour",

@@ -367,6 +367,9 @@ impl Peer {
             self.context.status.update(|status| status.mismatch = None);
         }
 
+        if to == StateName::OpenSent {
+            self.update_needed_family(side);
+        }
         self.track_password(side, from, to, reason);
         let is_intended = matches!(reason, Reason::Stopped | Reason::ConfigChanged) || self.shutdown.is_some();
         // Losing collision resolution is not a failure.
@@ -377,6 +380,14 @@ impl Peer {
         let transition = Transition { side, from, to, text, is_failure, obstacle };
         self.reporter.log_transition(&transition, &self.settings);
         self.reporter.report_state(now, transition, self.fsm.state(), local);
+    }
+
+    /// Tells the state machine which family to keep. A follower has no routes, but knows the control plane's VIPs.
+    fn update_needed_family(&mut self, side: Side) {
+        let routes = self.context.routes.get();
+        let vips = self.settings.avoid_source.iter().copied();
+        let addresses = routes.routes.keys().map(IpNetwork::ip).chain(vips);
+        self.fsm.set_needed_family(side, fsm::needed_family(addresses, self.settings.host.address()));
     }
 
     /// Applies new settings to the running session, or starts to close it.
