@@ -9,8 +9,8 @@ use crate::base::keyed::{Map, Set};
 use crate::base::observed::{AnnouncerState, BindFailure};
 use crate::base::time::Until;
 use crate::base::vip::{
-    Claim, Facts, Grant, Interface, Leftovers, NodeHealth, Nodes, ObjectName, Owner, Preference, Route, Tenure, Via,
-    Vip,
+    Claim, Condition, Facts, Grant, Interface, Leftovers, NodeHealth, Nodes, ObjectName, Owner, Preference, Route,
+    Tenure, Via, Vip,
 };
 use crate::controller::{DesiredServices, ServiceRequest, ServiceVerdict};
 use crate::daemon::status::document::{Announced, LastHolder, Role};
