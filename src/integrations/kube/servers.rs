@@ -54,7 +54,7 @@ impl Servers {
         let list = self.list.get();
         let mut outcome = None;
         self.table.update_if(|table| {
-            table.set_servers(list.iter().map(|endpoint| endpoint.name.as_str()));
+            table.set_servers(useful_names(&list, table).into_iter());
             let result = edit(table);
             let effects = table.take_effects();
             let wakes = effects.contains(&Effect::Wake);
@@ -99,6 +99,14 @@ impl Servers {
             Err(_) => Readiness::Unreachable,
         }
     }
+}
+
+/// The endpoints that the table should have. Those after the last server of another node are fallback addresses.
+fn useful_names<'a>(list: &'a [Endpoint], table: &Table) -> Vec<&'a str> {
+    let first_fallback = list.iter().rposition(Endpoint::is_on_other_node).map_or(list.len(), |last| last + 1);
+    let (regular, fallbacks) = list.split_at(first_fallback);
+    let needed = fallbacks.iter().filter(|fallback| table.needs_fallback(&fallback.name));
+    regular.iter().chain(needed).map(|endpoint| endpoint.name.as_str()).collect()
 }
 
 pub(super) fn log_failover(purpose: &str, endpoint: &str, next: &str, reason: &str) {

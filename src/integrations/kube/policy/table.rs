@@ -106,6 +106,8 @@ pub(super) struct Server {
     probed_at: Option<Instant>,
     /// How long the last probe took.
     probe_time: Duration,
+    /// Whether it has answered a request other than a probe or a lease request.
+    may_have_watches: bool,
     /// When it last answered a lease request.
     answered_at: Option<Instant>,
     /// How long the last two lease requests took, latest first.
@@ -120,6 +122,7 @@ impl Server {
             probe: Probe::Idle { not_before: None },
             probed_at: None,
             probe_time: Duration::ZERO,
+            may_have_watches: false,
             answered_at: None,
             latencies: [None; 2],
         }
@@ -178,6 +181,15 @@ impl Table {
         self.effects.push(Effect::Wake);
     }
 
+    /// Whether a fallback address belongs in the table. It leads to this node, so it is no alternative while the first
+    /// server accepts connections: a copy would wait in the same queue.
+    pub(crate) fn needs_fallback(&self, name: &str) -> bool {
+        let Some(first) = self.servers.first() else { return true };
+        let has_answered = first.may_have_watches || first.answered_at.is_some();
+        let first_works = has_answered && first.readiness != Readiness::Unreachable;
+        !first_works || self.server(name).is_some_and(|fallback| fallback.may_have_watches)
+    }
+
     pub(crate) fn take_effects(&mut self) -> Vec<Effect> {
         std::mem::take(&mut self.effects)
     }
@@ -194,8 +206,17 @@ impl Table {
 
     /// Whether the server has failed while another one is ready. Its watches and late requests then leave it.
     pub(crate) fn is_abandoned(&self, name: &str) -> bool {
-        let has_failed = self.server(name).is_some_and(|server| server.tier() != Tier::Usable);
-        has_failed && self.servers.iter().any(Server::is_confirmed)
+        let Some(server) = self.server(name) else { return false };
+        let mut confirmed = self.servers.iter().filter(|other| other.is_confirmed());
+        match server.readiness {
+            Readiness::Unknown | Readiness::Ready => false,
+            // It may have recovered together with the server that has just answered.
+            Readiness::Unready if matches!(server.probe, Probe::Running { .. }) => false,
+            // `/readyz` repeats its last result while a check of etcd is under way. When etcd stalls, all nodes would
+            // move to the server that notices last. Only a lease request proves that a server has etcd.
+            Readiness::Unready => confirmed.any(|other| other.answered_at >= server.answered_at),
+            Readiness::Starting | Readiness::Silent | Readiness::Unreachable => confirmed.next().is_some(),
+        }
     }
 
     /// How many of the [`SLOTS`] a background request takes.
@@ -258,9 +279,11 @@ impl Table {
 
     /// Records an answer that may have come from the server's cache, and so does not prove that it has etcd.
     pub(super) fn record_answer(&mut self, name: &str) {
-        match self.server(name).map(|server| server.readiness) {
-            Some(Readiness::Starting | Readiness::Unreachable) => self.set_readiness(name, Readiness::Unknown),
-            Some(Readiness::Unknown | Readiness::Ready | Readiness::Unready | Readiness::Silent) | None => {}
+        let Some(server) = self.server_mut(name) else { return };
+        server.may_have_watches = true;
+        match server.readiness {
+            Readiness::Starting | Readiness::Unreachable => self.set_readiness(name, Readiness::Unknown),
+            Readiness::Unknown | Readiness::Ready | Readiness::Unready | Readiness::Silent => {}
         }
     }
 

@@ -260,3 +260,45 @@ fn a_slow_server_that_dies_is_left_before_the_timeout() {
     f.pass_probe(14_010, "c");
     assert_eq!(f.poll(14_010), send("c"));
 }
+
+#[test]
+fn watches_leave_an_unready_server_only_for_one_that_has_proved_to_have_etcd() {
+    for (second_result, is_abandoned) in [(Readiness::Unready, true), (Readiness::Ready, false)] {
+        let mut f = Fixture::renewal();
+        f.answer(10, "a");
+        f.next_call(1000);
+        f.poll(2000);
+        f.table.record_probe(at(2010), "a", Readiness::Unready);
+        f.pass_probe(2010, "c");
+        assert_eq!(f.poll(2010), send("c"));
+        assert!(!f.table.is_abandoned("a"));
+
+        f.answer(2020, "c");
+        assert!(!f.table.is_abandoned("a"));
+        f.table.record_probe(at(2030), "a", second_result);
+        assert_eq!(f.table.is_abandoned("a"), is_abandoned);
+    }
+}
+
+#[test]
+fn a_process_without_leases_trusts_readyz() {
+    let mut f = Fixture::start(Caller::new(Class::Background), Operation::Object);
+    f.poll(1000);
+    f.table.record_probe(at(1010), "a", Readiness::Unready);
+    f.pass_probe(1010, "b");
+    assert_eq!(f.poll(1010), Step::Move("b".to_owned()));
+}
+
+#[test]
+fn a_fallback_address_is_needed_only_without_the_first_server_or_for_its_watches() {
+    let mut f = Fixture::renewal();
+    assert!(f.table.needs_fallback("c"));
+    f.answer(10, "a");
+    f.table.record_lease_answer(at(10), "c", Duration::ZERO);
+    assert!(!f.table.needs_fallback("c"));
+    f.table.record_failure(at(20), "a", Fault::Unreachable);
+    assert!(f.table.needs_fallback("c"));
+    f.table.record_answer("c");
+    f.table.record_answer("a");
+    assert!(f.table.needs_fallback("c"));
+}
