@@ -13,7 +13,6 @@ use super::case::{Case, Setup, Step};
 use super::client::{Connection, Impact, PING_INTERVAL};
 use super::rig::Rig;
 use crate::bench::TIMEOUT;
-use crate::cluster::STABLE_TENURE;
 use crate::lab::{Net, VIP, node_address, node_numbers};
 use crate::parts::client_go::Timing;
 use crate::parts::kubevip::{self, Environment, variable};
@@ -24,8 +23,10 @@ use crate::parts::{apiserver, streams, vipcast};
 use crate::process::Process;
 use crate::{clock, lan, paths};
 
-/// How long the request rate at rest is measured. It is the end of [`STABLE_TENURE`].
-const REST: Duration = Duration::from_secs(6);
+/// How long the request rate at rest is measured. It is the period of the candidates' Leases.
+const REST: Duration = Duration::from_secs(12);
+/// The requests of a start, such as the review of permissions, must not count as the rate at rest.
+const STARTUP_TAIL: Duration = Duration::from_secs(4);
 /// A trial ends when the address has answered for this long after its script.
 const CALM: Duration = Duration::from_secs(3);
 /// How long a program that has exited stays down.
@@ -166,7 +167,7 @@ impl<'a> Trial<'a> {
     fn settle(&mut self) -> Result<f64> {
         self.apply(Step::StartNodes)?;
         ensure!(self.wait_calm()?, "the address does not answer on the calm cluster");
-        self.supervise(STABLE_TENURE.saturating_sub(CALM + REST))?;
+        self.supervise(STARTUP_TAIL)?;
 
         let from = clock::now();
         let before = self.rig.requests()?;
