@@ -41,6 +41,9 @@ use metrics::BINARY_SIZE;
 const RUNS: u32 = 5;
 /// Timeout for every wait; gobgpd takes 5-14 s to connect.
 const TIMEOUT: Duration = Duration::from_secs(60);
+/// How long a fault lasts at least if the process survives it. A shorter one is a false alarm, after which vipcast
+/// would wait longer in the next runs.
+const LASTING_FAULT: Duration = Duration::from_secs(6);
 const BYTES_PER_KILOBYTE: f64 = 1000.0;
 
 /// One part of `testbed bench`.

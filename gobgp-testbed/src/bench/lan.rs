@@ -122,7 +122,9 @@ fn inject_failures(
     // Interleave the faults so that background noise affects them equally.
     for run in 1..=runs {
         for &failure in failures {
-            let impact = lan.fail(failure).with_context(|| format!("failed at {failure}, run {run}"))?;
+            let impact = lan
+                .fail_for(failure, super::LASTING_FAULT)
+                .with_context(|| format!("failed at {failure}, run {run}"))?;
             // Dual ownership is read from the bound addresses, so it is unknown for a program that binds none.
             if speaker.binds() {
                 println!("  {failure}, run {run}: {impact}");

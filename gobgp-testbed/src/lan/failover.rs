@@ -50,6 +50,11 @@ impl Lan<'_> {
     /// # Errors
     /// If the cluster does not converge.
     pub fn fail(&mut self, failure: Failure) -> Result<Impact> {
+        self.fail_for(failure, Duration::ZERO)
+    }
+
+    /// Like [`Self::fail`], but a fault of the leader's link lasts at least `min_link_fault`.
+    pub(crate) fn fail_for(&mut self, failure: Failure, min_link_fault: Duration) -> Result<Impact> {
         let holder = self.prepare_leader(failure)?;
         let lan_probe = self.start_probe(vip())?;
         let routed_probe = Probe::start(&self.cluster.site.lab.client, vip(), PING_INTERVAL)?;
@@ -63,6 +68,9 @@ impl Lan<'_> {
         // The leader resumes only after its lease has long expired.
         if failure == Failure::Frozen {
             sleep(FREEZE_DURATION.saturating_sub(clock::since(from)));
+        }
+        if matches!(failure, Failure::NoCarrier | Failure::SilentLink | Failure::AddressLost) {
+            sleep(min_link_fault.saturating_sub(clock::since(from)));
         }
         sleep(OBSERVATION);
 

@@ -13,7 +13,7 @@ use super::routers::{Routers, Topology};
 use super::samples::Sample;
 use super::subject::Subject;
 use super::{LIMIT, OBSERVATION, PHASE, PING_INTERVAL};
-use crate::bench::TIMEOUT;
+use crate::bench::{LASTING_FAULT, TIMEOUT};
 use crate::cluster::{Cluster, STABLE_TENURE};
 use crate::heartbeats::{self, MAX_SUCCESSORS, Role};
 use crate::host::Host;
@@ -106,6 +106,9 @@ impl<'a> FailoverFixture<'a> {
         let takeovers = self.wait_successor(&clients, leader, from)?;
         let end = clock::now();
 
+        if !matches!(case, Case::Stopped | Case::Killed | Case::PowerLoss) {
+            sleep(LASTING_FAULT.saturating_sub(clock::since(from)));
+        }
         self.heal(case, leader)?;
         self.wait_converged(Duration::ZERO)?;
         let moves = self.lease_transitions()?.saturating_sub(transitions_before);
