@@ -99,6 +99,12 @@ pub(super) const CASES: &[Case] = &[
         script: || vec![Step::EtcdLatency(millis(300)), wait(5), Step::StallEtcd(millis(6000)), wait(20)],
     },
     Case {
+        name: "stalls-long-lease",
+        description: "etcd stalls twice for 7 s, and the lease is 15/10/2.",
+        setup: Setup::LongLease,
+        script: || [Step::StallEtcd(millis(7000)), wait(6)].repeat(2),
+    },
+    Case {
         name: "balancer",
         description: "The load balancer is on, and the API takes 0.7 s.",
         setup: Setup::Balancer,
