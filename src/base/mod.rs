@@ -21,6 +21,8 @@ pub(crate) mod provider;
 #[cfg(feature = "daemon")]
 pub(crate) mod publish;
 #[cfg(feature = "daemon")]
+pub(crate) mod schedule;
+#[cfg(feature = "daemon")]
 pub(crate) mod tasks;
 pub(crate) mod text;
 pub(crate) mod time;

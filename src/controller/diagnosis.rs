@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::base::findings::{Finding, Findings, Severity};
+use crate::base::schedule::Schedule;
 use crate::base::time::Instant;
 use crate::base::vip::{Interface, Nodes, ObjectName};
 use crate::controller::findings::{
@@ -26,7 +27,6 @@ use crate::controller::model::Model;
 use crate::controller::readiness::local_policy_reason;
 use crate::controller::reconciled::{Overwrites, Reconciled};
 use crate::controller::request::pooled::RequestedAddresses;
-use crate::controller::schedule::Schedule;
 use crate::controller::writer::view::View;
 use crate::controller::{AddressSource, ServiceVerdict};
 use crate::integrations::kube::inventory::Inventory;

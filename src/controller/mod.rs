@@ -62,8 +62,6 @@ mod request;
 #[cfg(feature = "daemon")]
 mod reservations;
 #[cfg(feature = "daemon")]
-mod schedule;
-#[cfg(feature = "daemon")]
 mod service_api;
 #[cfg(feature = "daemon")]
 mod status;

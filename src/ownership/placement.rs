@@ -57,8 +57,6 @@ pub(crate) mod report;
 #[cfg(feature = "daemon")]
 pub(crate) mod roster;
 #[cfg(feature = "daemon")]
-mod schedule;
-#[cfg(feature = "daemon")]
 pub(crate) mod shutdown;
 #[cfg(feature = "daemon")]
 pub(crate) mod storage;

@@ -11,11 +11,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::{SERVED, ServiceNotice, notices_of};
+use crate::base::schedule::Schedule;
 use crate::base::time::Instant;
 use crate::base::vip::{Nodes, ObjectName};
 use crate::controller::diagnosis::Diagnosis;
 use crate::controller::reporting::SharedEvents;
-use crate::controller::schedule::Schedule;
 use crate::controller::writer::view::View;
 use crate::integrations::kube::events::Notice;
 use crate::ownership::placement::demand::Age;

@@ -16,11 +16,11 @@ use std::time::Duration;
 use super::pool::{AddressUsers, Allocation, PoolError};
 use super::pools::Pools;
 use crate::base::keyed::{Change, Map};
+use crate::base::schedule::Schedule;
 use crate::base::time::Instant;
 use crate::base::vip::ObjectName;
 use crate::controller::evidence::Mark;
 use crate::controller::index::Index;
-use crate::controller::schedule::Schedule;
 use crate::controller::{AddressSource, DesiredServices, ServiceRequest, ServiceVerdict};
 use crate::ownership::placement::demand::Age;
 

@@ -8,11 +8,11 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::base::schedule::Schedule;
 use crate::base::time::Instant;
 use crate::base::vip::ObjectName;
 use crate::controller::ServiceVerdict;
 use crate::controller::evidence::Mark;
-use crate::controller::schedule::Schedule;
 use crate::controller::writer::view::View;
 
 /// Minimum interval between identical writes, in case another controller reverts them.

@@ -12,8 +12,8 @@ use std::time::Duration;
 
 use super::plan::{Entry, Phase, Plan};
 use super::report::Epoch;
-use super::schedule::Schedule;
 use crate::base::keyed::Map;
+use crate::base::schedule::Schedule;
 use crate::base::time::Instant;
 use crate::base::vip::{FenceAttributes, Tenure};
 use crate::ownership::session::overlap_end;
@@ -120,7 +120,7 @@ pub(crate) struct Duties {
     /// The current duty for each address that this node serves.
     all: Map<IpAddr, Duty>,
     /// The duties that have a limit, ordered by it.
-    limits: Schedule<Instant>,
+    limits: Schedule<IpAddr>,
     /// The plan's entries at the last update.
     entries: Map<IpAddr, Entry>,
     /// The global inputs of the last update. `None` makes the next one evaluate all addresses.
@@ -134,7 +134,7 @@ impl Duties {
 
     /// When the next duty ends by itself.
     pub(crate) fn deadline(&self) -> Option<Instant> {
-        self.limits.first()
+        self.limits.next()
     }
 
     /// Ends all duties by `limit`, because their epoch is over.

@@ -32,9 +32,9 @@ use super::grace::Grace;
 use super::plan::{Node, Plan};
 use super::report::{Attachment, MemberState};
 use super::roster::{Member, Roster};
-use super::schedule::Schedule;
 use super::storage::{Compatibility, Form};
 use crate::base::keyed::Map;
+use crate::base::schedule::Schedule;
 use crate::base::time::Instant;
 use crate::base::vip::ObjectName;
 use crate::integrations::kube::inventory::Inventory;
@@ -138,7 +138,7 @@ pub(crate) struct Planner {
 
     // The state of `spreading`.
     /// When recently created entries stop being spread to nodes that have just joined.
-    spread_until: Schedule<Instant>,
+    spread_until: Schedule<IpAddr>,
     /// The nodes that have served an address and have had their share of the recent ones.
     established_nodes: BTreeSet<Node>,
 
@@ -265,7 +265,7 @@ impl Planner {
 
     /// Schedules an evaluation of `address` for `at` at the latest.
     fn schedule_evaluation(&mut self, address: IpAddr, at: Instant) {
-        let earliest = self.cache.wakeups.get(address).map_or(at, |scheduled| scheduled.min(at));
+        let earliest = self.cache.wakeups.get(&address).map_or(at, |scheduled| scheduled.min(at));
         self.cache.wakeups.put(address, Some(earliest));
     }
 
@@ -284,7 +284,7 @@ impl Planner {
         let mut plan = Plan { barrier: round.barrier, removed_term, entries, ..round.stored };
         self.set_member_fields(&mut plan, round.inputs.roster);
         plan.replaced_fences = self.stale_routes.replaced_fences(&plan);
-        let deadline = [round.deadline, self.cache.wakeups.first()].into_iter().flatten().min();
+        let deadline = [round.deadline, self.cache.wakeups.next()].into_iter().flatten().min();
         Decision { plan, revoke: round.revoke, unserved: self.cache.unserved.clone(), deadline }
     }
 

@@ -13,8 +13,8 @@ use std::time::Duration;
 use super::duties::Duty;
 use super::plan::{Entry, Phase, Plan};
 use super::report::Progress;
-use super::schedule::Schedule;
 use crate::base::keyed::Map;
+use crate::base::schedule::Schedule;
 use crate::base::time::Instant;
 
 /// How long a failure is tolerated. Within this time a binding is retried.
@@ -146,7 +146,7 @@ pub(crate) struct ProgressTracker {
     /// The owned addresses whose local state may have changed since the last update.
     dirty: BTreeSet<IpAddr>,
     /// The revision that this node has to acknowledge for each owned address that is changing.
-    awaited_revisions: Schedule<u64>,
+    awaited_revisions: Schedule<IpAddr, u64>,
     /// The owned addresses that are not yet announced or not yet withdrawn.
     pending: BTreeSet<IpAddr>,
     /// The owned addresses that another host uses, each with its error message.
@@ -154,12 +154,12 @@ pub(crate) struct ProgressTracker {
     /// The failures to announce, including those of addresses that have since moved to another node.
     failures: BTreeMap<IpAddr, AnnounceFailure>,
     /// When each failure is next reported or forgotten.
-    failure_timers: Schedule<Instant>,
+    failure_timers: Schedule<IpAddr>,
 }
 
 impl ProgressTracker {
     pub(crate) fn deadline(&self) -> Option<Instant> {
-        self.failure_timers.first()
+        self.failure_timers.next()
     }
 
     /// Whether this node has yet to withdraw an address that the plan releases.

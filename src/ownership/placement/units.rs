@@ -10,7 +10,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use super::demand::{Demand, Demands};
-use super::schedule::FIRST_ADDRESS;
+use crate::base::schedule::FIRST_ADDRESS;
 use crate::base::vip::ObjectName;
 
 /// Demands that must be served by one node, in the order of their precedence.

@@ -10,13 +10,13 @@ use super::super::hints::Labels;
 use super::super::plan::{Node, Plan};
 use super::super::report::{Penalty, Progress, Subnet};
 use super::super::roster::Member;
-use super::super::schedule::Schedule;
 use super::super::storage::Compatibility;
 use super::super::units::UnitIndex;
 use super::ledger::Ledger;
 use super::owners::OwnerStatus;
 use super::{Planner, PlannerInputs, Round};
 use crate::base::keyed::Map;
+use crate::base::schedule::Schedule;
 use crate::base::time::Instant;
 use crate::base::vip::ObjectName;
 use crate::ownership::session::Fences;
@@ -31,7 +31,7 @@ pub(super) struct Cache {
     /// Why Services are not served.
     pub(super) unserved: Map<ObjectName, String>,
     /// When each address has to be evaluated although no input changes.
-    pub(super) wakeups: Schedule<Instant>,
+    pub(super) wakeups: Schedule<IpAddr>,
     /// The addresses whose choice depends on all members, not only on their owner.
     pub(super) member_dependent: BTreeSet<IpAddr>,
     /// The addresses that every round evaluates, because their choice depends on the load.

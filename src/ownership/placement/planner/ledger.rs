@@ -8,9 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use super::super::plan::{ENTRY_BUDGET, Entry, Node, Phase, entry_size};
-use super::super::schedule::Schedule;
 use super::super::storage::{Compatibility, shard_of};
 use crate::base::keyed::Map;
+use crate::base::schedule::Schedule;
 
 /// Whether an entry is being added to the totals or removed from them.
 #[derive(Clone, Copy)]
@@ -64,7 +64,7 @@ pub(super) struct NodeUsage {
     /// The addresses that the node owns, is offered or hands over.
     pub(super) addresses: BTreeSet<IpAddr>,
     /// The revision that it has to acknowledge for each address that it owns.
-    pub(super) awaited_revisions: Schedule<u64>,
+    pub(super) awaited_revisions: Schedule<IpAddr, u64>,
     /// How many entries name it as the owner.
     pub(super) owned_count: usize,
     /// How many addresses it announces without a change in progress.

@@ -51,7 +51,7 @@ impl Planner {
         // A newcomer that the last comparison did not include affects all recent addresses.
         let mut addresses = std::mem::take(&mut self.cache.spread_candidates);
         if !newcomers.is_subset(&self.cache.compared_newcomers) {
-            addresses.extend(self.spread_until.addresses());
+            addresses.extend(self.spread_until.keys().copied());
         }
         self.cache.compared_newcomers.clone_from(newcomers);
         addresses

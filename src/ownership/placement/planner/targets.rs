@@ -123,7 +123,7 @@ impl Planner {
         let current = substitute.or(planned_owner).cloned();
 
         // Only a recently placed unit may move to a node that has just joined.
-        let is_recent = addresses_of(unit).all(|address| self.spread_until.get(address).is_some());
+        let is_recent = addresses_of(unit).all(|address| self.spread_until.get(&address).is_some());
         let considers_newcomers = is_recent && !choices.newcomers.is_empty();
         let newcomers = if considers_newcomers { Some(&choices.newcomers) } else { None };
         let choice = choices.chooser.choose(unit, current.as_ref(), newcomers);
