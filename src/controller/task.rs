@@ -31,6 +31,7 @@ use crate::controller::ipam::usage;
 use crate::controller::locator::Locator;
 use crate::controller::model::PoolId;
 use crate::controller::neighbours::watch_neighbours;
+use crate::controller::placement::proxy::DataPlane;
 use crate::controller::placement::{Channels, PlacementSetup};
 use crate::controller::reconciled::Reconciled;
 use crate::controller::reporting::Reporting;
@@ -72,6 +73,7 @@ pub(crate) struct ControllerInputs {
     /// The virtual IPs of the control plane.
     pub(crate) vips: publish::Receiver<Vec<IpAddr>>,
     pub(crate) liveness: Liveness,
+    pub(crate) data_plane: publish::Receiver<DataPlane>,
     pub(crate) findings: publish::Sender<Findings>,
 }
 
@@ -178,11 +180,12 @@ pub(crate) fn start(
         peers: inputs.peers.clone(),
         sessions: inputs.sessions.clone(),
         liveness: inputs.liveness.clone(),
+        data_plane: inputs.data_plane.clone(),
+        findings: inputs.findings.clone(),
     };
     let setup = PlacementSetup::new(config, services, &lease, interface, store, channels);
-    let node_leases =
-        vec![setup.member_lease(), connections_lease, reservations::lease_name(&lease, &config.node_name)];
-    tasks.spawn("Lease owners", owners::follow(config, node_leases, inventory, outputs.desired.clone(), owners));
+    let own_leases = vec![setup.member_lease(), connections_lease, reservations::lease_name(&lease, &config.node_name)];
+    tasks.spawn("Lease owners", owners::follow(config, own_leases, inventory, outputs.desired.clone(), owners));
     outputs.placement = Some(setup);
     outputs
 }

@@ -72,12 +72,12 @@ impl Healthz {
         Self::start_on(host, PORT, response)
     }
 
-    /// Like [`Self::start`], on another port. A host can have only one server.
+    /// Like [`Self::start`], on another port.
     ///
     /// # Errors
     /// If the helper cannot be started.
     pub fn start_on(host: &Host, port: u16, response: Response) -> Result<Self> {
-        let control_file = host.file("healthz.control");
+        let control_file = host.file(&format!("healthz-{port}.control"));
         fs::write(&control_file, response.as_str())?;
         let process = start_server(host, "healthz", |command| {
             command.arg(&control_file).arg(port.to_string());

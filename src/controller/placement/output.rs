@@ -203,8 +203,8 @@ impl Renderer<'_> {
         let Some(profile) = self.profile else { return Vec::new() };
         // Impairments are ordered by severity. The worse ones, such as draining and lost sessions, withdraw the routes
         // anyway, and say nothing about the other nodes.
-        let relevant = profile.impairments.iter().filter(|impairment| **impairment <= Impairment::NotReady);
-        let own_penalty = relevant.fold(Penalty::NONE, |penalty, impairment| penalty.with(*impairment));
+        let worse = profile.impairments.iter().filter(|impairment| **impairment > Impairment::NotReady);
+        let own_penalty = worse.copied().fold(profile.penalty(), Penalty::without);
 
         let mut healthier = Vec::new();
         for (node, member) in self.agent.roster().alive(self.now) {

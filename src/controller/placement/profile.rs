@@ -86,7 +86,7 @@ impl ProfileInputs<'_> {
         if self.honors_exclude_label && is_labelled {
             impairments.insert(Impairment::Excluded);
         }
-        if self.proxy == Proxy::Down {
+        if self.proxy == Proxy::Down || self.proxy.has_only_agent() {
             impairments.insert(Impairment::NoProxy);
         }
         if !is_ready(self.node, self.inventory) {
@@ -98,7 +98,7 @@ impl ProfileInputs<'_> {
 
         // These faults have begun, but have not lasted long enough to count as impairments.
         let mut suspected = BTreeSet::new();
-        if self.proxy == Proxy::Suspect {
+        if matches!(self.proxy, Proxy::Suspect | Proxy::AgentSuspect) {
             suspected.insert(Impairment::NoProxy);
         }
         let uses_bgp = static_profile.asn.is_some();
@@ -109,6 +109,7 @@ impl ProfileInputs<'_> {
         Some(Profile {
             impairments,
             suspected,
+            has_only_agent: self.proxy.has_only_agent(),
             lacks_session: !uses_bgp && self.sessions == 0,
             peering: self.peering.clone(),
             links: self.attachments(&static_profile.interface),

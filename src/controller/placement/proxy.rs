@@ -1,5 +1,8 @@
-//! Checks the health endpoint of kube-proxy, or of Cilium's agent on a node where kube-proxy has never answered.
+//! Detects what forwards the traffic of Services on this node, kube-proxy or Cilium, and whether it works.
+//!
+//! Nothing is remembered for longer than [`MAX_ABSENCE`], so a restarted process reaches the same verdict.
 
+use std::convert::Infallible;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
@@ -13,7 +16,7 @@ use crate::integrations::kube::{HttpProber, ProbeError, ProbeTarget};
 
 /// The default health endpoints of kube-proxy and of Cilium's agent.
 const KUBE_PROXY: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 10256);
-pub(crate) const CILIUM_AGENT: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 9879);
+const CILIUM_AGENT: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 9879);
 /// The agent's response has no body of interest.
 const MAX_BODY_BYTES: usize = 1024;
 
@@ -25,15 +28,60 @@ const MAX_ABSENCE: Duration = Duration::from_secs(30);
 /// outdated or its Node is being deleted, but a single one may be a connection that broke as it exited.
 const MAX_ERRORS: u32 = 2;
 
-/// The state of kube-proxy or its replacement on this node.
+/// Whether Cilium replaces kube-proxy, according to its ConfigMap.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Replacement {
+    /// The first read has not ended.
+    Pending,
+    Enabled,
+    Disabled,
+    /// The node has no Cilium, or the ConfigMap cannot be read.
+    Unknown,
+}
+
+/// What forwards the traffic of Services on this node.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct DataPlane {
+    /// Whether it is Cilium's replacement for kube-proxy, whose connections are not in conntrack.
+    pub(crate) is_cilium: bool,
+    pub(crate) state: Proxy,
+}
+
+impl DataPlane {
+    fn of(replacement: Replacement, kube_proxy: CheckHistory, agent: CheckHistory) -> Self {
+        use CheckHistory::{Down, Failing, Healthy};
+        let state = match (replacement, kube_proxy, agent) {
+            (Replacement::Disabled, _, _) | (_, Healthy, _) | (_, _, Down) => kube_proxy.state(),
+            (Replacement::Enabled, _, _) => agent.state(),
+            (Replacement::Pending | Replacement::Unknown, Failing { .. }, _) => Proxy::Suspect,
+            (Replacement::Pending, Down, _) => Proxy::Unknown,
+            (Replacement::Unknown, Down, Healthy) => Proxy::AgentOnly,
+            (Replacement::Unknown, Down, Failing { .. }) => Proxy::AgentSuspect,
+        };
+        Self { is_cilium: replacement == Replacement::Enabled || state.has_only_agent(), state }
+    }
+}
+
+/// The state of kube-proxy or its replacement on this node.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Proxy {
+    #[default]
     Unknown,
     Healthy,
     /// It was healthy a short time ago, so its rules probably still work.
     Suspect,
+    /// kube-proxy is down. Cilium's agent works, but may not be its replacement.
+    AgentOnly,
+    /// The same, but the agent has failed a short time ago.
+    AgentSuspect,
     /// It fails, or this node has none.
     Down,
+}
+
+impl Proxy {
+    pub(super) const fn has_only_agent(self) -> bool {
+        matches!(self, Self::AgentOnly | Self::AgentSuspect)
+    }
 }
 
 /// The result of one check.
@@ -85,8 +133,9 @@ impl CheckHistory {
 /// The endpoints that show whether this node forwards the traffic of Services.
 struct HealthEndpoints {
     kube_proxy: HttpProber,
-    /// Cilium's agent, until kube-proxy answers for the first time.
     cilium: Option<Client>,
+    kube_proxy_history: CheckHistory,
+    agent_history: CheckHistory,
 }
 
 impl HealthEndpoints {
@@ -100,35 +149,61 @@ impl HealthEndpoints {
             kubernetes_addr: None,
         });
         let cilium = cilium.and_then(|address| Client::for_origin(&format!("http://{address}"), None).ok());
-        Self { kube_proxy, cilium }
+        // A program that has never responded gets no grace period.
+        Self { kube_proxy, cilium, kube_proxy_history: CheckHistory::Down, agent_history: CheckHistory::Down }
     }
 
-    async fn check(&mut self) -> CheckResult {
+    /// Checks kube-proxy, and the agent if that fails. Returns the result of the program that should work.
+    async fn check(&mut self, replacement: Replacement) -> CheckResult {
         let result = check_kube_proxy(&mut self.kube_proxy).await;
-        if !matches!(result, CheckResult::Unreachable(_)) {
-            self.cilium = None;
-        }
-        let Some(agent) = &self.cilium else { return result };
-        match check_cilium(agent).await {
+        self.kube_proxy_history = self.kube_proxy_history.advance(now(), &result);
+        let needs_agent = result != CheckResult::Passed && replacement != Replacement::Disabled;
+        let (true, Some(agent)) = (needs_agent, &self.cilium) else {
+            self.agent_history = CheckHistory::Down;
+            return result;
+        };
+
+        let agent_result = match check_cilium(agent).await {
             Ok(()) => CheckResult::Passed,
             // Its eBPF programs keep forwarding whatever the agent reports, so an error has the grace of an absence.
             Err(reason) => CheckResult::Unreachable(format!("Cilium's agent: {reason}")),
-        }
+        };
+        self.agent_history = self.agent_history.advance(now(), &agent_result);
+        if replacement == Replacement::Enabled { agent_result } else { result }
+    }
+
+    fn data_plane(&self, replacement: Replacement) -> DataPlane {
+        DataPlane::of(replacement, self.kube_proxy_history, self.agent_history)
     }
 }
 
 /// Checks the health endpoint until the process exits. Cilium's agent stands in only for the default `address`.
-pub(crate) async fn monitor(address: SocketAddr, state: publish::Sender<Proxy>) {
-    let cilium = if address == KUBE_PROXY { Some(CILIUM_AGENT) } else { None };
-    let mut endpoints = HealthEndpoints::new(address, cilium);
-    // A kube-proxy that has never responded gets no grace period.
-    let mut history = CheckHistory::Down;
+/// Without an address, the data plane counts as healthy.
+pub(crate) async fn monitor(
+    address: Option<SocketAddr>,
+    mut replacements: publish::Receiver<Replacement>,
+    output: publish::Sender<DataPlane>,
+) -> Infallible {
+    let cilium = if address == Some(KUBE_PROXY) { Some(CILIUM_AGENT) } else { None };
+    let names_agent = address.is_some_and(|address| address.port() == CILIUM_AGENT.port());
+    let mut endpoints = address.map(|address| HealthEndpoints::new(address, cilium));
     loop {
-        let check = endpoints.check().await;
-        history = history.advance(now(), &check);
-        log_change(*state.get(), history.state(), check);
-        state.set(history.state());
-        tokio::time::sleep(INTERVAL).await;
+        let replacement = match *replacements.get_and_update() {
+            Replacement::Unknown if names_agent => Replacement::Enabled,
+            replacement => replacement,
+        };
+        if let Some(endpoints) = &mut endpoints {
+            let check = endpoints.check(replacement).await;
+            let data_plane = endpoints.data_plane(replacement);
+            log_change(output.get().state, data_plane.state, check);
+            output.set(data_plane);
+        } else {
+            output.set(DataPlane { is_cilium: replacement == Replacement::Enabled, state: Proxy::Healthy });
+        }
+        tokio::select! {
+            Ok(()) = replacements.changed() => {}
+            () = tokio::time::sleep(INTERVAL) => {}
+        }
     }
 }
 
@@ -157,12 +232,19 @@ async fn check_cilium(agent: &Client) -> Result<(), String> {
 /// neither does a brief absence.
 fn log_change(before: Proxy, after: Proxy, check: CheckResult) {
     match (before, after, check) {
-        (Proxy::Suspect, Proxy::Down, CheckResult::Unreachable(reason) | CheckResult::Error(reason)) => tracing::warn!(
-            reason,
-            event = "kube_proxy_unhealthy",
-            "kube-proxy or its replacement is unhealthy; Services move to other nodes if any can serve them"
-        ),
-        (Proxy::Down, Proxy::Healthy, _) => {
+        (
+            Proxy::Suspect | Proxy::AgentSuspect,
+            Proxy::Down,
+            CheckResult::Unreachable(reason) | CheckResult::Error(reason),
+        )
+        | (Proxy::Suspect, Proxy::AgentOnly, CheckResult::Unreachable(reason) | CheckResult::Error(reason)) => {
+            tracing::warn!(
+                reason,
+                event = "kube_proxy_unhealthy",
+                "kube-proxy or its replacement is unhealthy; Services move to other nodes if any can serve them"
+            )
+        }
+        (Proxy::Down | Proxy::AgentOnly, Proxy::Healthy, _) | (Proxy::Down, Proxy::AgentOnly, _) => {
             tracing::info!(event = "kube_proxy_healthy", "kube-proxy or its replacement is healthy")
         }
         _ => {}
@@ -201,31 +283,52 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn cilium_stands_in_for_a_kube_proxy_that_has_never_answered() {
+    async fn the_agent_is_checked_if_cilium_replaces_kube_proxy() {
         let failure = CheckResult::Unreachable("Cilium's agent: 500 Internal Server Error".to_owned());
         for (status, expected) in [("200 OK", CheckResult::Passed), ("500 Internal Server Error", failure)] {
             let (_kube_proxy, kube_proxy_address) = closed_port();
             let (agent, agent_address) = closed_port();
             let mut endpoints = HealthEndpoints::new(kube_proxy_address, Some(agent_address));
-            assert!(matches!(endpoints.check().await, CheckResult::Unreachable(_)));
+            assert!(matches!(endpoints.check(Replacement::Enabled).await, CheckResult::Unreachable(_)));
 
             let request = respond_once(agent, status);
-            assert_eq!(endpoints.check().await, expected);
+            assert_eq!(endpoints.check(Replacement::Enabled).await, expected);
             assert!(request.await.unwrap().contains("require-k8s-connectivity: false"));
         }
     }
 
     #[tokio::test]
-    async fn cilium_does_not_hide_the_death_of_kube_proxy() {
+    async fn only_a_replacement_hides_the_death_of_kube_proxy() {
         let (kube_proxy, kube_proxy_address) = closed_port();
         let (agent, agent_address) = closed_port();
         let mut endpoints = HealthEndpoints::new(kube_proxy_address, Some(agent_address));
         let _agent = respond_once(agent, "200 OK");
         let request = respond_once(kube_proxy, "200 OK");
-        assert_eq!(endpoints.check().await, CheckResult::Passed);
+        assert_eq!(endpoints.check(Replacement::Enabled).await, CheckResult::Passed);
 
         request.await.unwrap();
-        assert_ne!(endpoints.check().await, CheckResult::Passed);
+        for (replacement, expected) in [(Replacement::Disabled, Proxy::Suspect), (Replacement::Enabled, Proxy::Healthy)]
+        {
+            endpoints.check(replacement).await;
+            assert_eq!(endpoints.data_plane(replacement).state, expected);
+        }
+    }
+
+    #[test]
+    fn the_config_map_decides_what_the_agent_counts_for() {
+        use CheckHistory::{Down, Healthy};
+        let failing = CheckHistory::Failing { since: Instant::from_boot(INTERVAL), errors: 0 };
+        let replacements = [Replacement::Enabled, Replacement::Disabled, Replacement::Unknown, Replacement::Pending];
+        for (kube_proxy, agent, expected) in [
+            (Healthy, Down, [Proxy::Healthy; 4]),
+            (failing, Healthy, [Proxy::Healthy, Proxy::Suspect, Proxy::Suspect, Proxy::Suspect]),
+            (Down, Healthy, [Proxy::Healthy, Proxy::Down, Proxy::AgentOnly, Proxy::Unknown]),
+            (Down, failing, [Proxy::Suspect, Proxy::Down, Proxy::AgentSuspect, Proxy::Unknown]),
+            (Down, Down, [Proxy::Down; 4]),
+        ] {
+            let states = replacements.map(|replacement| DataPlane::of(replacement, kube_proxy, agent).state);
+            assert_eq!(states, expected, "{kube_proxy:?}, {agent:?}");
+        }
     }
 
     /// The states after checks at the regular interval: `+` passes, `-` finds nothing, and `!` gets an error.
@@ -241,7 +344,8 @@ mod tests {
             match history.state() {
                 Proxy::Healthy => 'H',
                 Proxy::Suspect => 's',
-                Proxy::Down | Proxy::Unknown => 'D',
+                Proxy::Down => 'D',
+                Proxy::Unknown | Proxy::AgentOnly | Proxy::AgentSuspect => '?',
             }
         };
         checks.chars().zip(0..).map(state).collect()

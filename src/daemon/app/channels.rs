@@ -131,6 +131,7 @@ impl Channels {
             peer_problems: self.peer_problems.clone(),
             vips: self.vips.clone(),
             liveness: self.liveness.clone(),
+            data_plane: self.data_plane.subscribe(),
             findings: self.findings.clone(),
         }
     }

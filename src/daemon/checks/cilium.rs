@@ -1,28 +1,29 @@
 //! Detects Cilium on this node, and reports the settings of it that break a feature in use. It changes nothing.
 //!
-//! [`conflicts`] has the checks, and this file reads their inputs.
+//! [`conflicts`] has the checks, and this file reads their inputs. It also runs the detector of the data plane,
+//! which needs the same settings.
 
 mod conflicts;
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
-use std::io::ErrorKind;
-use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
 use http::StatusCode;
 use k8s_openapi::api::core::v1::ConfigMap;
-use tokio::task::spawn_blocking;
-use tokio::time::{sleep, timeout};
+use kube::{Api, Client};
+use tokio::time::sleep;
 
 use self::conflicts::{Node, Settings};
 use super::Checks;
-use super::permissions::{REQUEST_TIMEOUT, first_ready};
-use crate::base::clock::now;
+use super::permissions::REQUEST_TIMEOUT;
+use crate::base::clock::{now, sleep_until};
 use crate::base::findings::{Finding, Findings, Publisher};
-use crate::controller::placement::proxy::CILIUM_AGENT;
+use crate::base::publish;
+pub(crate) use crate::controller::placement::proxy::DataPlane;
+use crate::controller::placement::proxy::{self, Proxy, Replacement};
 use crate::host::net::{Links, interface_addresses};
-use crate::integrations::kube::Endpoints;
+use crate::integrations::kube::{CallError, Endpoints, Route};
 
 /// The ConfigMap with the agent's settings.
 pub(crate) const CONFIG_MAP: &str = "cilium-config";
@@ -34,52 +35,66 @@ const HOST_INTERFACE: &str = "cilium_host";
 /// How often the node's state is checked, and how often the settings are read.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 const READ_INTERVAL: Duration = Duration::from_secs(60);
+/// How often the first read may fail before placement goes on without it, at a lower rank.
+const FIRST_READ_ATTEMPTS: u32 = 3;
 
-/// What forwards the traffic of Services on this node.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum DataPlane {
-    /// kube-proxy, or a program that vipcast does not know.
-    #[default]
-    Other,
-    /// Cilium's replacement for kube-proxy, whose connections are not in conntrack.
-    Cilium,
+/// Runs until the process exits.
+pub(super) async fn follow(checks: Checks, api: Endpoints) -> Infallible {
+    let (replacement, replacements) = publish::channel(Replacement::Pending);
+    let detector = proxy::monitor(checks.config.get().kube_proxy_health, replacements, checks.data_plane.clone());
+    let has_services = checks.sources.has_services;
+    tokio::select! {
+        never = detector, if has_services => never,
+        never = follow_settings(checks, api.background_route("Cilium's settings"), replacement) => never,
+    }
 }
 
-/// The result of a request for the ConfigMap.
-enum Lookup {
-    Found(Settings),
-    /// It does not exist, or the account may not read it. Neither is an error.
-    Unknown,
-    /// The API is down, which other checks report.
-    Failed,
-}
-
-/// Runs until the process exits. A node without Cilium sends no request.
-pub(super) async fn follow(mut checks: Checks, api: Endpoints) -> Infallible {
+/// A node without Cilium sends no request.
+async fn follow_settings(
+    mut checks: Checks,
+    mut route: Route,
+    replacement: publish::Sender<Replacement>,
+) -> Infallible {
+    // The list of Services shows that the API works. A read that failed earlier would lower this node's rank.
+    let _ = checks.sources.services.wait_for(|services| !services.is_incomplete).await;
     let mut publisher = Publisher::new(&checks.list);
     let mut settings = None;
     let mut read_at = now();
+    let mut failures = 0_u32;
     loop {
         if !has_cilium(&checks.links.get_and_update()) {
             publisher.set(Findings::new());
-            checks.data_plane.set(DataPlane::Other);
+            replacement.set(Replacement::Unknown);
             if checks.links.wait_for(has_cilium).await.is_err() {
                 return std::future::pending().await;
             }
         }
 
-        if now() >= read_at {
-            read_at = now() + READ_INTERVAL;
-            match read_settings(&api).await {
-                Lookup::Found(found) => settings = Some(found),
-                Lookup::Unknown => settings = None,
-                Lookup::Failed => read_at = now(),
+        // kube-proxy may be absent because Cilium has just replaced it.
+        let is_suspect = checks.data_plane.get().state == Proxy::Suspect;
+        if now() >= read_at || (is_suspect && failures == 0) {
+            match read_settings(&mut route).await {
+                Ok(found) => {
+                    settings = found;
+                    failures = 0;
+                    read_at = now() + READ_INTERVAL;
+                }
+                // The last settings stay while the API is down.
+                Err(_) => {
+                    failures = failures.saturating_add(1);
+                    read_at = route.back_off();
+                }
             }
         }
-        if checks.sources.has_services {
-            let data_plane = detect_data_plane(settings, checks.config.get().kube_proxy_health).await;
-            checks.data_plane.set(data_plane);
+        if *replacement.get() == Replacement::Pending && (1..FIRST_READ_ATTEMPTS).contains(&failures) {
+            sleep_until(read_at).await;
+            continue;
         }
+        replacement.set(match settings {
+            Some(Settings { replaces_kube_proxy: true, .. }) => Replacement::Enabled,
+            Some(_) => Replacement::Disabled,
+            None => Replacement::Unknown,
+        });
         if let Some(findings) = check_node(&checks, settings).await {
             publisher.set(findings.into_iter().collect());
         }
@@ -91,38 +106,26 @@ fn has_cilium(links: &Links) -> bool {
     links.values().any(|link| link.name == HOST_INTERFACE)
 }
 
-async fn read_settings(api: &Endpoints) -> Lookup {
-    let endpoints = api.list();
-    let Some(endpoint) = first_ready(&endpoints).await else { return Lookup::Failed };
+/// `None` if the ConfigMap does not exist, or the account may not read it. Neither is an error.
+async fn read_settings(route: &mut Route) -> Result<Option<Settings>, CallError> {
     for namespace in NAMESPACES {
-        let path = format!("/api/v1/namespaces/{namespace}/configmaps/{CONFIG_MAP}");
-        let Ok(request) = http::Request::get(path).body(Vec::new()) else { return Lookup::Failed };
-        match timeout(REQUEST_TIMEOUT, endpoint.client.request::<ConfigMap>(request)).await {
-            Ok(Ok(config_map)) => return Lookup::Found(Settings::parse(&config_map.data.unwrap_or_default())),
-            Ok(Err(kube::Error::Api(status))) if is_missing_or_denied(status.code) => {}
-            Ok(Err(_)) | Err(_) => return Lookup::Failed,
+        if let Some(config_map) = route.call(REQUEST_TIMEOUT, move |client| read_config_map(client, namespace)).await? {
+            return Ok(Some(Settings::parse(&config_map.data.unwrap_or_default())));
         }
     }
-    Lookup::Unknown
+    Ok(None)
+}
+
+/// The permission is optional, so a denial must not count as a failure of the server.
+async fn read_config_map(client: Client, namespace: &'static str) -> kube::Result<Option<ConfigMap>> {
+    match Api::<ConfigMap>::namespaced(client, namespace).get(CONFIG_MAP).await {
+        Err(kube::Error::Api(status)) if is_missing_or_denied(status.code) => Ok(None),
+        result => result.map(Some),
+    }
 }
 
 fn is_missing_or_denied(code: u16) -> bool {
     code == StatusCode::NOT_FOUND.as_u16() || code == StatusCode::FORBIDDEN.as_u16()
-}
-
-/// Without the settings, Cilium counts as the data plane if kube-proxy's health endpoint shows that there is none.
-async fn detect_data_plane(settings: Option<Settings>, kube_proxy_health: Option<SocketAddr>) -> DataPlane {
-    let is_replaced = match (settings, kube_proxy_health) {
-        (Some(settings), _) => settings.replaces_kube_proxy,
-        (None, Some(address)) => address.port() == CILIUM_AGENT.port() || is_closed(address).await,
-        (None, None) => false,
-    };
-    if is_replaced { DataPlane::Cilium } else { DataPlane::Other }
-}
-
-async fn is_closed(address: SocketAddr) -> bool {
-    let connection = spawn_blocking(move || TcpStream::connect_timeout(&address, REQUEST_TIMEOUT)).await;
-    matches!(connection, Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused)
 }
 
 /// `None` if the kernel does not list its addresses, so that the last findings stay.

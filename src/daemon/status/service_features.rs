@@ -115,7 +115,7 @@ impl ServiceFeatures {
         let forwarded = forwarded.map(|(address, nodes)| (*address, nodes.iter().map(ToString::to_string).collect()));
         let deadlines = effects.connections.deadlines.iter();
         let features = Self {
-            bypasses_conntrack: data_plane == DataPlane::Cilium,
+            bypasses_conntrack: data_plane.is_cilium,
             has_uncounted_connections: effects.connections.is_uncounted,
             kept_until: deadlines.map(|(service, until)| (service.to_string(), Utc(*until).to_string())).collect(),
             kept_connections: effects.connections.carried.clone(),

@@ -206,12 +206,12 @@ impl Agent {
         }
         // Every node advertises, and an impaired one withdraws its routes only if a healthier one exists. It therefore
         // watches just those nodes, and a healthy node watches none.
-        let impairments = &profile?.impairments;
+        let Profile { impairments, has_only_agent, .. } = profile?;
         if impairments.contains(&Impairment::NotReady) || impairments.contains(&Impairment::Excluded) {
             return Some(WatchScope::Healthy);
         }
         if impairments.contains(&Impairment::NoProxy) {
-            return Some(WatchScope::Proxied);
+            return Some(if *has_only_agent { WatchScope::Unimpaired } else { WatchScope::Proxied });
         }
         None
     }

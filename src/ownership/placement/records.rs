@@ -46,7 +46,7 @@ const DEFAULT_CLASS: &str = "kube-vip.io/kube-vip-class";
 
 impl WatchScope {
     /// The scopes that have a label of their own.
-    const LABELED: [Self; 4] = [Self::All, Self::Broadcast, Self::Healthy, Self::Proxied];
+    const LABELED: [Self; 5] = [Self::All, Self::Broadcast, Self::Healthy, Self::Proxied, Self::Unimpaired];
     /// The scopes whose labels the head and the shards have, so that every node that follows the plan sees them.
     const WITH_PLAN: [Self; 2] = [Self::All, Self::Broadcast];
 
@@ -57,6 +57,7 @@ impl WatchScope {
             Self::Broadcast | Self::Cell(_) => "vipcast.io/broadcast",
             Self::Healthy => "vipcast.io/healthy",
             Self::Proxied => "vipcast.io/proxied",
+            Self::Unimpaired => "vipcast.io/unimpaired",
         }
     }
 
@@ -72,7 +73,8 @@ impl WatchScope {
             Self::Broadcast => is_coordinator,
             Self::Cell(cell) => is_coordinator || report.cell() == Some(cell),
             Self::Healthy => impairments.iter().all(|impairment| *impairment == Impairment::NoProxy),
-            Self::Proxied => impairments.is_empty(),
+            Self::Proxied if report.profile.has_only_agent => Self::Healthy.includes(report, is_coordinator),
+            Self::Proxied | Self::Unimpaired => impairments.is_empty(),
         }
     }
 }

@@ -32,6 +32,8 @@ pub(crate) enum Fault {
     Impaired(Impairment),
     /// The interface with these names has no carrier.
     NoCarrier(Vec<String>),
+    /// Cilium's agent does not work either, on a node without kube-proxy.
+    NoAgent,
 }
 
 impl Fault {
@@ -47,6 +49,10 @@ impl Fault {
                 Impairment::Excluded | Impairment::Drained | Impairment::Leaving | Impairment::Failed => {}
             }
         }
+        let has_working_agent = profile.has_only_agent && !profile.suspected.contains(&Impairment::NoProxy);
+        if profile.impairments.contains(&Impairment::NoProxy) && !has_working_agent {
+            faults.insert(Self::NoAgent);
+        }
         for link in profile.links.iter().filter(|link| !link.has_carrier) {
             faults.insert(Self::NoCarrier(link.names.clone()));
         }
@@ -58,6 +64,7 @@ impl Fault {
         match self {
             Self::Impaired(impairment) => *impairment,
             Self::NoCarrier(_) => Impairment::Disconnected,
+            Self::NoAgent => Impairment::NoProxy,
         }
     }
 }

@@ -113,11 +113,15 @@ pub(crate) struct Profile {
     /// Whether the node has no BGP session, if that is no impairment because only ARP addresses are placed.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) lacks_session: bool,
+    /// Softens [`Impairment::NoProxy`]: Cilium's agent runs, and may replace kube-proxy.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) has_only_agent: bool,
 }
 
 impl Profile {
     pub(crate) fn penalty(&self) -> Penalty {
-        self.impairments.iter().fold(Penalty::NONE, |penalty, impairment| penalty.with(*impairment))
+        let penalty = self.impairments.iter().fold(Penalty::NONE, |penalty, impairment| penalty.with(*impairment));
+        if self.has_only_agent { penalty.softened(Impairment::NoProxy) } else { penalty }
     }
 
     /// Whether the node announces addresses by ARP and NDP. Otherwise it has only routes.
@@ -180,23 +184,32 @@ pub(crate) enum Impairment {
 
 /// Ranks nodes by their impairments; lower is better. A more severe impairment outweighs all lesser ones.
 ///
-/// Each impairment is one bit, at its position in [`Impairment`].
+/// Each impairment is two bits, at its position in [`Impairment`]. A softened one has only the lower bit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Penalty(u8);
+pub(crate) struct Penalty(u16);
 
 impl Penalty {
     pub(crate) const NONE: Self = Self(0);
 
     pub(crate) const fn with(self, impairment: Impairment) -> Self {
-        Self(self.0 | Self::bit(impairment))
+        Self(self.0 | Self::bits(impairment))
     }
 
     pub(crate) const fn without(self, impairment: Impairment) -> Self {
-        Self(self.0 & !Self::bit(impairment))
+        Self(self.0 & !Self::bits(impairment))
     }
 
-    const fn bit(impairment: Impairment) -> u8 {
-        1 << impairment as u8
+    /// The part that is due to one impairment.
+    pub(crate) const fn only(self, impairment: Impairment) -> Self {
+        Self(self.0 & Self::bits(impairment))
+    }
+
+    const fn softened(self, impairment: Impairment) -> Self {
+        Self(self.0 & !(0b10 << (2 * impairment as u16)))
+    }
+
+    const fn bits(impairment: Impairment) -> u16 {
+        0b11 << (2 * impairment as u16)
     }
 }
 

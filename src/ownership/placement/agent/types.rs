@@ -63,8 +63,10 @@ pub(crate) enum WatchScope {
     Cell(Cell),
     /// The members that are healthy, apart from kube-proxy.
     Healthy,
-    /// The healthy members that also run kube-proxy.
+    /// The healthy members that also run kube-proxy or Cilium's agent.
     Proxied,
+    /// The members without any impairment.
+    Unimpaired,
 }
 
 /// A watch event.

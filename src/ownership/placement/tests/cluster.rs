@@ -134,7 +134,7 @@ fn selects(scope: WatchScope, report: &Report, is_broadcast: bool) -> bool {
     match scope {
         WatchScope::All => true,
         WatchScope::Cell(cell) => is_broadcast || report.cell() == Some(cell),
-        WatchScope::Broadcast | WatchScope::Healthy | WatchScope::Proxied => is_broadcast,
+        WatchScope::Broadcast | WatchScope::Healthy | WatchScope::Proxied | WatchScope::Unimpaired => is_broadcast,
     }
 }
 
