@@ -16,6 +16,7 @@ pub(crate) mod profile;
 pub(crate) mod proxy;
 pub(crate) mod settings;
 mod setup;
+mod yielding;
 
 pub(super) use setup::Channels;
 pub(crate) use setup::PlacementSetup;

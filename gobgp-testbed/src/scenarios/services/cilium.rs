@@ -22,6 +22,9 @@ use crate::wait;
 
 /// Where the agent reports its health.
 const AGENT_PORT: u16 = 9879;
+const KUBE_PROXY_PORT: u16 = 10256;
+/// Longer than a node tolerates the absence of kube-proxy.
+const BEYOND_GRACE: Duration = Duration::from_secs(35);
 
 pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
     let bird = start_multipath_router(&mut cluster.site, RouterKind::Bird)?;
@@ -43,8 +46,15 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
         ensure!(paths.len() == 1, "the router has {paths:?}");
         Ok(())
     })?;
+    wait_findings(&n2, &["proxy_down"])?;
     let _n2_agent = Healthz::start_on(&n2, AGENT_PORT, Response::Healthy)?;
     wait_nodes(&bird, WEB_IP, &[1, 2])?;
+    wait_findings(&n2, &[])?;
+
+    // Without the ConfigMap, an agent ranks behind kube-proxy.
+    let n1_kube_proxy = Healthz::start_on(&n1, KUBE_PROXY_PORT, Response::Healthy)?;
+    wait_nodes(&bird, WEB_IP, &[1])?;
+    wait_findings(&n2, &["proxy_down"])?;
 
     // The drain needs no permission to read the ConfigMap.
     let _n2_interface = add_host_interface(&n2)?;
@@ -68,7 +78,20 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
     let _n1_interface = add_host_interface(&n1)?;
     wait_findings(&n1, &["cilium_bypasses_egress", "cilium_drops_replies"])?;
     mail.delete()?;
-    wait_findings(&n1, &[])
+    wait_findings(&n1, &[])?;
+
+    // Cilium takes over from kube-proxy. n1 has seen both, and n3 only the agent.
+    drop(n1_kube_proxy);
+    let n3 = cluster.site.node(3)?.clone();
+    let _n3_interface = add_host_interface(&n3)?;
+    let _n3_agent = Healthz::start_on(&n3, AGENT_PORT, Response::Healthy)?;
+    let _n3_vipcast = start_bgp_nodes(cluster, &[3], &[&bird])?;
+    wait_nodes(&bird, WEB_IP, &[1, 3])?;
+    wait::holds("both nodes to serve", BEYOND_GRACE, || {
+        let paths = bird.paths(&host_prefix(WEB_IP))?;
+        ensure!(paths.len() == 2, "the router has {paths:?}");
+        Ok(())
+    })
 }
 
 /// Adds the interface by which vipcast recognizes a node with Cilium.
@@ -76,13 +99,13 @@ fn add_host_interface(node: &Host) -> Result<NetworkChange> {
     NetworkChange::ip(node, "link add cilium_host type veth peer name cilium_net", "link del cilium_host")
 }
 
-/// Waits until the node's findings about Cilium have exactly these codes.
+/// Waits until the node's findings about Cilium and kube-proxy have exactly these codes.
 fn wait_findings(node: &Host, expected: &[&str]) -> Result<()> {
     wait::until(&format!("the findings {expected:?}"), TIMEOUT * 2, || {
         let status = status_document(node)?;
         let findings = status.get("findings").and_then(Value::as_array).into_iter().flatten();
         let codes = findings.map(|finding| finding.text_at("/code"));
-        let codes: Vec<&str> = codes.filter(|code| code.starts_with("cilium_")).collect();
+        let codes: Vec<&str> = codes.filter(|code| code.starts_with("cilium_") || *code == "proxy_down").collect();
         ensure!(codes == expected, "the status is {status:#}");
         Ok(())
     })
