@@ -82,7 +82,7 @@ pub(crate) async fn record_events(
         let events = diff(&before, &after);
         log.update_if(|log| log.update(at, &before, &after, events));
         if let Some(recorder) = &mut recorder {
-            recorder.record(&before, &after);
+            recorder.record(&before, &after, &sources.services.get());
         }
         before = after;
 

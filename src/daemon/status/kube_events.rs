@@ -1,4 +1,4 @@
-//! Records Kubernetes Events on this node's Node object and on the Leases that it holds.
+//! Records Kubernetes Events on this node's Node object, on the Leases that it holds and on its Services.
 //!
 //! Each change between two observations of the node becomes a [`Notice`], which is an Event that has yet to be
 //! written. Notices are rate-limited by [`Topic`], and then queued for the Event writer.
@@ -13,7 +13,8 @@ use super::history::{SessionMessages, address_problems, health_message, leadersh
 use super::snapshot::Observation;
 use crate::base::clock::now;
 use crate::base::time::Instant;
-use crate::base::vip::{NodeHealth, ObjectName, Vip};
+use crate::base::vip::{NodeHealth, ObjectName, Owner, Vip};
+use crate::controller::DesiredServices;
 use crate::controller::event_queue::enqueue;
 use crate::integrations::kube::events::{Notice, Subject};
 use crate::ownership::election::Leadership;
@@ -28,6 +29,8 @@ const BURST: u32 = 5;
 const WINDOW: Duration = Duration::from_secs(600);
 /// How long a topic must be quiet before its deferred notice is sent.
 const QUIET_PERIOD: Duration = Duration::from_secs(30);
+/// The most addresses per change whose Services get an Event. The fault of a link can affect thousands.
+const MAX_SERVICE_ADDRESSES: usize = 64;
 
 /// Converts snapshot changes into rate-limited Events.
 #[derive(Debug)]
@@ -44,10 +47,12 @@ impl EventRecorder {
     }
 
     /// Sends new Events, and deferred ones that are due.
-    pub(crate) fn record(&mut self, before: &Observation, after: &Observation) {
+    pub(crate) fn record(&mut self, before: &Observation, after: &Observation, services: &DesiredServices) {
         let at = now();
         let mut notices = self.limiter.take_due(at);
-        for (topic, notice) in derive_notices(before, after, &self.node) {
+        let mut derived = derive_notices(before, after, &self.node);
+        derived.extend(service_notices(before, after, &self.node, services));
+        for (topic, notice) in derived {
             notices.extend(self.limiter.admit(at, topic, notice));
         }
 
@@ -72,6 +77,7 @@ enum Topic {
     Health,
     Session(PeerKey),
     Address(Vip),
+    ServiceAddress(ObjectName, Vip),
     Failover(Incident),
 }
 
@@ -83,6 +89,30 @@ fn derive_notices(before: &Observation, after: &Observation, node: &str) -> Vec<
     notices.extend(incident_notices(before, after, node));
     for (vip, text) in address_problems(before, after) {
         notices.push((Topic::Address(vip), Notice::warning(Subject::node(node), "AddressProblem", text)));
+    }
+    notices
+}
+
+/// Repeats the problem of an address on each Service that has it. Its owner may be unable to read the Node's Events.
+fn service_notices(
+    before: &Observation,
+    after: &Observation,
+    node: &str,
+    services: &DesiredServices,
+) -> Vec<(Topic, Notice)> {
+    let mut notices = Vec::new();
+    for (vip, text) in address_problems(before, after).into_iter().take(MAX_SERVICE_ADDRESSES) {
+        // A Service has two claims if both BGP and ARP announce it.
+        let mut names = BTreeSet::new();
+        for claim in services.claims.get(&vip).into_iter().flat_map(|claims| claims.iter()) {
+            if let Owner::Service(name) = &claim.owner {
+                names.insert(name);
+            }
+        }
+        for verdict in names.into_iter().filter_map(|name| services.verdicts.get(name)) {
+            let notice = Notice::warning(verdict.subject(), "AddressProblem", format!("node {node}: {text}"));
+            notices.push((Topic::ServiceAddress(verdict.name.clone(), vip), notice));
+        }
     }
     notices
 }

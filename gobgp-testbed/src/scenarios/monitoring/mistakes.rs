@@ -145,10 +145,12 @@ pub(super) fn in_the_network(cluster: &mut Cluster) -> Result<()> {
 /// Another host has one Service's address from the start, and takes another's while it is served.
 fn taken_addresses(cluster: &mut Cluster, n1: &Host) -> Result<()> {
     let api = cluster.api(1)?;
+    api.grant_events()?;
     let device = Net::Data.device();
     let other_host = cluster.site.host("other", OTHER_HOST)?;
     let [taken, served] = [OTHER_HOST, OTHER_HOST + 1].map(|host| Net::Data.v4(host).to_string());
-    Service::at(&api, "taken", &taken)?.set_endpoints(MAIN_SLICE, &[ready_on("n1")])?;
+    let refused = Service::at(&api, "taken", &taken)?;
+    refused.set_endpoints(MAIN_SLICE, &[ready_on("n1")])?;
     let service = Service::at(&api, "served", &served)?;
     service.set_endpoints(MAIN_SLICE, &[ready_on("n1")])?;
     let spec = services::spec(cluster, 1, &[])?.without("bgp").switch("arp").flag("interface", device);
@@ -159,7 +161,9 @@ fn taken_addresses(cluster: &mut Cluster, n1: &Host) -> Result<()> {
     wait_text(|| Ok(Control::of(n1).run(&["status"])?.out), &["also affects Service default/taken"])?;
     service.wait_status(&[&served], TIMEOUT)?;
     other_host.ip(&format!("address add {served}/24 dev {device}"))?;
-    wait_finding(n1, "address_problem", "address conflict")
+    wait_finding(n1, "address_problem", "address conflict")?;
+    wait_text(|| Ok(service.events()?.join("\n")), &["AddressProblem", "address conflict"])?;
+    wait_text(|| Ok(refused.events()?.join("\n")), &["Refused", "already in use"])
 }
 
 fn status(node: &Host) -> Result<Value> {
