@@ -191,7 +191,7 @@ impl Conflicts {
     /// Describes the conflict at an address, if there is one. This node's own observation takes precedence.
     fn message(&self, address: IpAddr) -> Option<String> {
         match self.local.get(&Vip::new(address)) {
-            Some(failure) if failure.is_everywhere => Some(format!("failed to {failure}")),
+            Some(failure) if failure.is_everywhere() => Some(format!("failed to {failure}")),
             Some(_) | None => self.remote.get(&address).cloned(),
         }
     }
@@ -204,7 +204,7 @@ mod tests {
     #[test]
     fn a_conflict_counts_once_it_has_lasted_whoever_reports_it() {
         let address = IpAddr::from([10, 0, 0, 1]);
-        let local = Map::from([(Vip::new(address), BindFailure { text: "bind".to_owned(), is_everywhere: true })]);
+        let local = Map::from([(Vip::new(address), BindFailure::everywhere("bind"))]);
         let remote = Map::from([(address, "remote".to_owned())]);
         let mut conflicts = Conflicts::default();
         let mut lasting = |second, local: &Map<_, _>, remote: &Map<_, _>| {

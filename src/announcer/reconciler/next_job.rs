@@ -285,7 +285,7 @@ impl Reconciler {
     /// Whether the last bind found another user of the address.
     fn has_conflict(&self, vip: &Vip) -> bool {
         // Conflicts are the only failures that every node would have.
-        self.state.failures.get(vip).is_some_and(|failure| failure.is_everywhere)
+        self.state.failures.get(vip).is_some_and(|failure| failure.is_everywhere())
     }
 
     /// The deadline of the anchor, or of a VIP that should be bound.

@@ -245,7 +245,11 @@ fn random_grant(random: &mut StdRng, now: Instant) -> Option<Grant> {
 
 fn random_outcome(random: &mut StdRng) -> Result<bool, JobError> {
     match random.random_range(0..30) {
-        0 => Err(JobError::Refused(BindFailure { text: "no".to_owned(), is_everywhere: random.random() })),
+        0 => Err(JobError::Refused(if random.random() {
+            BindFailure::everywhere("no")
+        } else {
+            BindFailure::local("no")
+        })),
         1 => Err(JobError::Unknown(BindFailure::local("no answer"))),
         _ => Ok(random.random()),
     }
@@ -358,7 +362,7 @@ fn lan_and_routes(number: u32) -> Arc<[Claim]> {
 fn a_new_lan_claim_is_probed_on_all_its_interfaces_until_no_other_host_answers() {
     let mut node = node_with_lan_claims(BTreeSet::new());
     node.facts.services.insert(vip(2), lan_and_routes(2));
-    let conflict = JobError::Refused(BindFailure { text: "taken".to_owned(), is_everywhere: true });
+    let conflict = JobError::Refused(BindFailure::everywhere("taken"));
     for (outcome, answered) in [(Err(conflict), 0), (Ok(false), 1)] {
         node.now = node.now + RETRY_INTERVAL;
         node.reconcile();

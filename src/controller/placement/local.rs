@@ -64,7 +64,7 @@ impl LocalStates {
         let is_bound = state.bound.contains(&vip);
         if !is_bound && let Some(failure) = state.failures.get(&vip) {
             let reason = format!("failed to {failure}");
-            return if failure.is_everywhere { LocalState::Conflict(reason) } else { LocalState::Failed(reason) };
+            return if failure.is_everywhere() { LocalState::Conflict(reason) } else { LocalState::Failed(reason) };
         }
         if let Some(reason) = state.backend.lan_errors.get(&vip) {
             return LocalState::Failed(format!("failed to announce by ARP or NDP: {reason}"));
