@@ -14,15 +14,15 @@ pub(crate) enum Kind {
     MetalLb,
     /// Reported with this explanation, unless it is `false`.
     Unsupported(&'static str),
-    /// The same, but only as advice while the Service works. The explanation ends in a remedy.
-    Ignored(&'static str),
+    /// The same, but only as advice while the Service works. The second text is the remedy.
+    Ignored(&'static str, &'static str),
 }
 
 /// Declares a constant for each key, and [`TABLE`].
 macro_rules! annotations {
-    ($($(#[$doc:meta])* $name:ident = $key:literal, $kind:ident $(($detail:literal))?;)*) => {
+    ($($(#[$doc:meta])* $name:ident = $key:literal, $kind:ident $(($($detail:literal),+))?;)*) => {
         $($(#[$doc])* pub(crate) const $name: &str = $key;)*
-        pub(crate) const TABLE: &[(&str, Kind)] = &[$(($name, Kind::$kind $(($detail))?)),*];
+        pub(crate) const TABLE: &[(&str, Kind)] = &[$(($name, Kind::$kind $(($($detail),+))?)),*];
     };
 }
 
@@ -48,10 +48,12 @@ annotations! {
     DHCP_HOSTNAME = "kube-vip.io/loadbalancerHostname", Parsed;
     MAC_ADDRESS = "kube-vip.io/hwaddr", Parsed;
     MACVLAN_NAME = "kube-vip.io/macvlanName", Ignored(
-        "vipcast creates no macvlan; remove it, or name an existing interface in kube-vip.io/serviceInterface"
+        "vipcast creates no macvlan",
+        "remove it, or name an existing interface in kube-vip.io/serviceInterface"
     );
     DDNS = "kube-vip.io/ddns", Ignored(
-        "DHCP is requested by an address; replace it with 0.0.0.0 in kube-vip.io/loadbalancerIPs and the name in \
+        "DHCP is requested by an address",
+        "replace it with 0.0.0.0 in kube-vip.io/loadbalancerIPs and the name in \
          kube-vip.io/loadbalancerHostname"
     );
 

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use secrecy::SecretString;
 
+use crate::base::message::Message;
 use crate::base::vip::{Attributes, PeerHost};
 use crate::wire::bgp::Family;
 
@@ -157,7 +158,7 @@ pub(crate) type PeerNames = Arc<BTreeSet<PeerName>>;
 
 /// Why the speaker has rejected a declared peer, or does not honour all of its settings.
 #[cfg_attr(not(feature = "daemon"), expect(dead_code, reason = "only the daemon reads BGPPeers"))]
-pub(crate) type PeerProblems = BTreeMap<PeerName, String>;
+pub(crate) type PeerProblems = BTreeMap<PeerName, Message>;
 
 /// A peer of this node that an API object declares. It has its own values for what flags set for all peers.
 #[derive(Clone, Debug)]

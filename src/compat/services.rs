@@ -22,11 +22,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use crate::base::message::Message;
 use crate::base::vip::{Attributes, Interface, ObjectName, PeerHost, Vip};
 use crate::compat::config::ServicesConfig;
 use crate::compat::convert::{Released, convert_fields};
 use crate::compat::vip::{Claim, Nodes};
+use crate::controller::UnservedReason;
 use crate::controller::evidence::Evidence;
+use crate::controller::findings::NO_ELIGIBLE_NODE;
 use crate::controller::ipam::pool::{AddressUsers, Allocation, Pool};
 use crate::controller::{self, AddressSource, DesiredServices, DhcpRequest, HostState, ServiceRequest, ServiceVerdict};
 pub use crate::controller::{
@@ -185,10 +188,9 @@ convert_fields! {
     ],
     renamed: [
         one_is_enough = allows_single_stack, without_endpoints = allows_no_endpoints,
-        own_election = wants_dedicated_lease, is_assigned = is_status_ours, is_open = skips_port_filter,
-        refusals = errors
+        own_election = wants_dedicated_lease, is_assigned = is_status_ours, is_open = skips_port_filter
     ],
-    converted: [by_dhcp = dhcp_requests, origin = address_source, ports = ports],
+    converted: [by_dhcp = dhcp_requests, origin = address_source, ports = ports, refusals = errors],
     newer: |_| {
         marks: BTreeSet::new(), keep_connections: Default::default(), has_class: false, source_ranges: Vec::new(),
         is_ipv6_allocated: false
@@ -335,12 +337,69 @@ pub struct Verdict {
     pub awaits_cleanup: bool,
 }
 
-convert_fields! {
-    Verdict => ServiceVerdict,
-    cloned: [name, addresses, interface, served, refusals, is_status_wrong, needs_address, awaits_cleanup],
-    renamed: [why_not = unserved_reason, is_general = is_reason_cluster_wide, is_here = is_served_here],
-    converted: [wanted = request, nodes = nodes],
-    newer: |_| { pool_request: None, evidence: Evidence::default(), has_local_endpoint: false }
+/// The released types have a cause and its remedy in one line.
+impl Released for String {
+    type Internal = Message;
+
+    fn from_internal(internal: &Message) -> Self {
+        internal.to_string()
+    }
+
+    fn to_internal(&self) -> Message {
+        match self.split_once("; ") {
+            Some((cause, remedy)) => Message::new(cause, remedy),
+            None => Message::plain(self),
+        }
+    }
+}
+
+impl Released for Verdict {
+    type Internal = ServiceVerdict;
+
+    fn from_internal(internal: &ServiceVerdict) -> Self {
+        Self {
+            name: internal.name.clone(),
+            addresses: internal.addresses.clone(),
+            interface: internal.interface.clone(),
+            served: internal.served.clone(),
+            is_status_wrong: internal.is_status_wrong,
+            needs_address: internal.needs_address,
+            awaits_cleanup: internal.awaits_cleanup,
+            wanted: Released::from_internal(&internal.request),
+            nodes: Released::from_internal(&internal.nodes),
+            refusals: Released::from_internal(&internal.refusals),
+            why_not: internal.unserved_reason.as_ref().map(ToString::to_string),
+            is_general: internal.is_reason_cluster_wide(),
+            is_here: internal.is_served_here,
+        }
+    }
+
+    fn to_internal(&self) -> ServiceVerdict {
+        let unserved_reason = self.why_not.as_ref().map(|text| {
+            if self.is_general {
+                UnservedReason::everywhere(NO_ELIGIBLE_NODE, text.to_internal())
+            } else {
+                UnservedReason::NodeLocal(text.clone())
+            }
+        });
+        ServiceVerdict {
+            name: self.name.clone(),
+            addresses: self.addresses.clone(),
+            interface: self.interface.clone(),
+            served: self.served.clone(),
+            is_status_wrong: self.is_status_wrong,
+            needs_address: self.needs_address,
+            awaits_cleanup: self.awaits_cleanup,
+            request: self.wanted.to_internal(),
+            nodes: self.nodes.to_internal(),
+            refusals: self.refusals.to_internal(),
+            unserved_reason,
+            is_served_here: self.is_here,
+            pool_request: None,
+            evidence: Evidence::default(),
+            has_local_endpoint: false,
+        }
+    }
 }
 
 /// The desired state of all Services on this node.

@@ -18,6 +18,7 @@ use super::ipam::pool::Pool;
 use super::request::{ServiceObject, ServiceRequest, TCP};
 use crate::base::annotations::SHARE_WITH;
 use crate::base::keyed::{Map, Set};
+use crate::base::message::Message;
 use crate::base::vip::ObjectName;
 use crate::settings::listed;
 
@@ -150,13 +151,13 @@ impl Admission {
     }
 
     /// A warning for each address that a Service keeps although strict mode would no longer admit it.
-    pub(super) fn warnings(&self, name: &ObjectName, request: &ServiceRequest, accepted: &[IpAddr]) -> Vec<String> {
+    pub(super) fn warnings(&self, name: &ObjectName, request: &ServiceRequest, accepted: &[IpAddr]) -> Vec<Message> {
         let (namespace, _) = name.parts();
         let remedy = "add it to the pool or choose a different address";
         let mut warnings = Vec::new();
         for &address in accepted {
             if let Some(violation) = self.pool.violation(namespace, request, address) {
-                warnings.push(format!("{address} {violation} but stays assigned; {remedy}"));
+                warnings.push(Message::new(format!("{address} {violation} but stays assigned"), remedy));
             }
         }
         warnings

@@ -6,6 +6,7 @@ use std::num::NonZeroU16;
 use ipnetwork::IpNetwork;
 
 use super::request::{PROTOCOLS, ServiceObject};
+use crate::base::message::Message;
 use crate::settings::{listed, shortened};
 
 /// The maximum length of a list of ports or networks.
@@ -18,7 +19,7 @@ pub(super) type Ports = BTreeSet<(u8, u16)>;
 pub(super) struct Annotations<'a> {
     pub(super) object: &'a ServiceObject,
     /// Collects the messages for the Service's Events.
-    pub(super) errors: &'a mut Vec<String>,
+    pub(super) errors: &'a mut Vec<Message>,
 }
 
 impl<'a> Annotations<'a> {
@@ -29,7 +30,10 @@ impl<'a> Annotations<'a> {
 
     /// Records that `value` is invalid. Always returns `None`, so that a parser can return the call.
     pub(super) fn invalid<T>(&mut self, key: &str, value: &str, expected: &str) -> Option<T> {
-        let error = format!("{key}: {} is invalid and has no effect; expected {expected}", shortened(value));
+        let error = Message::new(
+            format!("{key}: {} is invalid and has no effect", shortened(value)),
+            format!("expected {expected}"),
+        );
         if !self.errors.contains(&error) {
             self.errors.push(error);
         }

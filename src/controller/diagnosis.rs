@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::base::findings::{Finding, Findings, Severity};
+use crate::base::message::Message;
 use crate::base::schedule::Schedule;
 use crate::base::time::Instant;
 use crate::base::vip::{Interface, Nodes, ObjectName};
@@ -248,7 +249,7 @@ impl Checker<'_> {
         let is_invalid = findings.extract_if(.., |finding| finding.code == INVALID_REQUEST).count() > 0;
         let refusal = if is_invalid || self.is_refused() { service_error } else { service_warning };
         for message in refusals {
-            if findings.iter().all(|finding| finding.message() != *message) {
+            if findings.iter().all(|finding| finding.cause != message.cause) {
                 findings.push(refusal(INVALID_REQUEST, name, message));
             }
         }
@@ -256,7 +257,7 @@ impl Checker<'_> {
         findings.extend(self.verdict.evidence.on_nodes.iter().filter_map(|address| self.check_node(*address)));
 
         if findings.iter().all(|finding| finding.severity != Severity::Error) {
-            findings.extend(self.placement_reason().map(|reason| service_error(NO_ELIGIBLE_NODE, name, &reason)));
+            findings.extend(self.placement_finding());
         }
         findings
     }
@@ -283,14 +284,23 @@ impl Checker<'_> {
             (_, Some(Pools::Objects(model)), _) => explain_missing_object(error, model),
             _ => None,
         };
-        let message = detailed.unwrap_or_else(|| error.to_string());
+        let message = detailed.unwrap_or_else(|| error.message());
         let code = match error {
             PoolError::NoFreeAddress { .. }
             | PoolError::Exhausted { .. }
             | PoolError::OnlyOnNodes { .. }
             | PoolError::OnlyReserved { .. } => POOL_FULL,
             PoolError::NotRenumbered { .. } => OUTSIDE_POOL,
-            _ => NO_USABLE_POOL,
+            PoolError::Missing { .. }
+            | PoolError::Invalid { .. }
+            | PoolError::NoRange { .. }
+            | PoolError::Unknown { .. }
+            | PoolError::NotAdmitted { .. }
+            | PoolError::OutsidePools { .. }
+            | PoolError::OtherPool { .. }
+            | PoolError::InUse { .. }
+            | PoolError::RequestedOnNode { .. }
+            | PoolError::NoCandidate => NO_USABLE_POOL,
         };
         let finding = if addresses.is_empty() { service_error } else { service_warning };
         Some(finding(code, name, &message))
@@ -303,7 +313,7 @@ impl Checker<'_> {
             Some(address) => format!("overwriting the status with {address}"),
             None => "removing the addresses from the status".to_owned(),
         };
-        let message = format!("another controller keeps {action}; {STOP_OTHER_CONTROLLER}");
+        let message = Message::new(format!("another controller keeps {action}"), STOP_OTHER_CONTROLLER);
         Some(service_error(STATUS_OVERWRITTEN, name, &message))
     }
 
@@ -319,17 +329,17 @@ impl Checker<'_> {
         let nodes = Option::as_ref(nodes).filter(|nodes| !nodes.is_empty())?;
         let owner = nodes.iter().find(|(_, addresses)| addresses.contains(&address)).map(|(node, _)| node);
         let message = match (owner, endpoints) {
-            (None, _) => format!(
-                "no Node has {address} any more, and a node's address does not fail over; restore the node, or give \
-                 the Service another address"
+            (None, _) => Message::new(
+                format!("no Node has {address} any more, and a node's address does not fail over"),
+                "restore the node, or give the Service another address",
             ),
-            (Some(node), _) if inventory.get(node).is_some_and(|node| !node.is_ready) => format!(
-                "{address} belongs to node {node}, which is not ready, and does not fail over; repair the node, or \
-                 give the Service another address"
+            (Some(node), _) if inventory.get(node).is_some_and(|node| !node.is_ready) => Message::new(
+                format!("{address} belongs to node {node}, which is not ready, and does not fail over"),
+                "repair the node, or give the Service another address",
             ),
-            (Some(node), Some(endpoints)) if !endpoints.contains(node) => format!(
-                "{address} belongs to node {node}, but {}; run a pod on {node}, or use policy Cluster",
-                local_policy_reason(endpoints)
+            (Some(node), Some(endpoints)) if !endpoints.contains(node) => Message::new(
+                format!("{address} belongs to node {node}, but {}", local_policy_reason(endpoints)),
+                format!("run a pod on {node}, or use policy Cluster"),
             ),
             (Some(_), _) => return None,
         };
@@ -343,18 +353,19 @@ impl Checker<'_> {
     }
 
     /// Why the Service is not served, if placement or the election on this node knows that.
-    fn placement_reason(&self) -> Option<String> {
+    fn placement_finding(&self) -> Option<Finding> {
         let Self { view, verdict, .. } = self;
         let reason = verdict.unserved_reason.as_ref()?;
-        if verdict.is_reason_cluster_wide {
-            return Some(reason.clone());
+        if let Some(finding) = reason.finding(&verdict.name) {
+            return Some(finding);
         }
         let is_leader = view.terms.get(&verdict.nodes).is_some_and(Option::is_some);
         if !is_leader || verdict.addresses.is_empty() || view.placements.services.contains_key(&verdict.name) {
             return None;
         }
         let remedy = "set --servicesElection, or drain that node";
-        Some(format!("node {} holds the lease but cannot announce the Service: {reason}; {remedy}", view.node))
+        let cause = format!("node {} holds the lease but cannot announce the Service: {reason}", view.node);
+        Some(service_error(NO_ELIGIBLE_NODE, &verdict.name, &Message::new(cause, remedy)))
     }
 
     /// The finding for a Service that waits for its first address.
@@ -363,13 +374,16 @@ impl Checker<'_> {
         let message = if !addresses.is_empty() {
             return None;
         } else if !request.dhcp_requests.is_empty() {
-            "no DHCP server has leased an address; check the server, and see the Service's Events"
+            Message::new("no DHCP server has leased an address", "check the server, and see the Service's Events")
         } else if *needs_address {
-            "no address has been allocated; see the Service's Events, and the log of the holder of the Services lease"
+            Message::new(
+                "no address has been allocated",
+                "see the Service's Events, and the log of the holder of the Services lease",
+            )
         } else {
             return None;
         };
-        Some(service_error(NO_ADDRESS, name, message))
+        Some(service_error(NO_ADDRESS, name, &message))
     }
 
     /// Whether this node has no evidence that any node announces the Service.
@@ -396,8 +410,10 @@ impl Checker<'_> {
         // Only the coordinator knows the reasons that involve other Services.
         view.placements.services.get(&verdict.name)?;
         let unplaced = verdict.served.iter().find(|address| !view.placements.owners.contains_key(*address))?;
-        let message =
-            format!("{unplaced} is assigned to no node; run vipcast status on the holder of the Services lease");
+        let message = Message::new(
+            format!("{unplaced} is assigned to no node"),
+            "run vipcast status on the holder of the Services lease",
+        );
         Some(service_error(NO_ELIGIBLE_NODE, &verdict.name, &message))
     }
 
@@ -411,7 +427,7 @@ impl Checker<'_> {
 
         if *nodes != Nodes::All {
             let problems = eligible.iter().map(|report| announcement_problem(report, address));
-            let problems: Vec<String> = problems.collect::<Option<_>>()?;
+            let problems: Vec<Message> = problems.collect::<Option<_>>()?;
             return Some(service_error(NO_ELIGIBLE_NODE, name, problems.first()?));
         }
 
@@ -426,21 +442,22 @@ impl Checker<'_> {
         let cause = format!("no node that can serve {address} has a BGP session");
         let message = match self.observed.context.sessions {
             _ if has_advertisements => {
-                format!("{cause}; check that a BGPPeer selects them, and the peers in vipcast status")
+                Message::new(cause, "check that a BGPPeer selects them, and the peers in vipcast status")
             }
             // Without a router, a bound address is meant for the LAN.
             Sessions::NoRouter if *interface != Interface::None => return None,
-            Sessions::NoRouter => format!(
-                "{cause}, and all peers are cluster nodes; peer with a router, or set --bgpAttachIPToInterface to \
-                 serve the address on the LAN as kube-vip did before v1.2.2"
+            Sessions::NoRouter => Message::new(
+                format!("{cause}, and all peers are cluster nodes"),
+                "peer with a router, or set --bgpAttachIPToInterface to serve the address on the LAN as \
+                 kube-vip did before v1.2.2",
             ),
-            Sessions::NoPeers | Sessions::Established | Sessions::Down => format!("{cause}; check the peers"),
+            Sessions::NoPeers | Sessions::Established | Sessions::Down => Message::new(cause, "check the peers"),
         };
         Some(service_error(NO_BGP_SESSION, name, &message))
     }
 
     /// The members that can serve an address, or why there is none. `None` if the address needs none.
-    fn eligible_members(&self, address: IpAddr) -> Option<Result<Vec<&Report>, String>> {
+    fn eligible_members(&self, address: IpAddr) -> Option<Result<Vec<&Report>, Message>> {
         let mut demands = self.observed.reconciled.demands.get(&address).into_iter().flat_map(|all| all.iter());
         if let Some(demand) = demands.find(|demand| demand.service == self.verdict.name) {
             return Some(self.members_for(demand));
@@ -455,14 +472,15 @@ impl Checker<'_> {
         let eligible: Vec<&Report> = self.members.running().filter(is_selected).collect();
         Some(match local_nodes {
             _ if !eligible.is_empty() => Ok(eligible),
-            Some(nodes) => Err(format!("{}; run vipcast there, or move the pods", local_policy_reason(nodes))),
-            None => {
-                Err("no node that its BGPAdvertisements select runs vipcast; correct their nodeSelectors".to_owned())
-            }
+            Some(nodes) => Err(Message::new(local_policy_reason(nodes), "run vipcast there, or move the pods")),
+            None => Err(Message::new(
+                "no node that its BGPAdvertisements select runs vipcast",
+                "correct their nodeSelectors",
+            )),
         })
     }
 
-    fn members_for(&self, demand: &Demand) -> Result<Vec<&Report>, String> {
+    fn members_for(&self, demand: &Demand) -> Result<Vec<&Report>, Message> {
         let mut links = self.members.0.iter().flat_map(|report| &report.profile.links);
         let is_on_a_lan = std::cell::LazyCell::new(|| links.any(|link| link.contains(demand.address)));
         let mut eligible = Vec::new();
@@ -557,22 +575,25 @@ impl Members {
 }
 
 /// Names the invalid or misspelled IPAddressPool behind an error that only says that none was found.
-fn explain_missing_object(error: &PoolError, model: &Model) -> Option<String> {
+fn explain_missing_object(error: &PoolError, model: &Model) -> Option<Message> {
     if let PoolError::Unknown { named } = error {
         if model.rejected_pools.contains(named.as_str()) {
-            return Some(format!("IPAddressPool {named} is invalid; correct it"));
+            return Some(Message::new(format!("IPAddressPool {named} is invalid"), "correct it"));
         }
         let intended = similar(named, model.pools.iter().map(|pool| &*pool.name))?;
-        return Some(format!(
-            "metallb.io/address-pool: pool {} does not exist; did you mean {intended}?",
-            shortened(named)
+        return Some(Message::new(
+            format!("metallb.io/address-pool: pool {} does not exist", shortened(named)),
+            format!("did you mean {intended}?"),
         ));
     }
     if !matches!(error, PoolError::NoCandidate | PoolError::OutsidePools { .. }) {
         return None;
     }
     let rejected = model.rejected_pools.first()?;
-    Some(format!("no valid pool suits this Service, and IPAddressPool {rejected} is invalid; correct it"))
+    Some(Message::new(
+        format!("no valid pool suits this Service, and IPAddressPool {rejected} is invalid"),
+        "correct it",
+    ))
 }
 
 #[cfg(test)]

@@ -9,9 +9,10 @@ use std::time::Duration;
 
 use tokio::sync::mpsc;
 
-use super::findings::{FEATURE_FAILED, from_message};
+use super::findings::FEATURE_FAILED;
 use super::needs::ServiceRef;
 use crate::base::findings::{Finding, Findings, Kind, Severity};
+use crate::base::message::Message;
 use crate::base::publish;
 use crate::base::vip::ObjectName;
 use crate::controller::event_queue::enqueue;
@@ -103,12 +104,12 @@ pub(crate) enum Feature {
 pub(super) struct Problem {
     /// The Service that gets an Event.
     pub(super) service: Option<ServiceRef>,
-    pub(super) text: String,
+    pub(super) text: Message,
 }
 
 impl Problem {
     pub(super) fn failure(service: &ServiceRef, error: &StepError) -> Self {
-        Self { service: Some(service.clone()), text: format!("failed to {error}") }
+        Self { service: Some(service.clone()), text: error.message().prefixed("failed to ") }
     }
 
     fn finding(&self, node: &str) -> Finding {
@@ -116,13 +117,14 @@ impl Problem {
             Some(service) => Kind::Service.named(&service.name),
             None => Kind::Node.named(node),
         };
-        from_message(Severity::Warning, FEATURE_FAILED, object, &format!("node {node}: {}", self.text))
+        let message = self.text.clone().prefixed(format!("node {node}: "));
+        message.into_finding(Severity::Warning, FEATURE_FAILED, object, "run vipcast check on that node")
     }
 
     fn status_line(&self) -> String {
         match &self.service {
             Some(service) => format!("{}: {}", service.name, self.text),
-            None => self.text.clone(),
+            None => self.text.to_string(),
         }
     }
 }

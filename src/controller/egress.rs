@@ -22,6 +22,7 @@ use super::request::family_name;
 use crate::base::annotations::{
     ALL_NODES, ALLOWED_NETWORKS, DENIED_NETWORKS, DESTINATION_PORTS, EGRESS, INCLUDES_CLUSTER, IPV6,
 };
+use crate::base::message::Message;
 
 /// The egress annotations of one Service.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -72,7 +73,9 @@ impl EgressRequest {
             Some(false) => {
                 let covers_all_nodes = annotations.switch(ALL_NODES);
                 if covers_all_nodes == Some(true) {
-                    annotations.errors.push(format!("{ALL_NODES} has no effect; also set {EGRESS} to true"));
+                    annotations
+                        .errors
+                        .push(Message::new(format!("{ALL_NODES} has no effect"), format!("also set {EGRESS} to true")));
                 }
                 None
             }
@@ -103,15 +106,16 @@ impl EgressRequest {
     }
 
     /// A warning if the annotations exclude every family of a Service. In `families`, `true` stands for IPv6.
-    pub(super) fn family_refusal(&self, families: &BTreeSet<bool>) -> Option<String> {
+    pub(super) fn family_refusal(&self, families: &BTreeSet<bool>) -> Option<Message> {
         let only_v6 = self.only_v6?;
         // A Service that has no address yet may still get one of this family.
         if families.is_empty() || families.contains(&only_v6) {
             return None;
         }
         let family = family_name(only_v6);
-        Some(format!(
-            "{IPV6}: \"{only_v6}\" selects {family}, but the Service has no such address; remove the annotation"
+        Some(Message::new(
+            format!("{IPV6}: \"{only_v6}\" selects {family}, but the Service has no such address"),
+            "remove the annotation",
         ))
     }
 }
@@ -125,7 +129,10 @@ mod tests {
     const TCP: u8 = 6;
     const SCTP: u8 = 132;
 
-    fn read(pairs: &[(&str, &str)], previous: Option<Arc<EgressRequest>>) -> (Option<Arc<EgressRequest>>, Vec<String>) {
+    fn read(
+        pairs: &[(&str, &str)],
+        previous: Option<Arc<EgressRequest>>,
+    ) -> (Option<Arc<EgressRequest>>, Vec<Message>) {
         let annotations = pairs.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect();
         let object = ServiceObject { annotations, ..ServiceObject::default() };
         let mut errors = Vec::new();

@@ -1,6 +1,7 @@
 //! The codes of the findings about Services and pools. Performs no I/O.
 
 use crate::base::findings::{Code, Finding, Kind, Object, Severity};
+use crate::base::message::Message;
 use crate::base::vip::ObjectName;
 use crate::settings::distance;
 
@@ -13,7 +14,7 @@ pub(super) const POOL_FULL: Code = Code::new("pool_full");
 pub(super) const NO_USABLE_POOL: Code = Code::new("no_usable_pool");
 pub(super) const NO_ENDPOINTS: Code = Code::new("no_endpoints");
 pub(super) const NOT_ADVERTISED: Code = Code::new("not_advertised");
-pub(super) const NO_ELIGIBLE_NODE: Code = Code::new("no_eligible_node");
+pub(crate) const NO_ELIGIBLE_NODE: Code = Code::new("no_eligible_node");
 pub(super) const NO_BGP_SESSION: Code = Code::new("service_without_session");
 pub(super) const OUTSIDE_POOL: Code = Code::new("outside_pool");
 pub(super) const OUTSIDE_SUBNET: Code = Code::new("service_outside_subnet");
@@ -37,46 +38,18 @@ pub(super) const INVALID_OBJECT: Code = Code::new("invalid_object");
 pub(super) const STOP_OTHER_CONTROLLER: &str =
     "stop that controller (on k3s, start all servers with --disable servicelb), or separate them by loadBalancerClass";
 
-/// The finding for a message in the form of an Event, `CAUSE; REMEDY`.
-pub(super) fn from_message(severity: Severity, code: Code, object: Object, message: &str) -> Finding {
-    let default_remedy = match code {
-        _ if code == NO_ENDPOINTS => "check the Service's selector and the readiness of its pods",
-        _ if code == NO_ELIGIBLE_NODE || code == FEATURE_FAILED => "run vipcast check on that node",
-        _ => "correct or remove it",
-    };
-    let (cause, remedy) = split_message(message).unwrap_or((message, default_remedy));
-    Finding::new(severity, code, object, cause, remedy)
+/// The finding about an object's input, which its owner has to correct unless the message has another remedy.
+pub(super) fn from_message(severity: Severity, code: Code, object: Object, message: &Message) -> Finding {
+    message.clone().into_finding(severity, code, object, "correct or remove it")
 }
 
 /// The finding that no node serves a Service.
-pub(super) fn service_error(code: Code, service: &ObjectName, message: &str) -> Finding {
+pub(super) fn service_error(code: Code, service: &ObjectName, message: &Message) -> Finding {
     from_message(Severity::Error, code, Kind::Service.named(service), message)
 }
 
-pub(super) fn service_warning(code: Code, service: &ObjectName, message: &str) -> Finding {
+pub(super) fn service_warning(code: Code, service: &ObjectName, message: &Message) -> Finding {
     from_message(Severity::Warning, code, Kind::Service.named(service), message)
-}
-
-/// Splits at the first semicolon outside quoted values and parentheses.
-fn split_message(message: &str) -> Option<(&str, &str)> {
-    let mut closing = None;
-    let mut characters = message.char_indices();
-    while let Some((position, character)) = characters.next() {
-        match (character, closing) {
-            ('\\', _) => _ = characters.next(),
-            ('"', None) => closing = Some('"'),
-            ('(', None) => closing = Some(')'),
-            (';', None) => {
-                let (cause, rest) = message.split_at(position);
-                if let Some(remedy) = rest.strip_prefix("; ") {
-                    return Some((cause, remedy));
-                }
-            }
-            _ if Some(character) == closing => closing = None,
-            _ => {}
-        }
-    }
-    None
 }
 
 /// The known name that `name` is most likely a typo of.
@@ -84,16 +57,4 @@ pub(super) fn similar<'a>(name: &str, known: impl Iterator<Item = &'a str>) -> O
     let name = name.to_lowercase();
     let (edits, closest) = known.map(|known| (distance(&name, known), known)).min()?;
     if edits <= super::request::spelling::MAX_TYPO_DISTANCE { Some(closest) } else { None }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_quoted_value_never_becomes_the_remedy() {
-        for cause in ["a", r#"key: "x; y" is invalid"#, r#""x\"; y" is invalid"#, "a (b; c)", "a;b"] {
-            assert_eq!(split_message(&format!("{cause}; fix it; or not")), Some((cause, "fix it; or not")));
-        }
-    }
 }

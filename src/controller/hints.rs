@@ -5,11 +5,12 @@ use std::collections::BTreeSet;
 use super::annotations::Annotations;
 use super::request::{AUTO_INTERFACE, ServiceObject};
 use crate::base::annotations::{FAIL_BACK, INTERFACE, NODE_SELECTOR, PREFERRED_NODES};
+use crate::base::message::Message;
 use crate::ownership::placement::hints::{Hints, MAX_ITEMS, Selector};
 use crate::settings::{is_dns_subdomain, listed};
 
 /// Parses the annotations. An invalid one adds to `errors` and keeps its value from `previous`.
-pub(super) fn read(object: &ServiceObject, previous: &Hints, errors: &mut Vec<String>) -> Hints {
+pub(super) fn read(object: &ServiceObject, previous: &Hints, errors: &mut Vec<Message>) -> Hints {
     let mut annotations = Annotations { object, errors };
     let selector = parse_selector(&mut annotations);
     let preferred = parse_preferred_nodes(&mut annotations);

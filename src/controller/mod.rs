@@ -23,7 +23,7 @@ pub(crate) mod event_queue;
 mod events;
 pub(crate) mod evidence;
 #[cfg_attr(not(feature = "daemon"), expect(dead_code, reason = "only the daemon runs most checks"))]
-mod findings;
+pub(crate) mod findings;
 #[cfg(feature = "daemon")]
 mod firewall;
 mod flush;
@@ -67,6 +67,7 @@ mod service_api;
 mod status;
 #[cfg(feature = "daemon")]
 pub(crate) mod task;
+mod unserved;
 #[cfg(feature = "daemon")]
 pub(crate) mod usage;
 mod vlan;
@@ -84,6 +85,7 @@ pub use reconciled::ReservedBy;
 pub(crate) use reconciled::{DesiredServices, ServiceVerdict};
 pub(crate) use request::{AddressSource, DhcpRequest, ServiceRequest, read};
 pub use request::{Ingress, LoadBalancer, Port, ServiceObject, ServiceSpec, ServiceStatus, StatusCondition};
+pub(crate) use unserved::UnservedReason;
 #[cfg(feature = "daemon")]
 pub(crate) use {
     events::DiagnosisInputs,

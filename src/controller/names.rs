@@ -8,6 +8,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use crate::base::annotations::ADDRESSES;
+use crate::base::message::Message;
 use crate::base::time::Instant;
 use crate::base::vip::ObjectName;
 use crate::controller::request::{MAX_ADDRESSES, ServiceObject, family_name};
@@ -29,7 +30,7 @@ pub(super) struct Names {
 impl Names {
     /// Records a Service and the names that have to be resolved for it. Returns it with addresses in place of its
     /// names, and warnings. `None` if it has no names.
-    pub(super) fn substitute(&mut self, object: &ServiceObject) -> Option<(ServiceObject, Vec<String>)> {
+    pub(super) fn substitute(&mut self, object: &ServiceObject) -> Option<(ServiceObject, Vec<Message>)> {
         let previous = self.services.remove(&object.full_name());
         if dns_names(object).next().is_none() {
             if previous.is_some() {
@@ -67,7 +68,7 @@ impl Names {
     }
 
     /// Rewrites the annotation with one address per name and IP family. Returns a warning for each name that fails.
-    fn resolve(&self, object: &ServiceObject, adoption: Adoption) -> (ServiceObject, Vec<String>) {
+    fn resolve(&self, object: &ServiceObject, adoption: Adoption) -> (ServiceObject, Vec<Message>) {
         let mut texts = Vec::new();
         let mut warnings = Vec::new();
         // The addresses in the status that came from names. Each can stay with one name.
@@ -100,7 +101,10 @@ impl Names {
                 }
                 LookupState::Resolved | LookupState::Pending => continue,
             };
-            warnings.push(format!("{ADDRESSES}: {} {problem}; correct the name or its DNS records", shortened(item)));
+            warnings.push(Message::new(
+                format!("{ADDRESSES}: {} {problem}", shortened(item)),
+                "correct the name or its DNS records",
+            ));
         }
 
         let mut object = object.clone();

@@ -12,6 +12,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 
 use crate::base::annotations::{EGRESS, VLAN};
+use crate::base::message::Message;
 use crate::base::vip::{Interface, ObjectName};
 use crate::controller::annotations::Annotations;
 use crate::controller::egress::{self, Assignment, Pods};
@@ -161,7 +162,9 @@ impl FeatureRequests {
         if !binds_addresses && requests.vlan.is_some() {
             requests.vlan = None;
             let remedy = "set --bgpAttachIPToInterface, or remove the annotation";
-            request.errors.push(format!("{VLAN} has no effect because Service addresses are not bound; {remedy}"));
+            request
+                .errors
+                .push(Message::new(format!("{VLAN} has no effect because Service addresses are not bound"), remedy));
         }
         if let Some(vlan) = &requests.vlan {
             request.interface = Some(Interface::Named(vlan.name()));
@@ -183,7 +186,7 @@ impl FeatureRequests {
         addresses: &[IpAddr],
         holder: impl Fn(IpAddr) -> Holder,
         pods: &Pods,
-    ) -> Vec<String> {
+    ) -> Vec<Message> {
         let service = ServiceRef { name: name.clone(), uid: request.uid.clone() };
         if let Some(flush) = &self.flush {
             for &address in addresses {
@@ -210,7 +213,7 @@ impl FeatureRequests {
         addresses: &[IpAddr],
         holder: impl Fn(IpAddr) -> Holder,
         pods: &Pods,
-    ) -> Vec<String> {
+    ) -> Vec<Message> {
         let Some(egress) = &self.egress else { return Vec::new() };
         // Egress has one assignment per IP family, even while the Service waits for its address.
         let mut families: BTreeSet<bool> = request.addresses.iter().map(IpAddr::is_ipv6).collect();
@@ -231,7 +234,7 @@ impl FeatureRequests {
         }
         if has_several_holders {
             let remedy = "set --servicesElection or --perServiceElectionOnDemand";
-            warnings.push(format!("{EGRESS} needs a single announcing node; {remedy}"));
+            warnings.push(Message::new(format!("{EGRESS} needs a single announcing node"), remedy));
         }
         warnings
     }
@@ -317,12 +320,12 @@ impl NeedsTable {
     }
 
     /// A warning if the VLAN of a Service is beyond the limit.
-    pub(super) fn vlan_warning(&self, needs: &ServiceNeeds) -> Option<String> {
+    pub(super) fn vlan_warning(&self, needs: &ServiceNeeds) -> Option<Message> {
         let VlanNeed { vlan, .. } = needs.vlan.as_ref()?;
         if !self.excess.contains(vlan) {
             return None;
         }
         let remedy = "create the interface on the nodes";
-        Some(format!("{VLAN}: {} would exceed the limit of {MAX_VLANS} VLANs; {remedy}", vlan.name()))
+        Some(Message::new(format!("{VLAN}: {} would exceed the limit of {MAX_VLANS} VLANs", vlan.name()), remedy))
     }
 }

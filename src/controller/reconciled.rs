@@ -7,13 +7,14 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use super::ServiceRequest;
 use super::evidence::Evidence;
 use super::ipam::node_addresses::NodeAddresses;
 use super::needs::Needs;
 use super::request::pooled::PoolRequest;
+use super::{ServiceRequest, UnservedReason};
 use crate::base::findings::Finding;
 use crate::base::keyed::{Map, Set};
+use crate::base::message::Message;
 use crate::base::vip::{Claim, Interface, Nodes, ObjectName, Owner, ServiceClaims, Vip};
 use crate::ownership::placement::demand::{Age, Demands};
 
@@ -129,11 +130,9 @@ pub(crate) struct ServiceVerdict {
     /// The addresses that this node is eligible to serve, before leader election.
     pub(crate) served: Vec<IpAddr>,
     /// Why some or all addresses are not served.
-    pub(crate) unserved_reason: Option<String>,
-    /// Whether `unserved_reason` applies to all nodes and is not reported elsewhere.
-    pub(crate) is_reason_cluster_wide: bool,
+    pub(crate) unserved_reason: Option<UnservedReason>,
     /// Validation errors.
-    pub(crate) refusals: Vec<String>,
+    pub(crate) refusals: Vec<Message>,
     pub(crate) evidence: Evidence,
     /// Whether the status needs an update.
     pub(crate) is_status_wrong: bool,
@@ -152,6 +151,11 @@ impl ServiceVerdict {
     #[cfg(any(feature = "daemon", test))]
     pub(crate) fn assigned(&self) -> &[IpAddr] {
         if self.pool_request.is_some() { &self.request.ingress } else { &self.addresses }
+    }
+
+    /// Whether `unserved_reason` applies to all nodes.
+    pub(crate) fn is_reason_cluster_wide(&self) -> bool {
+        self.unserved_reason.as_ref().is_some_and(UnservedReason::is_cluster_wide)
     }
 
     pub(crate) fn age(&self) -> Age {

@@ -30,6 +30,7 @@ use crate::base::annotations::{
     ANY_NODE, IGNORE, INTERFACE, LEASE, LEASED_IPV4, LEASED_IPV6, OWN_ELECTION, SKIP_PORT_FILTER, VIP_HOST,
     WITHOUT_ENDPOINTS,
 };
+use crate::base::message::Message;
 use crate::base::vip::{Attributes, Interface, ObjectName};
 use crate::settings::ServicesConfig;
 
@@ -134,7 +135,7 @@ pub(crate) struct ServiceRequest {
     /// `spec.loadBalancerSourceRanges`. Only the watch reads it.
     pub(crate) source_ranges: Vec<IpNetwork>,
     /// The errors in its settings. Each becomes an Event.
-    pub(crate) errors: Vec<String>,
+    pub(crate) errors: Vec<Message>,
 }
 
 impl ServiceRequest {

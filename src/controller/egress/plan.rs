@@ -11,6 +11,7 @@ use ipnetwork::IpNetwork;
 
 use super::{Assignment, Pods};
 use crate::base::annotations::ALL_NODES;
+use crate::base::message::Message;
 use crate::controller::effects::{EgressState, Problem, Treatment};
 use crate::controller::locator::Location;
 use crate::controller::needs::{Holder, ServiceRef};
@@ -109,16 +110,19 @@ impl Cluster<'_> {
         assignment: &Assignment,
         hosts: &BTreeSet<IpAddr>,
         forwarded_by: &BTreeMap<IpAddr, &ServiceRef>,
-        warnings: &mut BTreeSet<String>,
+        warnings: &mut BTreeSet<Message>,
     ) -> Pods {
         let mut pods = Pods::new();
         for (pod, node) in &assignment.pods {
             let refusal = if hosts.contains(pod) {
-                Some("pods with hostNetwork get no egress address; use the pod network".to_owned())
+                Some(Message::new("pods with hostNetwork get no egress address", "use the pod network"))
             } else if let Some(&forwarder) = forwarded_by.get(pod)
                 && *forwarder != assignment.target.service
             {
-                Some(format!("some pods already leave by {}, which has {ALL_NODES}; change a selector", forwarder.name))
+                Some(Message::new(
+                    format!("some pods already leave by {}, which has {ALL_NODES}", forwarder.name),
+                    "change a selector",
+                ))
             } else {
                 None
             };
@@ -134,12 +138,15 @@ impl Cluster<'_> {
     }
 
     /// A warning if a local pod is in none of the known pod networks.
-    fn pod_network_warning(&self, pod: IpAddr) -> Option<String> {
+    fn pod_network_warning(&self, pod: IpAddr) -> Option<Message> {
         let mut networks = self.pod_networks.get(self.node).into_iter().flatten().chain(&self.config.pod_networks);
         if networks.any(|network| network.contains(pod)) {
             return None;
         }
-        Some("the pod network is unknown, so connections between pods may be translated; set egress_podcidr".to_owned())
+        Some(Message::new(
+            "the pod network is unknown, so connections between pods may be translated",
+            "set egress_podcidr",
+        ))
     }
 
     /// The rules for the usable `pods` of one assignment.
@@ -148,7 +155,7 @@ impl Cluster<'_> {
         assignment: &Assignment,
         pods: &Pods,
         location: &Location,
-        warnings: &mut BTreeSet<String>,
+        warnings: &mut BTreeSet<Message>,
     ) -> Policy {
         let request = &assignment.request;
         let local_pods: BTreeSet<IpAddr> =
@@ -187,16 +194,18 @@ impl Cluster<'_> {
     }
 
     /// The tunnel endpoints for another node. Adds a warning if there are none, or if they do not work.
-    fn hop_or_warn(&self, node: &str, warnings: &mut BTreeSet<String>) -> Option<Hop> {
+    fn hop_or_warn(&self, node: &str, warnings: &mut BTreeSet<Message>) -> Option<Hop> {
         let hop = self.find_hop(node);
         if hop.is_none() {
             let remedy = "allow vipcast to list Nodes, and give both an address of the same family";
-            warnings.insert(format!("cannot forward egress traffic to node {node}; {remedy}"));
+            warnings.insert(Message::new(format!("cannot forward egress traffic to node {node}"), remedy));
         } else if self.silent_nodes.contains(node) {
-            warnings.insert(format!(
-                "no egress tunnel packets arrive from node {node}; allow UDP port {} in both directions, and run this \
-                 version of vipcast on that node",
-                self.config.tunnel_port
+            warnings.insert(Message::new(
+                format!("no egress tunnel packets arrive from node {node}"),
+                format!(
+                    "allow UDP port {} in both directions, and run this version of vipcast on that node",
+                    self.config.tunnel_port
+                ),
             ));
         }
         hop
@@ -274,7 +283,7 @@ fn has_pod_on(assignment: &Assignment, node: &str) -> bool {
 }
 
 /// A warning if the pods of another Service hold a shared address on a node where this Service has none.
-fn sharing_warning(assignment: &Assignment, assignments: &[Assignment], location: &Location) -> Option<String> {
+fn sharing_warning(assignment: &Assignment, assignments: &[Assignment], location: &Location) -> Option<Message> {
     let Location::On(owner) = location else { return None };
     // Forwarded pods do get the address. With a pod on the owner, the sharing is not what keeps it from the others.
     if assignment.request.covers_all_nodes || has_pod_on(assignment, owner) {
@@ -282,10 +291,12 @@ fn sharing_warning(assignment: &Assignment, assignments: &[Assignment], location
     }
     let address = assignment.target.address;
     let other = assignments.iter().find(|other| other.target.address == address && has_pod_on(other, owner))?;
-    Some(format!(
-        "pods leave with their node's address, because {address} is on node {owner} with the pods of {}; set \
-         {ALL_NODES}, or choose a different address",
-        other.target.service.name
+    Some(Message::new(
+        format!(
+            "pods leave with their node's address, because {address} is on node {owner} with the pods of {}",
+            other.target.service.name
+        ),
+        format!("set {ALL_NODES}, or choose a different address"),
     ))
 }
 
@@ -373,7 +384,7 @@ mod tests {
             let peer = Peer { hop, addresses: vec![ip("fd00::2"), ip("10.0.0.2")], is_owner };
             assert_eq!(outcome.peers, [("n2".to_owned(), peer)].into());
             assert_eq!(outcome.states[0].treatment, treatment);
-            assert_eq!(outcome.problems.iter().map(|problem| &problem.text).collect::<Vec<_>>(), [warning]);
+            assert_eq!(outcome.problems.iter().map(|problem| problem.text.to_string()).collect::<Vec<_>>(), [warning]);
         }
     }
 
@@ -394,7 +405,7 @@ mod tests {
 
     #[test]
     fn a_service_whose_shared_address_follows_other_pods_gets_a_warning() {
-        let warnings = |all_nodes, pods: &[(&str, &str)]| -> Vec<String> {
+        let warnings = |all_nodes, pods: &[(&str, &str)]| -> Vec<Message> {
             let both = [assignment("old", OWNER_ONLY, &[("10.244.2.9", "n2")]), assignment("new", all_nodes, pods)];
             plan(&both, Location::On("n2".to_owned())).problems.into_iter().map(|problem| problem.text).collect()
         };
@@ -419,6 +430,6 @@ mod tests {
             "some pods already leave by a/new, which has vipcast.io/egress-all-nodes; change a selector",
             "the pod network is unknown, so connections between pods may be translated; set egress_podcidr",
         ];
-        assert_eq!(outcome.problems.iter().map(|problem| &problem.text).collect::<Vec<_>>(), expected);
+        assert_eq!(outcome.problems.iter().map(|problem| problem.text.to_string()).collect::<Vec<_>>(), expected);
     }
 }

@@ -216,7 +216,7 @@ fn problems_of(needs: &Needs, error: &StepError) -> Vec<Problem> {
     problems.dedup();
     // Removing the state of the last Service can fail too.
     if problems.is_empty() {
-        problems.push(Problem { service: None, text: format!("failed to {error}") });
+        problems.push(Problem { service: None, text: error.message().prefixed("failed to ") });
     }
     problems
 }

@@ -301,7 +301,7 @@ impl Allocator {
     fn report_pool_warnings(&self, verdict: &ServiceVerdict) {
         let PoolSource::ConfigMap(pool) = &self.source else { return };
         for warning in pool.get().warnings() {
-            self.writer.notice(Notice::warning(verdict.subject(), REFUSED, warning));
+            self.writer.notice(Notice::warning(verdict.subject(), REFUSED, warning.to_string()));
         }
     }
 }

@@ -8,6 +8,7 @@ use std::net::IpAddr;
 use std::num::NonZeroU16;
 
 use crate::base::keyed::Set;
+use crate::base::message::Message;
 use crate::controller::ServiceRequest;
 use crate::controller::model::Model;
 use crate::ownership::placement::hints::Labels;
@@ -26,20 +27,37 @@ pub(crate) struct NodeAddresses {
     pub(crate) has_ipvs: bool,
 }
 
-/// Why a Service cannot use the address of a node. The text follows the phrase "belongs to a node".
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+/// Why a Service cannot use the address of a node.
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum NodeRefusal {
-    #[error("; choose a different address")]
     OutsidePool,
-    #[error("; use other addresses, or list the ports that Services may take from the node in {setting}")]
     NoPorts { setting: String },
-    #[error(", and {setting} does not list port {port}; use a listed port, or another address")]
     Port { port: u16, setting: String },
-    #[error(
-        ", and with IPVS every node would bind it and lose contact with that node; use other addresses, or run \
-         kube-proxy in iptables or nftables mode and delete its interface kube-ipvs0"
-    )]
     Ipvs,
+}
+
+impl NodeRefusal {
+    pub(crate) fn message(&self, address: IpAddr) -> Message {
+        match self {
+            Self::OutsidePool => Message::new(format!("{address} belongs to a node"), "choose a different address"),
+            Self::NoPorts { setting } => Message::new(
+                format!("{address} belongs to a node"),
+                format!("use other addresses, or list the ports that Services may take from the node in {setting}"),
+            ),
+            Self::Port { port, setting } => Message::new(
+                format!("{address} belongs to a node, and {setting} does not list port {port}"),
+                "use a listed port, or another address",
+            ),
+            Self::Ipvs => Message::new(
+                format!(
+                    "{address} belongs to a node, and with IPVS every node would bind it and lose contact with \
+                 that node"
+                ),
+                "use other addresses, or run kube-proxy in iptables or nftables mode and delete its interface \
+                 kube-ipvs0",
+            ),
+        }
+    }
 }
 
 /// The ports that a pool allows, and the setting that lists them.
@@ -79,9 +97,12 @@ pub(crate) fn parse_ports(text: &str) -> BTreeSet<u16> {
 
 /// Describes the first item of a list that is no port.
 #[cfg(feature = "daemon")]
-pub(crate) fn ports_warning(text: &str) -> Option<String> {
+pub(crate) fn ports_warning(text: &str) -> Option<Message> {
     let item = items(text).find(|item| parse_port(item).is_none())?;
-    Some(format!("{} is no port number and has no effect; expected a list such as 80,443", shortened(item)))
+    Some(Message::new(
+        format!("{} is no port number and has no effect", shortened(item)),
+        "expected a list such as 80,443",
+    ))
 }
 
 fn items(text: &str) -> impl Iterator<Item = &str> {

@@ -13,6 +13,7 @@ use std::sync::Arc;
 
 use super::node_addresses::{NodePorts, NodeRefusal, parse_ports};
 use super::renumbering::{Obstacle, Renumbering};
+use crate::base::message::Message;
 use crate::controller::model::range::{DASHES, RangeError, parse_range};
 use crate::controller::model::{AddressPool, Range, address, number};
 use crate::controller::request::{AddressSource, ServiceRequest, family_name};
@@ -366,50 +367,80 @@ fn family_position(earlier: &[IpAddr], address: IpAddr) -> usize {
 
 /// Why a pool cannot supply an address. `key` is the pool's name, and `named` is the one that the Service requests.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{}", self.message())]
 #[cfg_attr(not(feature = "daemon"), expect(dead_code, reason = "only the daemon's allocator has some of these"))]
 pub(crate) enum PoolError {
-    #[error("no address pool found; the pool ConfigMap must be readable and contain cidr-{namespace} or cidr-global")]
     Missing { namespace: String },
-    #[error("pool {key}: {range}")]
     Invalid { key: String, range: InvalidRange },
-    #[error("pool {key} has no {family} range; add one")]
     NoRange { key: String, family: &'static str },
-    #[error("pool {key} has no free {family} address; extend it")]
     NoFreeAddress { key: String, family: &'static str },
-    #[error("pool {key} is exhausted; extend it")]
     Exhausted { key: String },
-    #[error(
-        "no IPAddressPool assigns addresses to this Service automatically; add one, or request a pool with \
-         metallb.io/address-pool"
-    )]
     NoCandidate,
-    #[error("pool {} does not exist; create it, or correct metallb.io/address-pool", shortened(.named))]
     Unknown { named: String },
-    #[error("pool {key} does not admit this Service; change its serviceAllocation, or use another pool")]
     NotAdmitted { key: String },
-    #[error("no pool contains {addresses}; extend a pool, or request other addresses")]
     OutsidePools { addresses: String },
-    #[error("the requested address is in pool {key}, not in {}; correct metallb.io/address-pool", shortened(.named))]
     OtherPool { key: String, named: String },
-    #[error(
-        "{address} is in use; request another address, or share it with metallb.io/allow-shared-ip and different ports"
-    )]
     InUse { address: IpAddr },
-    #[error("{address} belongs to a node{refusal}")]
     RequestedOnNode { address: IpAddr, refusal: NodeRefusal },
-    #[error("pool {key} has no free address for this Service: {address} belongs to a node{refusal}")]
     OnlyOnNodes { key: String, address: IpAddr, refusal: NodeRefusal },
-    #[error(
-        "pool {key} has no free address, although no Service uses it: {address} {owner}; use addresses that no host has"
-    )]
     OnlyReserved { key: String, address: IpAddr, owner: &'static str },
-    #[error("{}", Renumbering::message(*.old, *.obstacle))]
     NotRenumbered { old: IpAddr, obstacle: Obstacle },
+}
+
+impl PoolError {
+    pub(crate) fn message(&self) -> Message {
+        match self {
+            Self::Missing { namespace } => Message::new(
+                "no address pool found",
+                format!("the pool ConfigMap must be readable and contain cidr-{namespace} or cidr-global"),
+            ),
+            Self::Invalid { key, range } => {
+                range.error.message().prefixed(format!("pool {key}: {} ", shortened(&range.entry)))
+            }
+            Self::NoRange { key, family } => Message::new(format!("pool {key} has no {family} range"), "add one"),
+            Self::NoFreeAddress { key, family } => {
+                Message::new(format!("pool {key} has no free {family} address"), "extend it")
+            }
+            Self::Exhausted { key } => Message::new(format!("pool {key} is exhausted"), "extend it"),
+            Self::NoCandidate => Message::new(
+                "no IPAddressPool assigns addresses to this Service automatically",
+                "add one, or request a pool with metallb.io/address-pool",
+            ),
+            Self::Unknown { named } => Message::new(
+                format!("pool {} does not exist", shortened(named)),
+                "create it, or correct metallb.io/address-pool",
+            ),
+            Self::NotAdmitted { key } => Message::new(
+                format!("pool {key} does not admit this Service"),
+                "change its serviceAllocation, or use another pool",
+            ),
+            Self::OutsidePools { addresses } => {
+                Message::new(format!("no pool contains {addresses}"), "extend a pool, or request other addresses")
+            }
+            Self::OtherPool { key, named } => Message::new(
+                format!("the requested address is in pool {key}, not in {}", shortened(named)),
+                "correct metallb.io/address-pool",
+            ),
+            Self::InUse { address } => Message::new(
+                format!("{address} is in use"),
+                "request another address, or share it with metallb.io/allow-shared-ip and different ports",
+            ),
+            Self::RequestedOnNode { address, refusal } => refusal.message(*address),
+            Self::OnlyOnNodes { key, address, refusal } => {
+                refusal.message(*address).prefixed(format!("pool {key} has no free address for this Service: "))
+            }
+            Self::OnlyReserved { key, address, owner } => Message::new(
+                format!("pool {key} has no free address, although no Service uses it: {address} {owner}"),
+                "use addresses that no host has",
+            ),
+            Self::NotRenumbered { old, obstacle } => Renumbering::message(*old, *obstacle),
+        }
+    }
 }
 
 /// An entry of a pool that is no CIDR, range or address.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{} {error}", shortened(.entry))]
+#[error("{} {}", shortened(.entry), .error.message())]
 pub(crate) struct InvalidRange {
     entry: String,
     pub(crate) error: RangeError,

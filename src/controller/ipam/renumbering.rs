@@ -2,6 +2,7 @@
 
 use std::net::IpAddr;
 
+use crate::base::message::Message;
 use crate::controller::model::{AddressPool, Range, address, number};
 use crate::controller::{AddressSource, ServiceRequest};
 use crate::settings::is_valid_vip;
@@ -21,17 +22,35 @@ pub(crate) struct Renumbering {
 }
 
 /// Why an address is not renumbered.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Obstacle {
-    #[error("the Service requests it; request an address of the pool, or remove the request")]
     Requested,
-    #[error("both {0} and {1} have its host part; request one of them, or remove a range from the pool")]
     Ambiguous(IpAddr, IpAddr),
-    #[error("no address of the pool has its host part; extend the pool, or request one of its addresses")]
     NoTarget,
     #[cfg(feature = "daemon")]
-    #[error("{0} is in use; release that address, or request another one")]
     Taken(IpAddr),
+}
+
+impl Obstacle {
+    fn message(self) -> Message {
+        match self {
+            Self::Requested => {
+                Message::new("the Service requests it", "request an address of the pool, or remove the request")
+            }
+            Self::Ambiguous(first, second) => Message::new(
+                format!("both {first} and {second} have its host part"),
+                "request one of them, or remove a range from the pool",
+            ),
+            Self::NoTarget => Message::new(
+                "no address of the pool has its host part",
+                "extend the pool, or request one of its addresses",
+            ),
+            #[cfg(feature = "daemon")]
+            Self::Taken(address) => {
+                Message::new(format!("{address} is in use"), "release that address, or request another one")
+            }
+        }
+    }
 }
 
 impl Renumbering {
@@ -48,8 +67,8 @@ impl Renumbering {
     }
 
     /// The message for an address that stays.
-    pub(crate) fn message(old: IpAddr, obstacle: Obstacle) -> String {
-        format!("{old} is outside its pool but is not renumbered, because {obstacle}")
+    pub(crate) fn message(old: IpAddr, obstacle: Obstacle) -> Message {
+        obstacle.message().prefixed(format!("{old} is outside its pool but is not renumbered, because "))
     }
 }
 

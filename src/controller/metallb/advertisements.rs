@@ -9,8 +9,9 @@ use std::sync::Arc;
 use super::communities::{self, Aliases};
 use super::object::Object;
 use super::pools::{Overlap, has_block_of};
-use super::schema::{self, Invalid, invalid};
+use super::schema::{self, Invalid};
 use super::specs::{BgpSpec, L2Spec, LabelSelector, any_of};
+use crate::base::message::Message;
 use crate::base::peer::PeerName;
 use crate::controller::model::{AddressPool, AnyOf, BgpAdvertisement, Coverage, L2Advertisement, PoolId, Range};
 use crate::ownership::placement::hints::{Labels, Selector};
@@ -111,7 +112,7 @@ struct NodePreference {
 }
 
 impl ParsedL2 {
-    pub(super) fn parse(object: &Object, warnings: &mut Vec<String>) -> Result<Self, Invalid> {
+    pub(super) fn parse(object: &Object, warnings: &mut Vec<Message>) -> Result<Self, Invalid> {
         let spec: L2Spec = schema::read(&object.spec, warnings)?;
         let source = format!("L2Advertisement {}", object.name());
         let selection =
@@ -151,11 +152,14 @@ impl ParsedBgp {
         aliases: &Aliases,
         pools: &[AddressPool],
         pool_labels: &BTreeMap<PoolId, Labels>,
-        warnings: &mut Vec<String>,
+        warnings: &mut Vec<Message>,
     ) -> Result<Self, Invalid> {
         let spec: BgpSpec = schema::read(&object.spec, warnings)?;
         let Ok(local_pref) = u32::try_from(spec.local_pref) else {
-            return Err(invalid!("localPref {} is out of range; expected 0 to {}", spec.local_pref, u32::MAX));
+            return Err(Invalid::new(
+                format!("localPref {} is out of range", spec.local_pref),
+                format!("expected 0 to {}", u32::MAX),
+            ));
         };
         let advertisement = BgpAdvertisement {
             coverage: Coverage::default(),
@@ -169,8 +173,9 @@ impl ParsedBgp {
         };
         let is_aggregated = advertisement.length_v4 != HOST_V4 || advertisement.length_v6 != HOST_V6;
         if is_aggregated && !spec.service_selectors.is_empty() {
-            return Err(invalid!(
-                "an aggregate would cover Services that serviceSelectors excludes; remove one of them"
+            return Err(Invalid::new(
+                "an aggregate would cover Services that serviceSelectors excludes",
+                "remove one of them",
             ));
         }
 
@@ -187,17 +192,19 @@ impl ParsedBgp {
         &self,
         pools: &[AddressPool],
         pool_labels: &BTreeMap<PoolId, Labels>,
-        warnings: &mut Vec<String>,
+        warnings: &mut Vec<Message>,
     ) -> Result<(), Invalid> {
         let selected_pools = self.selection.selected_pools(pool_labels);
         let mut covers_any = false;
         let mut size_warnings = Vec::new();
         for pool in pools.iter().filter(|pool| selected_pools.as_ref().is_none_or(|names| names.contains(&pool.name))) {
             match self.undersized_range(pool) {
-                Some((first, last)) => size_warnings.push(format!(
-                    "the aggregate is larger than {first}-{last}, so it cannot cover IPAddressPool {}; raise the \
-                     aggregation length",
-                    pool.name
+                Some((first, last)) => size_warnings.push(Message::new(
+                    format!(
+                        "the aggregate is larger than {first}-{last}, so it cannot cover IPAddressPool {}",
+                        pool.name
+                    ),
+                    "raise the aggregation length",
                 )),
                 None => covers_any = true,
             }
@@ -249,19 +256,21 @@ fn selected_peers(names: Vec<String>) -> Option<Arc<BTreeSet<PeerName>>> {
 fn aggregation_length(field: &str, requested: Option<i64>, host_length: u8) -> Result<u8, Invalid> {
     let Some(requested) = requested else { return Ok(host_length) };
     let length = u8::try_from(requested).ok().filter(|length| *length <= host_length);
-    length.ok_or_else(|| invalid!("{field} {requested} is out of range; expected 0 to {host_length}"))
+    length.ok_or_else(|| {
+        Invalid::new(format!("{field} {requested} is out of range"), format!("expected 0 to {host_length}"))
+    })
 }
 
 /// A warning for each advertisement that gives a route another LOCAL_PREF or AS path than an earlier one does. Both
 /// maps are keyed by the name of the object.
-pub(super) fn conflicts(advertisements: &BTreeMap<String, BgpAdvertisement>) -> BTreeMap<String, String> {
+pub(super) fn conflicts(advertisements: &BTreeMap<String, BgpAdvertisement>) -> BTreeMap<String, Message> {
     let mut conflicts = BTreeMap::new();
     for (position, (name, advertisement)) in advertisements.iter().enumerate() {
         let mut earlier_entries = advertisements.iter().take(position);
         if let Some((other, _)) = earlier_entries.find(|(_, other)| are_conflicting(advertisement, other)) {
-            let text = format!(
-                "localPref or asPathPrepend differs from BGPAdvertisement {other} for the same routes; the highest \
-                 localPref and the fewest prepends apply"
+            let text = Message::new(
+                format!("localPref or asPathPrepend differs from BGPAdvertisement {other} for the same routes"),
+                "the highest localPref and the fewest prepends apply",
             );
             conflicts.insert(name.clone(), text);
         }

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use super::object::Object;
 use super::schema::{self, Invalid, invalid};
 use super::specs::{AliasSpec, CommunitySpec};
+use crate::base::message::Message;
 use crate::settings::shortened;
 use crate::wire::bgp::{Communities, Community};
 
@@ -17,13 +18,16 @@ pub(super) fn resolve(texts: &[String], aliases: &Aliases) -> Result<Communities
     for text in texts {
         let Some(community) = aliases.get(text).copied().or_else(|| parse_community(text)) else {
             let expected = "expected a value such as 65000:1 or large:65000:1:2, or a name from a Community object";
-            return Err(invalid!("communities has the invalid entry {}; {expected}", shortened(text)));
+            return Err(Invalid::new(format!("communities has the invalid entry {}", shortened(text)), expected));
         };
         communities.push(community);
     }
     let communities: Communities = communities.into_iter().collect();
     if communities.encoded_len() > Communities::MAX_LEN {
-        return Err(invalid!("communities exceeds {} bytes in an UPDATE; remove some", Communities::MAX_LEN));
+        return Err(Invalid::new(
+            format!("communities exceeds {} bytes in an UPDATE", Communities::MAX_LEN),
+            "remove some",
+        ));
     }
     Ok(communities)
 }
@@ -44,12 +48,15 @@ fn parse_community(text: &str) -> Option<Community> {
 }
 
 /// Parses a Community object.
-pub(super) fn parse_aliases(object: &Object, warnings: &mut Vec<String>) -> Result<Aliases, Invalid> {
+pub(super) fn parse_aliases(object: &Object, warnings: &mut Vec<Message>) -> Result<Aliases, Invalid> {
     let spec: CommunitySpec = schema::read(&object.spec, warnings)?;
     let mut aliases = Aliases::new();
     for AliasSpec { name, value } in spec.aliases {
         let Some(community) = parse_community(&value) else {
-            return Err(invalid!("{} is not a community; expected 65000:1 or large:65000:1:2", shortened(&value)));
+            return Err(Invalid::new(
+                format!("{} is not a community", shortened(&value)),
+                "expected 65000:1 or large:65000:1:2",
+            ));
         };
         if aliases.contains_key(&name) {
             return Err(invalid!("the name {} is defined twice", shortened(&name)));

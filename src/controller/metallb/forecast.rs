@@ -13,6 +13,7 @@ use serde::Deserialize;
 use super::store::Store;
 use super::translate::{NodeView, Translator};
 use crate::base::annotations::{ALLOCATED_FROM, INTERFACE, NODE_SELECTOR};
+use crate::base::message::Message;
 use crate::base::peer::{PeerName, PeerSettings};
 use crate::base::vip::{ObjectName, Route};
 use crate::controller::ipam::pools::Pools;
@@ -68,7 +69,7 @@ pub(crate) struct Forecast {
 pub(crate) enum Rejection {
     OtherClass,
     OtherNamespace,
-    Refused(String),
+    Refused(Vec<Message>),
 }
 
 /// What one node would do for an address.
@@ -222,12 +223,12 @@ impl NodeResult<'_> {
         let address = forecast.address;
         let Some(verdict) = self.reconciled.desired.verdicts.get(&forecast.service) else { return };
         if !verdict.addresses.contains(&address) {
-            let reason = match verdict.refusals.as_slice() {
-                [] => "it is no usable address of the Service's IP families".to_owned(),
-                refusals => refusals.join("; "),
+            let reasons = match verdict.refusals.as_slice() {
+                [] => vec![Message::plain("it is no usable address of the Service's IP families")],
+                refusals => refusals.to_vec(),
             };
             forecast.is_on_node = self.reconciled.desired.node_addresses.addresses.contains(&address);
-            forecast.rejection = Some(Rejection::Refused(reason));
+            forecast.rejection = Some(Rejection::Refused(reasons));
             return;
         }
         if verdict.evidence.on_nodes.contains(&address) {
@@ -296,6 +297,6 @@ impl NodeResult<'_> {
 
 fn withheld(verdict: &ServiceVerdict) -> Outcome {
     // The reconciler gives no reason for an address that it leaves to the control plane.
-    let reason = verdict.unserved_reason.as_deref().unwrap_or("the address is announced as a control-plane VIP");
-    Outcome::Withholds(reason.to_owned())
+    let reason = verdict.unserved_reason.as_ref().map(ToString::to_string);
+    Outcome::Withholds(reason.unwrap_or_else(|| "the address is announced as a control-plane VIP".to_owned()))
 }

@@ -16,6 +16,7 @@ use super::object::{Kind, Object};
 use super::schema::{self, Invalid, invalid};
 use super::specs::{PeerSpec, any_of};
 use super::store::Store;
+use crate::base::message::Message;
 use crate::base::peer::{
     BGP_PORT, BfdSettings, DeclaredPeer, Hops, KEEPALIVES_PER_HOLD_TIME, LocalEnd, MIN_HOLD_SECONDS, PeerSettings,
 };
@@ -45,17 +46,18 @@ impl ParsedPeer {
         object: &Object,
         store: &Store,
         profiles: &BTreeMap<String, BfdSettings>,
-        warnings: &mut Vec<String>,
+        warnings: &mut Vec<Message>,
     ) -> Result<Self, Invalid> {
         let spec: PeerSpec = schema::read(&object.spec, warnings)?;
         if spec.my_asn == 0 {
-            return Err(invalid!("myASN is not set; expected the AS number of the nodes"));
+            return Err(Invalid::new("myASN is not set", "expected the AS number of the nodes"));
         }
         if spec.disables_multiprotocol {
-            warnings.push("disableMP has no effect, as in MetalLB; remove it".to_owned());
+            warnings.push(Message::new("disableMP has no effect, as in MetalLB", "remove it"));
         }
         if !spec.secret.namespace.is_empty() && object.metadata.namespace.as_ref() != Some(&spec.secret.namespace) {
-            warnings.push("passwordSecret.namespace has no effect; the Secret is read from this namespace".to_owned());
+            warnings
+                .push(Message::new("passwordSecret.namespace has no effect", "the Secret is read from this namespace"));
         }
 
         // `localASN` overrides `myASN` for this session.
@@ -66,7 +68,7 @@ impl ParsedPeer {
 
         let router_id = parse_address::<Ipv4Addr>("routerID", &spec.router_id, "an IPv4 address")?;
         if router_id.is_some_and(|id| id.is_unspecified()) {
-            return Err(invalid!("routerID 0.0.0.0 is invalid; expected another IPv4 address"));
+            return Err(Invalid::new("routerID 0.0.0.0 is invalid", "expected another IPv4 address"));
         }
         let Timers { hold_time, keepalive } = parse_timers(&spec, warnings)?;
         let connect_seconds = parse_seconds("connectTime", &spec.connect_time)?;
@@ -102,7 +104,7 @@ fn session_settings(
     let asn = peer_asn(spec, local_as)?;
     let is_internal = asn == Some(local_as);
     if is_internal && spec.is_multihop {
-        return Err(invalid!("ebgpMultiHop applies only to an eBGP peer; remove it"));
+        return Err(Invalid::new("ebgpMultiHop applies only to an eBGP peer", "remove it"));
     }
 
     let port = if spec.port == 0 { BGP_PORT } else { spec.port };
@@ -127,7 +129,10 @@ fn session_settings(
     }
     if !spec.bfd_profile.is_empty() {
         let Some(profile) = profiles.get(&spec.bfd_profile) else {
-            return Err(invalid!("bfdProfile {} is missing or invalid; create it", shortened(&spec.bfd_profile)));
+            return Err(Invalid::new(
+                format!("bfdProfile {} is missing or invalid", shortened(&spec.bfd_profile)),
+                "create it",
+            ));
         };
         settings.bfd = Some(*profile);
     }
@@ -180,14 +185,17 @@ struct Timers {
 }
 
 /// Parses `holdTime` and `keepaliveTime`. If only one is set, the other is derived from it.
-fn parse_timers(spec: &PeerSpec, warnings: &mut Vec<String>) -> Result<Timers, Invalid> {
+fn parse_timers(spec: &PeerSpec, warnings: &mut Vec<Message>) -> Result<Timers, Invalid> {
     let configured_keepalive = parse_seconds("keepaliveTime", &spec.keepalive)?;
     let ratio = u64::from(KEEPALIVES_PER_HOLD_TIME);
     let implied_hold = configured_keepalive.map(|keepalive| (keepalive * ratio).min(MAX_TIMER));
     let configured_hold = parse_seconds("holdTime", &spec.hold_time)?;
     let hold = configured_hold.or(implied_hold).unwrap_or(DEFAULT_HOLD_TIME);
     if hold != 0 && hold < MIN_HOLD_SECONDS {
-        return Err(invalid!("holdTime {hold}s is too short; expected 0s or at least {MIN_HOLD_SECONDS}s"));
+        return Err(Invalid::new(
+            format!("holdTime {hold}s is too short"),
+            format!("expected 0s or at least {MIN_HOLD_SECONDS}s"),
+        ));
     }
 
     let default_keepalive = hold / ratio;
@@ -196,11 +204,15 @@ fn parse_timers(spec: &PeerSpec, warnings: &mut Vec<String>) -> Result<Timers, I
         None | Some(0) => default_keepalive,
         Some(keepalive) if keepalive < hold => keepalive,
         Some(keepalive) if keepalive == hold => {
-            warnings
-                .push(format!("keepaliveTime equals holdTime, so sessions would expire; using {default_keepalive}s"));
+            warnings.push(Message::new(
+                "keepaliveTime equals holdTime, so sessions would expire",
+                format!("using {default_keepalive}s"),
+            ));
             default_keepalive
         }
-        Some(keepalive) => return Err(invalid!("keepaliveTime {keepalive}s exceeds holdTime {hold}s; lower it")),
+        Some(keepalive) => {
+            return Err(Invalid::new(format!("keepaliveTime {keepalive}s exceeds holdTime {hold}s"), "lower it"));
+        }
     };
     Ok(Timers { hold_time: Duration::from_secs(hold), keepalive: Duration::from_secs(keepalive) })
 }
@@ -215,7 +227,10 @@ fn parse_seconds(field: &str, text: &str) -> Result<Option<u64>, Invalid> {
     };
     match duration.and_then(|duration| u64::try_from(duration.as_secs()).ok()) {
         Some(seconds @ ..=MAX_TIMER) => Ok(Some(seconds)),
-        _ => Err(invalid!("{field} {} is invalid; expected a value such as 90s, up to {MAX_TIMER}s", shortened(text))),
+        _ => Err(Invalid::new(
+            format!("{field} {} is invalid", shortened(text)),
+            format!("expected a value such as 90s, up to {MAX_TIMER}s"),
+        )),
     }
 }
 

@@ -9,6 +9,7 @@ use kube::ResourceExt as _;
 use super::object::Object;
 use super::schema::{self, Invalid, invalid};
 use super::specs::{AllocationSpec, PoolSpec, any_of};
+use crate::base::message::Message;
 use crate::controller::findings::similar;
 use crate::controller::ipam::node_addresses::{PORTS_ANNOTATION, parse_ports, ports_warning};
 use crate::controller::ipam::renumbering::RENUMBER_ANNOTATION;
@@ -36,7 +37,7 @@ pub(super) struct Overlap {
 }
 
 impl ParsedPool {
-    pub(super) fn parse(object: &Object, warnings: &mut Vec<String>) -> Result<Self, Invalid> {
+    pub(super) fn parse(object: &Object, warnings: &mut Vec<Message>) -> Result<Self, Invalid> {
         let spec: PoolSpec = schema::read(&object.spec, warnings)?;
         let mut ranges: Vec<Range> = Vec::new();
         for text in &spec.addresses {
@@ -44,9 +45,13 @@ impl ParsedPool {
                 Ok(range) => range,
                 Err(RangeError::Malformed) => {
                     let expected = "expected a value such as 192.0.2.0/24, 192.0.2.7/32 or 192.0.2.10-192.0.2.20";
-                    return Err(invalid!("addresses has the invalid entry {}; {expected}", shortened(text)));
+                    return Err(Invalid::new(format!("addresses has the invalid entry {}", shortened(text)), expected));
                 }
-                Err(error) => return Err(invalid!("addresses has {}, which {error}", shortened(text))),
+                Err(error) => {
+                    return Err(Invalid(
+                        error.message().prefixed(format!("addresses has {}, which ", shortened(text))),
+                    ));
+                }
             };
             if ranges.iter().any(|other| overlaps(&range, other)) {
                 return Err(invalid!("addresses has {}, which overlaps an earlier entry", shortened(text)));
@@ -55,7 +60,7 @@ impl ParsedPool {
             ranges.push(range);
         }
         if ranges.is_empty() {
-            return Err(invalid!("addresses is empty; expected at least one CIDR or range"));
+            return Err(Invalid::new("addresses is empty", "expected at least one CIDR or range"));
         }
 
         warnings.extend(object.annotations().keys().map(String::as_str).filter_map(spelling_warning));
@@ -84,7 +89,7 @@ impl ParsedPool {
             for range @ (first, last) in &self.pool.ranges {
                 if other.pool.ranges.iter().any(|other_range| overlaps(range, other_range)) {
                     let remedy = "remove the addresses from one of them";
-                    return Some(invalid!("{first}-{last} overlaps IPAddressPool {name}; {remedy}"));
+                    return Some(Invalid::new(format!("{first}-{last} overlaps IPAddressPool {name}"), remedy));
                 }
             }
         }
@@ -124,25 +129,30 @@ pub(super) fn intended_annotation(key: &str) -> Option<&'static str> {
     extended.or_else(|| similar(&key, POOL_ANNOTATIONS.into_iter()))
 }
 
-fn spelling_warning(key: &str) -> Option<String> {
+fn spelling_warning(key: &str) -> Option<Message> {
     let intended = intended_annotation(key).filter(|intended| *intended != key)?;
-    Some(format!("annotation {} is unknown and has no effect; did you mean {intended}?", shortened(key)))
+    Some(Message::new(
+        format!("annotation {} is unknown and has no effect", shortened(key)),
+        format!("did you mean {intended}?"),
+    ))
 }
 
-fn read_node_ports(object: &Object, warnings: &mut Vec<String>) -> BTreeSet<u16> {
+fn read_node_ports(object: &Object, warnings: &mut Vec<Message>) -> BTreeSet<u16> {
     let text = object.annotations().get(PORTS_ANNOTATION).map_or("", String::as_str);
-    warnings.extend(ports_warning(text).map(|warning| format!("{PORTS_ANNOTATION}: {warning}")));
+    warnings.extend(ports_warning(text).map(|warning| warning.prefixed(format!("{PORTS_ANNOTATION}: "))));
     parse_ports(text)
 }
 
-fn read_renumber(object: &Object, warnings: &mut Vec<String>) -> bool {
+fn read_renumber(object: &Object, warnings: &mut Vec<Message>) -> bool {
     match object.annotations().get(RENUMBER_ANNOTATION).map_or("", |text| text.trim()) {
         "true" => true,
         "false" | "" => false,
         other => {
             let shown = shortened(other);
-            warnings
-                .push(format!("{RENUMBER_ANNOTATION}: {shown} is invalid and has no effect; expected true or false"));
+            warnings.push(Message::new(
+                format!("{RENUMBER_ANNOTATION}: {shown} is invalid and has no effect"),
+                "expected true or false",
+            ));
             false
         }
     }
@@ -151,10 +161,9 @@ fn read_renumber(object: &Object, warnings: &mut Vec<String>) -> bool {
 /// The scope, and the selectors of further namespaces.
 fn parse_scope(spec: AllocationSpec) -> Result<(PoolScope, AnyOf), Invalid> {
     let Ok(priority) = u32::try_from(spec.priority) else {
-        return Err(invalid!(
-            "serviceAllocation.priority {} is out of range; expected 0 to {}",
-            spec.priority,
-            u32::MAX
+        return Err(Invalid::new(
+            format!("serviceAllocation.priority {} is out of range", spec.priority),
+            format!("expected 0 to {}", u32::MAX),
         ));
     };
     let scope = PoolScope {

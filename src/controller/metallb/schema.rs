@@ -5,17 +5,24 @@ use std::collections::BTreeMap;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
 
+use crate::base::message::Message;
 use crate::settings::shortened;
 
 /// Why an object cannot be applied. The text names the field and the remedy, and never quotes a password.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-pub(super) struct Invalid(pub(super) String);
+pub(super) struct Invalid(pub(super) Message);
 
-/// Formats an [`Invalid`].
+impl Invalid {
+    pub(super) fn new(cause: impl Into<String>, remedy: impl Into<String>) -> Self {
+        Self(Message::new(cause, remedy))
+    }
+}
+
+/// Formats an [`Invalid`] without a remedy of its own.
 macro_rules! invalid {
     ($($arguments:tt)*) => {
-        super::schema::Invalid(format!($($arguments)*))
+        super::schema::Invalid($crate::base::message::Message::plain(format!($($arguments)*)))
     };
 }
 
@@ -117,7 +124,7 @@ pub(super) use specs;
 /// Reads a spec, and adds a warning for each unknown field. No error quotes a string, which may be a password.
 pub(super) fn read<T: Schema + DeserializeOwned + Default>(
     spec: &Value,
-    warnings: &mut Vec<String>,
+    warnings: &mut Vec<Message>,
 ) -> Result<T, Invalid> {
     // An object may omit its spec, because every field is optional.
     if spec.is_null() {
@@ -129,7 +136,7 @@ pub(super) fn read<T: Schema + DeserializeOwned + Default>(
 }
 
 /// Checks the types and integer ranges in `value`. `path` is its position, for messages.
-fn validate(value: &Value, schema: &Value, path: &str, warnings: &mut Vec<String>) -> Result<(), Invalid> {
+fn validate(value: &Value, schema: &Value, path: &str, warnings: &mut Vec<Message>) -> Result<(), Invalid> {
     let expected = schema.get("type").and_then(Value::as_str).unwrap_or_default();
     match (expected, value) {
         ("string", Value::String(_)) | ("boolean", Value::Bool(_)) => {}
@@ -138,7 +145,10 @@ fn validate(value: &Value, schema: &Value, path: &str, warnings: &mut Vec<String
             let min = limit("minimum").unwrap_or(i64::MIN);
             let max = limit("maximum").unwrap_or(i64::MAX);
             if !number.as_i64().is_some_and(|number| (min..=max).contains(&number)) {
-                return Err(invalid!("{path} {number} is out of range; expected {min} to {max}"));
+                return Err(Invalid::new(
+                    format!("{path} {number} is out of range"),
+                    format!("expected {min} to {max}"),
+                ));
             }
         }
         ("array", Value::Array(items)) => {
@@ -152,13 +162,14 @@ fn validate(value: &Value, schema: &Value, path: &str, warnings: &mut Vec<String
                 let field_schema = schema.get("properties").and_then(|properties| properties.get(name));
                 match field_schema.or_else(|| schema.get("additionalProperties")) {
                     Some(schema) => validate(field, schema, &format!("{path}.{name}"), warnings)?,
-                    None => {
-                        warnings.push(format!("{path} has the unknown field {}, which has no effect", shortened(name)))
-                    }
+                    None => warnings.push(Message::plain(format!(
+                        "{path} has the unknown field {}, which has no effect",
+                        shortened(name)
+                    ))),
                 }
             }
         }
-        _ => return Err(invalid!("{path} has the wrong type; expected {expected}")),
+        _ => return Err(Invalid::new(format!("{path} has the wrong type"), format!("expected {expected}"))),
     }
     Ok(())
 }

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use super::schema::{Invalid, invalid, specs};
+use super::schema::{Invalid, specs};
 use crate::controller::model::AnyOf;
 use crate::ownership::placement::hints::{Requirement, Selector};
 use crate::settings::shortened;
@@ -177,10 +177,9 @@ impl LabelSelector {
                 "Exists" if !has_values => false,
                 "DoesNotExist" if !has_values => true,
                 _ => {
-                    return Err(invalid!(
-                        "{field} has an invalid expression with the operator {}; expected In or NotIn with values, or \
-                         Exists or DoesNotExist without",
-                        shortened(&operator)
+                    return Err(Invalid::new(
+                        format!("{field} has an invalid expression with the operator {}", shortened(&operator)),
+                        "expected In or NotIn with values, or Exists or DoesNotExist without",
                     ));
                 }
             };

@@ -260,7 +260,7 @@ fn every_field_without_effect_is_reported() {
         "minimumTtl": 9, "future": 1});
     cluster.put(Kind::BfdProfile, "f", profile);
     let result = cluster.put(Kind::Peer, "r", peer(json!({"bfdProfile": "f"})));
-    let subjects: Vec<_> = result.problems.iter().filter_map(|problem| problem.text.split(' ').next()).collect();
+    let subjects: Vec<_> = result.problems.iter().filter_map(|problem| problem.text.cause.split(' ').next()).collect();
     assert_eq!(subjects, ["detectMultiplier", "echoMode", "minimumTtl", "passiveMode", "receiveInterval", "spec"]);
     let settings = &result.peers[0].settings;
     assert_eq!(settings.bfd, Some(BfdSettings { rx: Duration::from_secs(1), ..BfdSettings::default() }));

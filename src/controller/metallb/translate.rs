@@ -18,6 +18,7 @@ use super::pools::{Overlap, ParsedPool};
 use super::schema::Invalid;
 use super::store::Store;
 use crate::base::findings::{self, Finding, Severity};
+use crate::base::message::Message;
 use crate::base::peer::{BfdSettings, DeclaredPeer};
 use crate::controller::findings::{INVALID_OBJECT, POOL_MISSING, from_message};
 use crate::controller::model::{
@@ -78,7 +79,7 @@ pub(crate) struct Problem {
     pub(crate) name: String,
     pub(super) uid: String,
     pub(crate) effect: Effect,
-    pub(crate) text: String,
+    pub(crate) text: Message,
 }
 
 /// What a problem means for its object.
@@ -98,21 +99,25 @@ impl Problem {
             Effect::Partial => Severity::Warning,
             Effect::Rejected | Effect::Outdated => Severity::Error,
         };
-        from_message(severity, INVALID_OBJECT, resource(self.kind, &self.name), &self.to_string())
+        from_message(severity, INVALID_OBJECT, resource(self.kind, &self.name), &self.message())
     }
 
-    pub(super) fn new(kind: Kind, object: &Object, effect: Effect, text: String) -> Self {
+    fn message(&self) -> Message {
+        self.text.clone().prefixed(match self.effect {
+            Effect::Rejected => "not applied: ",
+            Effect::Outdated => "keeping the last valid version: ",
+            Effect::Partial => "",
+        })
+    }
+
+    pub(super) fn new(kind: Kind, object: &Object, effect: Effect, text: Message) -> Self {
         Self { kind, name: object.name().to_owned(), uid: object.uid().unwrap_or_default(), effect, text }
     }
 }
 
 impl fmt::Display for Problem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.effect {
-            Effect::Rejected => write!(f, "not applied: {}", self.text),
-            Effect::Outdated => write!(f, "keeping the last valid version: {}", self.text),
-            Effect::Partial => f.write_str(&self.text),
-        }
+        write!(f, "{}", self.message())
     }
 }
 
@@ -180,7 +185,7 @@ impl Translator {
         let aliases = self.translate_aliases(&mut pass);
 
         pass.parse_kind(Kind::L2Advertisement, &mut self.l2, ParsedL2::parse, no_conflict);
-        let parse = |object: &Object, warnings: &mut Vec<String>| {
+        let parse = |object: &Object, warnings: &mut Vec<Message>| {
             ParsedBgp::parse(object, &aliases, &pools, &self.pool_labels, warnings)
         };
         pass.parse_kind(Kind::BgpAdvertisement, &mut self.bgp, parse, no_conflict);
@@ -276,7 +281,7 @@ impl Translator {
         let store = pass.store;
         pass.parse_kind(Kind::BfdProfile, &mut self.profiles, bfd::parse_profile, no_conflict);
         let parse =
-            |object: &Object, warnings: &mut Vec<String>| ParsedPeer::parse(object, store, &self.profiles, warnings);
+            |object: &Object, warnings: &mut Vec<Message>| ParsedPeer::parse(object, store, &self.profiles, warnings);
         pass.parse_kind(Kind::Peer, &mut self.peers, parse, no_conflict);
         self.peers_of(store, labels)
     }
@@ -305,7 +310,7 @@ impl Pass<'_> {
         &mut self,
         kind: Kind,
         valid_versions: &mut ParsedObjects<T>,
-        parse: impl Fn(&Object, &mut Vec<String>) -> Result<T, Invalid>,
+        parse: impl Fn(&Object, &mut Vec<Message>) -> Result<T, Invalid>,
         conflict: fn(&T, &ParsedObjects<T>) -> Option<Invalid>,
     ) {
         let mut previous_versions = std::mem::take(valid_versions);

@@ -3,17 +3,30 @@
 use std::net::IpAddr;
 
 use super::Range;
+use crate::base::message::Message;
 
 /// The hyphens and dashes that word processors and web pages put in place of `-`.
 pub(crate) const DASHES: [char; 6] = ['\u{2010}', '\u{2011}', '\u{2012}', '\u{2013}', '\u{2014}', '\u{2212}'];
 
 /// Why a text is no range. The message follows the quoted text.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RangeError {
-    #[error("is not a valid range; expected a value such as 10.0.0.0/24 or 10.0.0.10-10.0.0.20")]
     Malformed,
-    #[error("ends before it starts; swap its ends to get {last}-{first}, or correct one of them")]
     Swapped { first: IpAddr, last: IpAddr },
+}
+
+impl RangeError {
+    pub(crate) fn message(self) -> Message {
+        match self {
+            Self::Malformed => {
+                Message::new("is not a valid range", "expected a value such as 10.0.0.0/24 or 10.0.0.10-10.0.0.20")
+            }
+            Self::Swapped { first, last } => Message::new(
+                "ends before it starts",
+                format!("swap its ends to get {last}-{first}, or correct one of them"),
+            ),
+        }
+    }
 }
 
 /// Parses `first-last`, or a single address. `last` may be only the last octet or group, as in `10.0.0.200-220`.
@@ -43,28 +56,28 @@ fn parse_last(first: IpAddr, text: &str) -> Option<IpAddr> {
 
 /// Warns of a valid entry of a pool that probably has more addresses than intended.
 #[cfg(feature = "daemon")]
-pub(crate) fn size_warning(entry: &str) -> Option<String> {
+pub(crate) fn size_warning(entry: &str) -> Option<Message> {
     host_bits_warning(entry).or_else(|| span_warning(entry))
 }
 
 /// Warns of a CIDR such as `10.0.0.200/24`, whose addresses begin below the one that is written.
 #[cfg(feature = "daemon")]
-fn host_bits_warning(entry: &str) -> Option<String> {
+fn host_bits_warning(entry: &str) -> Option<Message> {
     let cidr: ipnetwork::IpNetwork = entry.trim().parse().ok()?;
     let (written, first, last) = (cidr.ip(), cidr.network(), cidr.broadcast());
     if written == first {
         return None;
     }
     let length = cidr.prefix();
-    Some(format!(
-        "{cidr} covers {first}-{last}, including the addresses below {written}; write a range such as \
-         {written}-{last}, or {first}/{length} for all of them"
+    Some(Message::new(
+        format!("{cidr} covers {first}-{last}, including the addresses below {written}"),
+        format!("write a range such as {written}-{last}, or {first}/{length} for all of them"),
     ))
 }
 
 /// Warns of a range such as `192.168.0.200-192.186.0.220`, whose ends are in different networks.
 #[cfg(feature = "daemon")]
-fn span_warning(entry: &str) -> Option<String> {
+fn span_warning(entry: &str) -> Option<Message> {
     let (first, last) = parse_range(entry).ok()?;
     // A /16 for IPv4, and a subnet for IPv6.
     let host_bits = if first.is_ipv6() { 64 } else { 16 };
@@ -75,7 +88,10 @@ fn span_warning(entry: &str) -> Option<String> {
         return None;
     }
     let count = (end - start).saturating_add(1);
-    Some(format!("{first}-{last} spans several networks and has {count} addresses; correct one end, or write a CIDR"))
+    Some(Message::new(
+        format!("{first}-{last} spans several networks and has {count} addresses"),
+        "correct one end, or write a CIDR",
+    ))
 }
 
 #[cfg(test)]
@@ -105,7 +121,10 @@ mod tests {
             "10.0.0.200-100.0.0.220",
             "fd00:1::10-fd00:11::20",
         ] {
-            assert!(size_warning(text).is_some_and(|warning| warning.contains("spans several networks")), "{text}");
+            assert!(
+                size_warning(text).is_some_and(|warning| warning.cause.contains("spans several networks")),
+                "{text}"
+            );
         }
         for text in ["10.0.255.200-10.1.0.20", "10.0.0.1-10.3.255.254", "10.0.0.10-10.0.3.250", "fd00::10-fd00::1:0"] {
             assert_eq!(size_warning(text), None);

@@ -46,7 +46,8 @@ fn a_restart_during_a_dns_outage_keeps_the_address_in_the_status() {
         names.substitute(&service("10.0.0.1, Web.example.com", &["10.0.0.1", "10.0.0.8"])).unwrap();
     let warning = "kube-vip.io/loadbalancerIPs: \"Web.example.com\" cannot be resolved: timed out; correct the name or its \
                    DNS records";
-    assert_eq!((object.annotations[ADDRESSES].as_str(), warnings), ("10.0.0.1,10.0.0.8,", vec![warning.to_owned()]));
+    assert_eq!(object.annotations[ADDRESSES].as_str(), "10.0.0.1,10.0.0.8,");
+    assert_eq!(warnings, [warning]);
 }
 
 #[test]
@@ -69,7 +70,8 @@ fn a_blocked_name_does_not_request_dhcp() {
     let (object, warnings) = names.substitute(&service(NAME, &[])).unwrap();
     let warning = "kube-vip.io/loadbalancerIPs: \"web.example.com\" has no usable IPv4 address; correct the name or its DNS \
                    records";
-    assert_eq!((object.annotations[ADDRESSES].as_str(), warnings), (",", vec![warning.to_owned()]));
+    assert_eq!(object.annotations[ADDRESSES].as_str(), ",");
+    assert_eq!(warnings, [warning]);
 }
 
 #[test]

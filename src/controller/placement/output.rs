@@ -15,6 +15,7 @@ use std::sync::Arc;
 
 use self::pass::RenderPass;
 use crate::base::keyed::Map;
+use crate::base::message::Message;
 use crate::base::time::Instant;
 use crate::base::vip::{Claim, Nodes, ObjectName, Role, Tenure, Vip};
 use crate::controller::reconciled::Reconciled;
@@ -112,7 +113,7 @@ struct InputTables {
     /// The addresses that this node serves in place of a failed owner during an API outage.
     interim: Map<IpAddr, Interim>,
     /// Why no node can serve a Service.
-    unserved: Map<ObjectName, String>,
+    unserved: Map<ObjectName, Message>,
 }
 
 /// The inputs in which a change affects all addresses and Services.

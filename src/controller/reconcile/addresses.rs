@@ -13,6 +13,7 @@ use super::ServiceCache;
 use super::results::{AddressState, Evaluation};
 use super::sharing::{AddressUsage, AddressUsages, Holders, Occupants};
 use crate::base::annotations::OPTIONS;
+use crate::base::message::Message;
 use crate::base::vip::{Attributes, Nodes, ObjectName, Vip};
 use crate::controller::admission::ClusterNetwork;
 use crate::controller::findings::STOP_OTHER_CONTROLLER;
@@ -45,7 +46,7 @@ pub(super) struct AdmittedService<'a> {
     /// Those of them whose holder is in another namespace.
     pub(super) guest_at: Vec<IpAddr>,
     /// The errors in its settings, and a message for each refused address.
-    pub(super) refusals: Vec<String>,
+    pub(super) refusals: Vec<Message>,
 }
 
 impl ServiceCache {
@@ -114,28 +115,28 @@ impl ServiceCache {
             let on_node = self.check_node_address(service.name, service.request, address);
             if on_node == Some(Err(NodeRefusal::OutsidePool)) && service.request.is_from_status(address) {
                 let cause = "belongs to a node, and another controller has written it to the status";
-                service.refusals.push(format!("{address} {cause}; {STOP_OTHER_CONTROLLER}"));
+                service.refusals.push(Message::new(format!("{address} {cause}"), STOP_OTHER_CONTROLLER));
                 continue;
             }
             // Outside the pool, the reservation has the more precise reason.
             if let Some(Err(refusal)) = &on_node
                 && *refusal != NodeRefusal::OutsidePool
             {
-                service.refusals.push(format!("{address} belongs to a node{refusal}"));
+                service.refusals.push(refusal.message(address));
                 continue;
             }
             let reserved_by = if on_node == Some(Ok(())) { None } else { self.reserved_by(address) };
             if let Some(refusal) = self.first_refusal(service, address, reserved_by, occupants) {
-                service.refusals.push(format!("{address} {refusal}; choose a different address"));
+                service.refusals.push(Message::new(format!("{address} {refusal}"), "choose a different address"));
                 continue;
             }
 
             // An address that is kept or shared has been counted against the limit already.
             if occupants.users(address).is_empty() {
                 if *free_slots == 0 {
-                    service.refusals.push(format!(
-                        "{address} would exceed the limit of {limit} Service addresses; delete a Service, or share an \
-                         address"
+                    service.refusals.push(Message::new(
+                        format!("{address} would exceed the limit of {limit} Service addresses"),
+                        "delete a Service, or share an address",
                     ));
                     continue;
                 }

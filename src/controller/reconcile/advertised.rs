@@ -4,8 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use super::serving::UnservedReason;
+use crate::base::message::Message;
 use crate::base::vip::{Claim, Interface, ObjectName, Route};
+use crate::controller::UnservedReason;
 use crate::controller::findings::{NOT_ADVERTISED, similar};
 use crate::controller::ipam::choice::Applicant;
 use crate::controller::model::{BgpAdvertisement, Coverage, EXCLUDE_LABEL, L2Advertisement, Model, PoolId};
@@ -180,16 +181,18 @@ impl Advertisements<'_> {
         base_obstacle: Option<UnservedReason>,
     ) -> Option<UnservedReason> {
         let Some(pool) = self.pool else {
-            let reason = "the address is in no IPAddressPool; add it to one";
-            return Some(UnservedReason::Everywhere(NOT_ADVERTISED, reason.to_owned()));
+            let reason = Message::new("the address is in no IPAddressPool", "add it to one");
+            return Some(UnservedReason::everywhere(NOT_ADVERTISED, reason));
         };
         if self.bgp.is_empty() {
-            return Some(UnservedReason::Everywhere(NOT_ADVERTISED, self.explain_uncovered(pool)));
+            return Some(UnservedReason::everywhere(NOT_ADVERTISED, self.explain_uncovered(pool)));
         }
         if request.is_local && !readiness.nodes().iter().any(|node| self.has_route_from(node)) {
-            let reason = "externalTrafficPolicy is Local and no BGPAdvertisement selects a node with an endpoint; \
-                          correct its nodeSelectors, or move the pods";
-            return Some(UnservedReason::Everywhere(NOT_ADVERTISED, reason.to_owned()));
+            let reason = Message::new(
+                "externalTrafficPolicy is Local and no BGPAdvertisement selects a node with an endpoint",
+                "correct its nodeSelectors, or move the pods",
+            );
+            return Some(UnservedReason::everywhere(NOT_ADVERTISED, reason));
         }
         if base_obstacle.is_none() && !self.has_route_from(self.node) {
             return Some(UnservedReason::Ineligible("no BGPAdvertisement selects this node".to_owned()));
@@ -212,54 +215,72 @@ impl Advertisements<'_> {
     }
 
     /// Why no advertisement covers the Service, from the one that comes closest.
-    fn explain_uncovered(&self, pool: &PoolId) -> String {
+    fn explain_uncovered(&self, pool: &PoolId) -> Message {
         if let Some(Coverage { source, .. }) = self.matching().find(|coverage| !coverage.excluded_nodes.is_empty()) {
-            return format!("every node that {source} selects has the label {EXCLUDE_LABEL}; {EXCLUSION_REMEDY}");
+            return Message::new(
+                format!("every node that {source} selects has the label {EXCLUDE_LABEL}"),
+                EXCLUSION_REMEDY,
+            );
         }
         if let Some(Coverage { source, .. }) = self.matching().next() {
-            return format!("{source} selects no node whose network is available; correct its nodeSelectors");
+            return Message::new(
+                format!("{source} selects no node whose network is available"),
+                "correct its nodeSelectors",
+            );
         }
         if let Some(Coverage { source, .. }) = self.model.coverages().find(|coverage| coverage.has_pool(pool)) {
-            return format!("the serviceSelectors of {source} do not match; correct them, or label the Service");
+            return Message::new(
+                format!("the serviceSelectors of {source} do not match"),
+                "correct them, or label the Service",
+            );
         }
         for Coverage { source, pools, .. } in self.model.coverages() {
             let listed = pools.iter().flatten();
             let unknown = listed.filter(|name| self.model.pools.iter().all(|pool| pool.name != **name));
             if let Some(typo) = similar(pool, unknown.map(|name| &**name)).map(shortened) {
-                return format!("{source} lists the pool {typo}, which does not exist; did you mean {pool}?");
+                return Message::new(
+                    format!("{source} lists the pool {typo}, which does not exist"),
+                    format!("did you mean {pool}?"),
+                );
             }
         }
         if let Some(source) = self.model.rejected_advertisements.first() {
-            return format!("no valid advertisement covers pool {pool}, and {source} is invalid; correct it");
+            return Message::new(
+                format!("no valid advertisement covers pool {pool}, and {source} is invalid"),
+                "correct it",
+            );
         }
         let remedy = match self.model.coverages().next() {
             Some(_) => "list it in the ipAddressPools of one, or add another",
             None => "add an L2Advertisement or a BGPAdvertisement",
         };
-        format!("no advertisement covers pool {pool}; {remedy}")
+        Message::new(format!("no advertisement covers pool {pool}"), remedy)
     }
 
     /// The reason if only the exclusion label keeps a Service with policy Local from the nodes of its `endpoints`.
-    pub(super) fn explain_excluded(&self, endpoints: &BTreeSet<String>) -> Option<String> {
+    pub(super) fn explain_excluded(&self, endpoints: &BTreeSet<String>) -> Option<Message> {
         if self.matching().any(|coverage| !coverage.nodes.is_disjoint(endpoints)) {
             return None;
         }
         let node = self.matching().find_map(|coverage| coverage.excluded_nodes.intersection(endpoints).next())?;
-        Some(format!(
-            "externalTrafficPolicy is Local and the endpoint's node {node} has the label {EXCLUDE_LABEL}; \
-             {EXCLUSION_REMEDY}"
+        Some(Message::new(
+            format!("externalTrafficPolicy is Local and the endpoint's node {node} has the label {EXCLUDE_LABEL}"),
+            EXCLUSION_REMEDY,
         ))
     }
 
     /// The reason if the Service has only BGPAdvertisements, and none of their peers exists.
-    pub(super) fn explain_unknown_peers(&self) -> Option<String> {
+    pub(super) fn explain_unknown_peers(&self) -> Option<Message> {
         let unknown = &self.model.unknown_peers;
         if self.has_l2() || !self.bgp.iter().all(|bgp| bgp.peers.as_ref().is_some_and(|all| all.is_subset(unknown))) {
             return None;
         }
         let BgpAdvertisement { coverage, peers, .. } = self.bgp.first()?;
         let peer = shortened(peers.as_ref()?.first()?);
-        Some(format!("{} lists the peer {peer}, which is no valid BGPPeer; correct its peers", coverage.source))
+        Some(Message::new(
+            format!("{} lists the peer {peer}, which is no valid BGPPeer", coverage.source),
+            "correct its peers",
+        ))
     }
 
     /// The L2 advertisements that select this node.

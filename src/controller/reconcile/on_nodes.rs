@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use super::ServiceCache;
 use crate::base::annotations::{EGRESS, FLUSH, KEEP_CONNECTIONS};
+use crate::base::message::Message;
 use crate::base::vip::ObjectName;
 use crate::controller::evidence::Mark;
 use crate::controller::ipam::node_addresses::{self, NodeRefusal};
@@ -80,7 +81,7 @@ impl ServiceCache {
         &self,
         name: &ObjectName,
         request: &Arc<ServiceRequest>,
-        warnings: &mut Vec<String>,
+        warnings: &mut Vec<Message>,
     ) -> Arc<ServiceRequest> {
         const OFF: KeepConnections = KeepConnections::For(Duration::ZERO);
         let features = self.options.features.get(name);
@@ -91,7 +92,7 @@ impl ServiceCache {
             (KEEP_CONNECTIONS, keeps_connections),
         ];
         for (key, _) in requested.into_iter().filter(|(_, is_requested)| *is_requested) {
-            warnings.push(format!("{key} has no effect on a Service with a node's address; remove it"));
+            warnings.push(Message::new(format!("{key} has no effect on a Service with a node's address"), "remove it"));
         }
         if !keeps_connections {
             return request.clone();

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use super::Dirty;
 use super::results::AddressState;
 use crate::base::annotations::WEIGHTED;
+use crate::base::message::Message;
 use crate::base::vip::{Interface, ObjectName};
 use crate::controller::annotations::Annotations;
 use crate::controller::index::Index;
@@ -159,7 +160,7 @@ pub(super) struct ServiceOptions {
     /// The Services whose routes are weighted by their endpoints.
     pub(super) weighted: BTreeSet<ObjectName>,
     /// A message for each input that vipcast does not act on.
-    pub(super) ignored: BTreeMap<ObjectName, Vec<String>>,
+    pub(super) ignored: BTreeMap<ObjectName, Vec<Message>>,
 }
 
 impl ServiceOptions {
@@ -227,7 +228,7 @@ fn read_weighted(object: &ServiceObject, request: &mut ServiceRequest) -> bool {
         return false;
     }
     if !request.is_local {
-        request.errors.push(format!("{WEIGHTED} has no effect; set externalTrafficPolicy to Local"));
+        request.errors.push(Message::new(format!("{WEIGHTED} has no effect"), "set externalTrafficPolicy to Local"));
     }
     request.is_local
 }

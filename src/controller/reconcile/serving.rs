@@ -12,12 +12,11 @@ use super::advertised::Advertisements;
 use super::endpoints::EndpointSync;
 use super::results::EligibleNodes;
 use crate::base::annotations::{ADDRESSES, ANY_NODE, OPTIONS, VLAN};
-use crate::base::findings::Code;
+use crate::base::message::Message;
 use crate::base::vip::{Claim, Interface, Nodes, ObjectName, Owner, Via, Vip};
-use crate::controller::findings::{INVALID_REQUEST, NO_ADDRESS, NO_ELIGIBLE_NODE, NO_ENDPOINTS};
+use crate::controller::findings::{INVALID_REQUEST, NO_ADDRESS, NO_ELIGIBLE_NODE};
 use crate::controller::readiness::local_policy_reason;
-use crate::controller::request::family_name;
-use crate::controller::{AddressSource, Readiness, ServiceRequest};
+use crate::controller::{AddressSource, Readiness, ServiceRequest, UnservedReason};
 use crate::ownership::placement::demand::{Age, Demand, History};
 use crate::settings::{Election, LeaseConfig};
 
@@ -44,41 +43,6 @@ pub(super) struct ServiceClaimSet {
     pub(super) served: Vec<IpAddr>,
     /// The reason for the first address without a conflict that this node cannot serve.
     pub(super) unserved_reason: Option<UnservedReason>,
-}
-
-/// Why this node cannot serve an address.
-#[derive(Clone)]
-pub(super) enum UnservedReason {
-    /// No node can.
-    Everywhere(Code, String),
-    /// The Service has no usable address, for a reason that is temporary or reported elsewhere.
-    NoAddress(&'static str),
-    /// The Service's BGP options are invalid, which is reported as a refusal.
-    InvalidOptions,
-    /// Placement sees this from the node's interfaces or the Service's endpoints.
-    Ineligible(String),
-    /// Only this node knows.
-    NodeLocal(String),
-}
-
-impl UnservedReason {
-    /// Whether the reason applies to all nodes and is not reported elsewhere.
-    pub(super) const fn is_cluster_wide(&self) -> bool {
-        matches!(self, Self::Everywhere(..))
-    }
-
-    /// The reason, if other nodes cannot see it.
-    fn local_problem(&self) -> Option<String> {
-        if let Self::NodeLocal(reason) = self { Some(reason.clone()) } else { None }
-    }
-
-    pub(super) fn into_reason(self) -> String {
-        match self {
-            Self::Everywhere(_, reason) | Self::Ineligible(reason) | Self::NodeLocal(reason) => reason,
-            Self::NoAddress(reason) => reason.to_owned(),
-            Self::InvalidOptions => format!("annotation {OPTIONS} is invalid"),
-        }
-    }
 }
 
 impl ServiceCache {
@@ -161,7 +125,10 @@ impl ServiceCache {
         let ServiceContext { name, request, nodes, advertised } = service;
         // The default interface is on another network, so it is no substitute for the VLAN.
         if self.options.features.get(name).is_some_and(|requests| requests.has_invalid_vlan) {
-            return Some(UnservedReason::Everywhere(INVALID_REQUEST, format!("annotation {VLAN} is invalid")));
+            return Some(UnservedReason::everywhere(
+                INVALID_REQUEST,
+                Message::plain(format!("annotation {VLAN} is invalid")),
+            ));
         }
         let readiness = self.readiness(name, &[address]);
         let mut obstacle = self.obstacle(&readiness, request, address);
@@ -340,19 +307,21 @@ impl ServiceCache {
         if is_denied && request.is_local && !readiness.has_endpoints() {
             let reason =
                 "externalTrafficPolicy Local requires permission to list and watch endpointslices.discovery.k8s.io";
-            return Some(UnservedReason::Everywhere(NO_ELIGIBLE_NODE, reason.to_owned()));
+            return Some(UnservedReason::everywhere(NO_ELIGIBLE_NODE, Message::new(reason, "grant it")));
         }
         let needs_endpoints = request.is_local || !request.allows_no_endpoints;
         if !is_denied && needs_endpoints && !readiness.has_endpoints() {
-            let family = family_name(address.is_ipv6());
-            return Some(UnservedReason::Everywhere(NO_ENDPOINTS, format!("no ready {family} endpoints")));
+            return Some(UnservedReason::NoEndpoints { is_v6: address.is_ipv6() });
         }
         if request.is_local && readiness.nodes().is_empty() {
-            return Some(UnservedReason::Everywhere(
+            return Some(UnservedReason::everywhere(
                 NO_ELIGIBLE_NODE,
-                format!(
-                    "externalTrafficPolicy is Local and no ready endpoint names a node; use policy Cluster or, if every \
-                 node handles the traffic as with Cilium's Gateway, set the annotation {ANY_NODE} to \"true\""
+                Message::new(
+                    "externalTrafficPolicy is Local and no ready endpoint names a node",
+                    format!(
+                        "use policy Cluster or, if every node handles the traffic as with Cilium's Gateway, set the \
+                 annotation {ANY_NODE} to \"true\""
+                    ),
                 ),
             ));
         }
@@ -392,11 +361,11 @@ impl ServiceCache {
             AddressSource::None if self.has_pools() => {
                 UnservedReason::NoAddress("waiting for an address from the pool")
             }
-            AddressSource::None => UnservedReason::Everywhere(
+            AddressSource::None => UnservedReason::everywhere(
                 NO_ADDRESS,
-                format!(
-                    "no address assigned; set the annotation {ADDRESSES}, or configure a pool with --servicesPool \
-                 (svc_pool)"
+                Message::new(
+                    "no address assigned",
+                    format!("set the annotation {ADDRESSES}, or configure a pool with --servicesPool (svc_pool)"),
                 ),
             ),
         }
@@ -458,8 +427,8 @@ mod tests {
     fn endpoints_without_a_node_are_reported_until_the_service_opts_in() {
         for election in [Election::None, Election::One, Election::Each] {
             let reported = verdict(election, "false", &[None]);
-            assert!(reported.served.is_empty() && reported.is_reason_cluster_wide);
-            assert!(reported.unserved_reason.unwrap().contains(ANY_NODE));
+            assert!(reported.served.is_empty() && reported.is_reason_cluster_wide());
+            assert!(reported.unserved_reason.unwrap().to_string().contains(ANY_NODE));
             assert_eq!(verdict(election, "true", &[None]).served.len(), 1);
         }
     }
@@ -468,12 +437,15 @@ mod tests {
     fn an_endpoint_with_a_node_decides_beside_one_without() {
         assert_eq!(verdict(Election::None, "false", &[None, Some("n1")]).served.len(), 1);
         let elsewhere = verdict(Election::None, "false", &[None, Some("n2")]);
-        assert!(elsewhere.served.is_empty() && !elsewhere.is_reason_cluster_wide);
+        assert!(elsewhere.served.is_empty() && !elsewhere.is_reason_cluster_wide());
     }
 
     #[test]
     fn the_opt_in_needs_an_endpoint_and_a_valid_value() {
-        assert_eq!(verdict(Election::None, "true", &[]).unserved_reason.unwrap(), "no ready IPv4 endpoints");
+        assert_eq!(
+            verdict(Election::None, "true", &[]).unserved_reason.unwrap().to_string(),
+            "no ready IPv4 endpoints"
+        );
         let invalid = verdict(Election::None, "yes", &[None]);
         assert!(invalid.served.is_empty());
         assert_eq!(

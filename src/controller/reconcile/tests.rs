@@ -9,6 +9,7 @@ mod tenants;
 use super::serving::SHARED_LEASES;
 use super::*;
 use crate::base::annotations::ADDRESSES;
+use crate::base::message::Message;
 use crate::base::vip::{Attributes, Claim, Interface, Nodes, Owner};
 use crate::controller::Readiness;
 use crate::controller::egress::Pods;
@@ -145,9 +146,17 @@ pub(in super::super) fn numbered_services(count: u16) -> Reconciled {
 }
 
 /// The claims of this node, and for each Service the reason why it is not served.
-fn outcome(desired: &Listing) -> (Vec<String>, Vec<Option<&str>>) {
+fn outcome(desired: &Listing) -> (Vec<String>, Vec<Option<String>>) {
     let served = desired.claims.iter().map(|claim| claim.vip.to_string()).collect();
-    (served, desired.verdicts.iter().map(|verdict| verdict.unserved_reason.as_deref()).collect())
+    (served, desired.verdicts.iter().map(reason_of).collect())
+}
+
+fn reason_of(verdict: &ServiceVerdict) -> Option<String> {
+    verdict.unserved_reason.as_ref().map(ToString::to_string)
+}
+
+fn refusals_of(verdict: &ServiceVerdict) -> Vec<String> {
+    verdict.refusals.iter().map(ToString::to_string).collect()
 }
 
 #[test]
@@ -162,7 +171,7 @@ fn a_service_is_served_only_with_endpoints() {
     let mut services = services(Election::None, &objects, &endpoints);
     let desired = services.desired_for(&host());
     let elsewhere = "externalTrafficPolicy is Local and the endpoints are on n2, n3";
-    let expected = [None, Some(elsewhere), None, Some("no ready IPv4 endpoints")];
+    let expected = [None, Some(elsewhere), None, Some("no ready IPv4 endpoints")].map(|text| text.map(str::to_owned));
     assert_eq!(outcome(&desired), (vec!["10.0.0.1/32".to_owned(), "10.0.0.3/32".to_owned()], expected.to_vec()));
     let claim = Claim {
         owner: Owner::Service(name("far")),
@@ -215,7 +224,7 @@ fn each_family_depends_on_its_own_endpoints() {
         services.apply_endpoints(name("web"), slice.to_owned(), Some(readiness));
         let desired = services.desired_for(&host());
         let (served, unserved_reason) = outcome(&desired);
-        (served.join(","), unserved_reason.first().copied().flatten().map(str::to_owned))
+        (served.join(","), unserved_reason.first().cloned().flatten())
     };
     let no_six = Some("no ready IPv6 endpoints".to_owned());
     assert_eq!(see("four", Some(false)), ("10.0.0.1/32".to_owned(), no_six));
@@ -239,7 +248,7 @@ fn local_services_that_share_an_address_have_the_same_pods() {
     let desired = services(Election::None, &objects, &[]).desired_for(&host());
     let refusals: Vec<usize> = desired.verdicts.iter().map(|verdict| verdict.refusals.len()).collect();
     let refused = "10.0.0.1 cannot be shared with a/one, which has externalTrafficPolicy Local and a different selector; choose a different address";
-    assert_eq!((&refusals[..], &desired.verdicts[2].refusals[..]), (&[0, 0, 1][..], &[refused.to_owned()][..]));
+    assert_eq!((&refusals[..], &refusals_of(&desired.verdicts[2])[..]), (&[0, 0, 1][..], &[refused.to_owned()][..]));
 }
 
 #[test]
@@ -264,9 +273,7 @@ fn the_older_service_wins_a_port_conflict() {
     let all: Vec<(&str, &[&str])> = objects.iter().map(|one| (one.name.as_str(), &["n1"][..])).collect();
     let mut services = services(Election::None, &objects, &all);
     let own = HostState { addresses: [ip(50)].into(), ..host() };
-    let refusals = |desired: &Listing| -> Vec<String> {
-        desired.verdicts.iter().flat_map(|verdict| verdict.refusals.clone()).collect()
-    };
+    let refusals = |desired: &Listing| -> Vec<String> { desired.verdicts.iter().flat_map(refusals_of).collect() };
     let desired = services.desired_for(&own);
     assert_eq!(
         desired.claims.iter().map(|claim| &claim.owner).collect::<Vec<_>>(),
@@ -357,7 +364,7 @@ fn api_server_addresses_are_reserved() {
     services.apply_endpoints(ObjectName::new("default", "kubernetes"), "kubernetes".to_owned(), Some(servers));
     let desired = services.desired_for(&host());
     assert_eq!(
-        (&desired.claims[..], &desired.verdicts[0].refusals[..]),
+        (&desired.claims[..], &refusals_of(&desired.verdicts[0])[..]),
         (&[][..], &["10.0.0.7 belongs to an API server; choose a different address".to_owned()][..])
     );
 }
@@ -370,7 +377,7 @@ fn node_addresses_are_reserved_unless_already_assigned() {
         let mut services = services(Election::None, std::slice::from_ref(web), &endpoints);
         services.config.reserved = reserved.to_vec();
         let desired = services.desired_for(host);
-        (desired.claims.len(), desired.verdicts[0].refusals.join(", "), desired.verdicts[0].is_status_wrong)
+        (desired.claims.len(), refusals_of(&desired.verdicts[0]).join(", "), desired.verdicts[0].is_status_wrong)
     };
     let refused = |reason: &str| (0, format!("10.0.0.7 {reason}; choose a different address"), false);
     let elsewhere = HostState { nodes: Some([ip(7)].into()), ..host() };
@@ -392,7 +399,10 @@ fn a_conflicting_address_is_withheld_until_the_conflict_ends() {
     let mut desired =
         services.desired_for(&HostState { answered_elsewhere: [(ip(1), message.clone())].into(), ..host() });
     let verdict = desired.verdicts.remove(0);
-    assert_eq!((verdict.addresses, verdict.refusals, verdict.is_status_wrong), (vec![], vec![message], true));
+    assert_eq!(
+        (verdict.addresses, verdict.refusals, verdict.is_status_wrong),
+        (vec![], vec![Message::plain(message)], true)
+    );
     // It stays claimed so that binding is retried, and the pool does not allocate it.
     assert_eq!((desired.claims.len(), desired.reserved.get(&ip(1))), (1, Some(&ReservedBy::Node)));
     let verdict = services.desired_for(&host()).verdicts.remove(0);
@@ -472,7 +482,7 @@ fn bgp_options_select_peers_and_survive_an_invalid_edit() {
     let peers = |last: u8| [PeerHost::Address(ip(last))].into_iter().collect::<BTreeSet<_>>();
     let host = HostState { peers: peers(98), ..host() };
     let mut services = services(Election::None, &[with_options(&plain, "med=x")], &[("web", &["n1"])]);
-    let refused = (vec![], vec![Some("annotation vipcast.io/options is invalid")]);
+    let refused = (vec![], vec![Some("annotation vipcast.io/options is invalid".to_owned())]);
     assert_eq!(outcome(&services.desired_for(&host)), refused);
     let chosen = |last: u8| Attributes { peers: Some(peers(last).into()), ..Attributes::default() };
     services.apply(&with_options(&plain, "peers=10.0.0.98"));
@@ -486,7 +496,7 @@ fn bgp_options_select_peers_and_survive_an_invalid_edit() {
          unnumbered:eth0";
     assert_eq!(desired.verdicts[0].refusals, [why]);
     services.apply(&with_options(&plain, "peers=10.0.0.97"));
-    let elsewhere = (vec![], vec![Some("annotation vipcast.io/options selects none of this node's peers")]);
+    let elsewhere = (vec![], vec![Some("annotation vipcast.io/options selects none of this node's peers".to_owned())]);
     assert_eq!(outcome(&services.desired_for(&host)), elsewhere);
     // In ARP mode there are no peers to select.
     assert_eq!(services.desired_for(&HostState { peers: BTreeSet::new(), ..host }).claims[0].attributes, chosen(97));
@@ -533,7 +543,7 @@ fn an_invalid_vlan_is_not_replaced_by_the_default_interface() {
         services.apply(&with(&object("web", 1, 1, 80, "Cluster"), "kube-vip.io/serviceVLAN", vlan));
         let desired = services.desired_for(&host);
         let interfaces: Vec<Interface> = desired.claims.into_iter().map(|claim| claim.interface).collect();
-        (interfaces, desired.verdicts[0].unserved_reason.clone())
+        (interfaces, reason_of(&desired.verdicts[0]))
     };
     assert_eq!(interfaces("100"), (vec![], Some("annotation kube-vip.io/serviceVLAN is invalid".to_owned())));
     let tagged = (vec![Interface::Named("eth0.100".into())], None);

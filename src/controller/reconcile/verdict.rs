@@ -11,9 +11,10 @@ use super::ServiceCache;
 use super::addresses::AdmittedService;
 use super::endpoints::EndpointSync;
 use super::results::Evaluation;
-use super::serving::{ServiceClaimSet, ServiceContext, UnservedReason};
+use super::serving::{ServiceClaimSet, ServiceContext};
 use crate::base::annotations::{ADDRESSES, EGRESS, INTERFACE, PREFERRED_NODES, VLAN};
 use crate::base::findings::{Finding, Kind, Severity};
+use crate::base::message::Message;
 use crate::base::vip::{Claim, Interface, Nodes, ObjectName, Vip};
 use crate::controller::evidence::{Evidence, Unannounced};
 use crate::controller::findings::{
@@ -24,7 +25,7 @@ use crate::controller::ipam::choice::Applicant;
 use crate::controller::ipam::renumbering::Renumbering;
 use crate::controller::needs::{Holder, ServiceNeeds};
 use crate::controller::reconciled::Remarks;
-use crate::controller::{AddressSource, ReservedBy, ServiceRequest, ServiceVerdict};
+use crate::controller::{AddressSource, ReservedBy, ServiceRequest, ServiceVerdict, UnservedReason};
 use crate::ownership::placement::demand::Demand;
 
 /// How the status of a Service relates to its addresses.
@@ -115,8 +116,7 @@ impl ServiceCache {
             request: effective_request,
             pool_request: self.pooled.as_ref().and_then(|pooled| pooled.requests.get(name)).cloned(),
             nodes: context.nodes.clone(),
-            is_reason_cluster_wide: unserved_reason.as_ref().is_some_and(UnservedReason::is_cluster_wide),
-            unserved_reason: unserved_reason.map(UnservedReason::into_reason),
+            unserved_reason,
             refusals,
             evidence: Evidence { unannounced, joined: service.joined.clone(), on_nodes: on_nodes.as_slice().into() },
             is_status_wrong: status == StatusState::Outdated && !awaits_binding,
@@ -154,11 +154,11 @@ impl ServiceCache {
 
     /// The addresses that no other host answers for. Each of the others adds a refusal, but stays claimed, because that
     /// host may release it.
-    fn without_conflicts(&self, admitted: &[IpAddr], refusals: &mut Vec<String>) -> Vec<IpAddr> {
+    fn without_conflicts(&self, admitted: &[IpAddr], refusals: &mut Vec<Message>) -> Vec<IpAddr> {
         let mut addresses = Vec::with_capacity(admitted.len());
         for address in admitted {
             match self.host.answered_elsewhere.get(address) {
-                Some(conflict) => refusals.push(conflict.clone()),
+                Some(conflict) => refusals.push(decode_conflict(conflict)),
                 None => addresses.push(*address),
             }
         }
@@ -171,11 +171,13 @@ impl ServiceCache {
     }
 
     /// A warning for each address that a Service keeps although no pool object contains it.
-    fn pool_warnings(&self, addresses: &[IpAddr]) -> Vec<String> {
+    fn pool_warnings(&self, addresses: &[IpAddr]) -> Vec<Message> {
         let Some(pooled) = &self.pooled else { return Vec::new() };
         let outside = addresses.iter().filter(|address| pooled.model.pool_of(**address).is_none());
         outside
-            .map(|address| format!("{address} is in no IPAddressPool but stays assigned; add it to a pool"))
+            .map(|address| {
+                Message::new(format!("{address} is in no IPAddressPool but stays assigned"), "add it to a pool")
+            })
             .collect()
     }
 
@@ -231,7 +233,7 @@ impl ServiceCache {
         request: &ServiceRequest,
         nodes: &Nodes,
         addresses: &[IpAddr],
-    ) -> Vec<String> {
+    ) -> Vec<Message> {
         let exclusion = self.excluded_interface_warning(name, request, &request.addresses);
         let is_excluded = exclusion.is_some();
         // A Service without an address has no advertisements yet.
@@ -247,7 +249,10 @@ impl ServiceCache {
         warnings.extend(self.results.needs.vlan_warning(needs));
         warnings.extend(egress_warnings);
         if is_denied {
-            warnings.push(format!("{EGRESS} requires permission to list and watch endpointslices.discovery.k8s.io"));
+            warnings.push(Message::new(
+                format!("{EGRESS} requires permission to list and watch endpointslices.discovery.k8s.io"),
+                "grant it",
+            ));
         }
         warnings
     }
@@ -277,15 +282,15 @@ impl ServiceCache {
         name: &ObjectName,
         request: &ServiceRequest,
         admitted: &[IpAddr],
-    ) -> Option<String> {
+    ) -> Option<Message> {
         request.interface.as_ref()?;
         let pooled = self.pooled.as_ref()?;
         let (namespace, _) = name.parts();
         let applicant = Applicant { namespace, request, pool_request: pooled.requests.get(name)?, admitted };
         let interface = pooled.advertised(&applicant, &self.host.node).excluded_interface(request)?;
-        Some(format!(
-            "ignoring the interface {interface}, which no L2Advertisement for this Service allows; remove {INTERFACE} \
-             or {VLAN}, or add it to the advertisement's interfaces"
+        Some(Message::new(
+            format!("ignoring the interface {interface}, which no L2Advertisement for this Service allows"),
+            format!("remove {INTERFACE} or {VLAN}, or add it to the advertisement's interfaces"),
         ))
     }
 }
@@ -395,8 +400,8 @@ impl ServiceCache {
         }
         if let Some(reason) = unadvertised {
             remarks.findings.push(service_error(NOT_ADVERTISED, name, &reason));
-        } else if let Some(UnservedReason::Everywhere(code, reason)) = unserved_reason {
-            remarks.findings.push(service_error(code.clone(), name, reason));
+        } else {
+            remarks.findings.extend(unserved_reason.and_then(|reason| reason.finding(name)));
         }
 
         remarks.findings.extend(addresses.iter().filter_map(|address| self.check_subnet(service, *address)));
@@ -429,9 +434,9 @@ impl ServiceCache {
     fn check_endpoints_on_nodes(&self, service: ServiceContext<'_>, on_nodes: &[IpAddr], remarks: &mut Remarks) {
         for &address in on_nodes {
             let readiness = self.readiness(service.name, &[address]);
-            if let Some(UnservedReason::Everywhere(code, reason)) = self.obstacle(&readiness, service.request, address)
-            {
-                remarks.findings.push(service_error(code, service.name, &reason));
+            let obstacle = self.obstacle(&readiness, service.request, address);
+            if let Some(finding) = obstacle.and_then(|reason| reason.finding(service.name)) {
+                remarks.findings.push(finding);
             } else if service.request.is_local {
                 remarks.local_endpoints.push((address, readiness.nodes().clone()));
             }
@@ -439,7 +444,7 @@ impl ServiceCache {
     }
 
     /// A message for each address that an edit of the pools has left outside them.
-    fn outside_pool(&self, service: ServiceContext<'_>, addresses: &[IpAddr]) -> Vec<String> {
+    fn outside_pool(&self, service: ServiceContext<'_>, addresses: &[IpAddr]) -> Vec<Message> {
         let pool = &self.admission.pool;
         if self.pooled.is_some() {
             return self.pool_warnings(addresses);
@@ -454,9 +459,9 @@ impl ServiceCache {
         let mut messages = Vec::new();
         for &address in addresses {
             if record.pinned != Some(address) && !pool.offers(namespace, address) && pool.lacks(address) {
-                messages.push(format!(
-                    "{address} is no longer in a pool but stays assigned; add it to the pool, or remove {ADDRESSES} \
-                     and spec.loadBalancerIP to get another address"
+                messages.push(Message::new(
+                    format!("{address} is no longer in a pool but stays assigned"),
+                    format!("add it to the pool, or remove {ADDRESSES} and spec.loadBalancerIP to get another address"),
                 ));
             }
         }
@@ -489,7 +494,8 @@ impl ServiceCache {
                 Some(_) if service.request.interface.is_none() => "list that in the L2Advertisement".to_owned(),
                 Some(_) | None => format!("set {INTERFACE} to auto"),
             };
-            let message = format!("{address} is announced on {interface}, but its subnet is on {attached}; {remedy}");
+            let message =
+                Message::new(format!("{address} is announced on {interface}, but its subnet is on {attached}"), remedy);
             return Some(service_warning(WRONG_INTERFACE, service.name, &message));
         }
 
@@ -499,9 +505,11 @@ impl ServiceCache {
         if may_be_attached || service.request.interface.is_some() {
             return None;
         }
-        let message = format!(
-            "{address} is in no node's subnet, so clients send no ARP or NDP requests for it; use an address of the \
-             nodes' subnet or, if a router delivers it, name the interface in {INTERFACE}"
+        let message = Message::new(
+            format!("{address} is in no node's subnet, so clients send no ARP or NDP requests for it"),
+            format!(
+                "use an address of the nodes' subnet or, if a router delivers it, name the interface in {INTERFACE}"
+            ),
         );
         Some(service_warning(OUTSIDE_SUBNET, service.name, &message))
     }
@@ -520,9 +528,12 @@ impl ServiceCache {
         if self.reserved_by(address).is_some() {
             return None;
         }
-        let message = format!(
-            "{address} is only routed, but lies in the nodes' subnet {subnet}, whose hosts get no answer to ARP or NDP; \
-             use addresses outside that subnet, or {alternative}"
+        let message = Message::new(
+            format!(
+                "{address} is only routed, but lies in the nodes' subnet {subnet}, whose hosts get no answer \
+                 to ARP or NDP"
+            ),
+            format!("use addresses outside that subnet, or {alternative}"),
         );
         Some(service_warning(ROUTED_IN_SUBNET, service.name, &message))
     }
@@ -535,9 +546,18 @@ impl ServiceCache {
             return None;
         }
         let names = unknown.join(" or ");
-        let message = format!("{PREFERRED_NODES}: no Node is named {names}; use the names from kubectl get nodes");
+        let message = Message::new(
+            format!("{PREFERRED_NODES}: no Node is named {names}"),
+            "use the names from kubectl get nodes",
+        );
         Some(service_warning(UNKNOWN_NODE, name, &message))
     }
+}
+
+/// Reads a conflict as the member Leases of all releases store it: `CAUSE; REMEDY`.
+fn decode_conflict(stored: &str) -> Message {
+    let (cause, remedy) = stored.rsplit_once("; ").unzip();
+    Message { cause: cause.unwrap_or(stored).to_owned(), remedy: remedy.map(str::to_owned) }
 }
 
 /// Leaves the lease and the placement of shared addresses to the Services that had them first.
@@ -602,9 +622,11 @@ mod tests {
             let all = reconcile(Election::None, policy, nodes);
             (all.needs.egress[0].target.holder.clone(), all.desired.verdicts[&name("web")].refusals.clone())
         };
-        let refusal =
-            "kube-vip.io/egress needs a single announcing node; set --servicesElection or --perServiceElectionOnDemand";
-        let shared = (Holder::Several, vec![refusal.to_owned()]);
+        let refusal = Message::new(
+            "kube-vip.io/egress needs a single announcing node",
+            "set --servicesElection or --perServiceElectionOnDemand",
+        );
+        let shared = (Holder::Several, vec![refusal]);
         assert_eq!(of("Local", &["n2", "n2"]), (Holder::Sole("n2".to_owned()), Vec::new()));
         assert_eq!([of("Local", &["n1", "n2"]), of("Cluster", &["n2"])], [shared.clone(), shared]);
     }

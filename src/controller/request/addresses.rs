@@ -7,21 +7,25 @@ use std::net::IpAddr;
 
 use super::{AddressSource, DhcpRequest, MAX_ADDRESSES, ServiceObject, family_name, has_family};
 use crate::base::annotations::{ADDRESSES, ALLOCATED};
+use crate::base::message::Message;
 use crate::settings::{listed, shortened, virtual_ip};
 
 /// A warning if a Service that requires both IP families requests only one.
-pub(super) fn missing_family_warning(addresses: &[IpAddr], dhcp_requests: &[DhcpRequest]) -> Option<String> {
+pub(super) fn missing_family_warning(addresses: &[IpAddr], dhcp_requests: &[DhcpRequest]) -> Option<Message> {
     let has_v4 = addresses.iter().any(IpAddr::is_ipv4) || dhcp_requests.iter().any(|request| !request.is_v6);
     let has_v6 = addresses.iter().any(IpAddr::is_ipv6) || dhcp_requests.iter().any(|request| request.is_v6);
     if has_v4 == has_v6 {
         return None;
     }
     let missing = family_name(!has_v6);
-    Some(format!("ipFamilyPolicy is RequireDualStack but no {missing} address is requested; add one to {ADDRESSES}"))
+    Some(Message::new(
+        format!("ipFamilyPolicy is RequireDualStack but no {missing} address is requested"),
+        format!("add one to {ADDRESSES}"),
+    ))
 }
 
 /// A warning if the owner set a `loadBalancerIP` that is not among the `effective` addresses.
-pub(super) fn override_warning(object: &ServiceObject, effective: &[String]) -> Option<String> {
+pub(super) fn override_warning(object: &ServiceObject, effective: &[String]) -> Option<Message> {
     let requested = object.spec.requested_address()?;
     // The allocator sets `loadBalancerIP` too, so an allocated address is not the owner's request.
     let allocated = object.annotations.get(ALLOCATED).map_or("", String::as_str);
@@ -31,7 +35,7 @@ pub(super) fn override_warning(object: &ServiceObject, effective: &[String]) -> 
         return None;
     }
     let shown = shortened(requested);
-    Some(format!("spec.loadBalancerIP {shown} is overridden by {ADDRESSES}; remove one of them"))
+    Some(Message::new(format!("spec.loadBalancerIP {shown} is overridden by {ADDRESSES}"), "remove one of them"))
 }
 
 /// Whether two texts are equal, or spell the same address.
@@ -71,27 +75,32 @@ pub(super) fn address_texts(
 }
 
 /// The distinct valid addresses among `texts`. In `families`, `true` stands for IPv6.
-pub(super) fn parse_addresses(texts: &[String], families: &[bool], errors: &mut Vec<String>) -> Vec<IpAddr> {
+pub(super) fn parse_addresses(texts: &[String], families: &[bool], errors: &mut Vec<Message>) -> Vec<IpAddr> {
     let mut addresses = Vec::with_capacity(texts.len().min(MAX_ADDRESSES));
     for text in texts.iter().take(MAX_ADDRESSES) {
         let shown = shortened(text);
         let address = match virtual_ip(text) {
             Ok(vip) => vip.address(),
             Err(reason) => {
-                errors.push(format!("{shown} {reason}"));
+                errors.push(Message::plain(format!("{shown} {reason}")));
                 continue;
             }
         };
 
         if !has_family(families, address) {
             let family = family_name(address.is_ipv6());
-            errors.push(format!("{shown} is an {family} address, but spec.ipFamilies does not include that family"));
+            errors.push(Message::plain(format!(
+                "{shown} is an {family} address, but spec.ipFamilies does not include that family"
+            )));
         } else if !addresses.contains(&address) {
             addresses.push(address);
         }
     }
     if texts.len() > MAX_ADDRESSES {
-        errors.push(format!("more than {MAX_ADDRESSES} addresses requested; using the first {MAX_ADDRESSES}"));
+        errors.push(Message::new(
+            format!("more than {MAX_ADDRESSES} addresses requested"),
+            format!("using the first {MAX_ADDRESSES}"),
+        ));
     }
     addresses
 }

@@ -7,6 +7,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use super::{DhcpRequest, LEASED, ServiceObject};
 use crate::base::annotations::{DHCP_HOSTNAME, MAC_ADDRESS, REQUESTED_IP};
+use crate::base::message::Message;
 use crate::settings::{listed, shortened};
 
 /// The addresses that request DHCP, in the order of [`LEASED`].
@@ -16,7 +17,7 @@ const PLACEHOLDERS: [IpAddr; 2] = [IpAddr::V4(Ipv4Addr::UNSPECIFIED), IpAddr::V6
 pub(super) fn extract_dhcp_requests(
     texts: &mut Vec<String>,
     object: &ServiceObject,
-    errors: &mut Vec<String>,
+    errors: &mut Vec<Message>,
 ) -> Vec<DhcpRequest> {
     let mut requests = Vec::new();
     for (placeholder, leased_key) in PLACEHOLDERS.into_iter().zip(LEASED) {
@@ -48,10 +49,13 @@ fn preferred_address(object: &ServiceObject, leased: Option<&str>, is_v6: bool) 
 }
 
 /// Parses a MAC address, and adds an error if it is invalid.
-fn configured_mac(text: &str, errors: &mut Vec<String>) -> Option<[u8; 6]> {
+fn configured_mac(text: &str, errors: &mut Vec<Message>) -> Option<[u8; 6]> {
     let mac = parse_mac(text);
     if mac.is_none() {
-        errors.push(format!("{MAC_ADDRESS}: {} is not a valid MAC address; using a generated one", shortened(text)));
+        errors.push(Message::new(
+            format!("{MAC_ADDRESS}: {} is not a valid MAC address", shortened(text)),
+            "using a generated one",
+        ));
     }
     mac
 }

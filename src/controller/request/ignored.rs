@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use super::pooled::{PoolRequest, RequestedAddresses, annotation};
 use super::{AddressSource, ServiceObject, ServiceRequest};
 use crate::base::annotations::{ADDRESSES, Kind, REQUESTED_ADDRESSES, REQUESTED_POOL, TABLE};
+use crate::base::message::Message;
 use crate::controller::ipam::record::Record;
 use crate::settings::listed;
 
@@ -14,16 +15,16 @@ pub(in crate::controller) fn ignored_input(
     external_ips: &[IpAddr],
     request: &ServiceRequest,
     pool_request: Option<&PoolRequest>,
-) -> Vec<String> {
+) -> Vec<Message> {
     let mut messages = Vec::new();
     if request.address_source == AddressSource::Withdrawn {
         return messages;
     }
     for &(key, kind) in TABLE {
-        if let Kind::Ignored(explanation) = kind
+        if let Kind::Ignored(explanation, remedy) = kind
             && object.annotation(key).is_some_and(|text| text != "false")
         {
-            messages.push(format!("{key} has no effect: {explanation}"));
+            messages.push(Message::new(format!("{key} has no effect: {explanation}"), remedy));
         }
     }
 
@@ -38,13 +39,13 @@ pub(in crate::controller) fn ignored_input(
     {
         let key = if pool_request.is_some() { REQUESTED_ADDRESSES } else { ADDRESSES };
         let remedy = format!("unless it is the address of a node, request it in the annotation {key}");
-        messages.push(format!("{address} in spec.externalIPs is not announced; {remedy}"));
+        messages.push(Message::new(format!("{address} in spec.externalIPs is not announced"), remedy));
     }
     messages
 }
 
 /// Describes the annotation by which a Service would choose its addresses under MetalLB.
-fn ignored_for_metallb(object: &ServiceObject, request: &ServiceRequest) -> Option<String> {
+fn ignored_for_metallb(object: &ServiceObject, request: &ServiceRequest) -> Option<Message> {
     let is_granted = |text: &str| text.parse().is_ok_and(|address| request.addresses.contains(&address));
     let key = match annotation(object, REQUESTED_ADDRESSES) {
         Some(text) if listed(text).all(is_granted) => return None,
@@ -52,7 +53,10 @@ fn ignored_for_metallb(object: &ServiceObject, request: &ServiceRequest) -> Opti
         None if requests_address(object, request, None) => return None,
         None => annotation(object, REQUESTED_POOL).map(|_| REQUESTED_POOL)?,
     };
-    Some(format!("{key} has no effect without --metallbNamespace; request the address in the annotation {ADDRESSES}"))
+    Some(Message::new(
+        format!("{key} has no effect without --metallbNamespace"),
+        format!("request the address in the annotation {ADDRESSES}"),
+    ))
 }
 
 /// Whether the owner of a Service has chosen any address.

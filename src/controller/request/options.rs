@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use super::{AUTO_INTERFACE, ServiceObject, spelling};
 use crate::base::annotations::{INTERFACE, KEEP_CONNECTIONS, Kind, LEASE, OPTIONS, TABLE, keys_of};
+use crate::base::message::Message;
 use crate::base::vip::{Attributes, Interface, ObjectName};
 use crate::controller::annotations::Annotations;
 use crate::settings::{
@@ -28,7 +29,7 @@ pub(crate) enum KeepConnections {
 }
 
 impl KeepConnections {
-    pub(super) fn parse(object: &ServiceObject, errors: &mut Vec<String>) -> Self {
+    pub(super) fn parse(object: &ServiceObject, errors: &mut Vec<Message>) -> Self {
         let mut annotations = Annotations { object, errors };
         let text = annotations.text(KEEP_CONNECTIONS);
         match (text, text.parse()) {
@@ -55,7 +56,7 @@ impl KeepConnections {
 }
 
 /// A warning for each annotation that is unsupported, misspelled, or a switch that is neither on nor off.
-pub(super) fn annotation_warnings(object: &ServiceObject) -> Vec<String> {
+pub(super) fn annotation_warnings(object: &ServiceObject) -> Vec<Message> {
     let mut errors = unsupported_warnings(object);
     errors.extend(spelling::misspelled(&object.annotations));
     let mut annotations = Annotations { object, errors: &mut errors };
@@ -67,13 +68,13 @@ pub(super) fn annotation_warnings(object: &ServiceObject) -> Vec<String> {
 }
 
 /// A warning for each unsupported annotation that is not turned off.
-fn unsupported_warnings(object: &ServiceObject) -> Vec<String> {
+fn unsupported_warnings(object: &ServiceObject) -> Vec<Message> {
     let mut warnings = Vec::new();
     for &(key, kind) in TABLE {
         if let Kind::Unsupported(explanation) = kind
             && object.annotation(key).is_some_and(|text| text != "false")
         {
-            warnings.push(format!("{key} has no effect: {explanation}"));
+            warnings.push(Message::plain(format!("{key} has no effect: {explanation}")));
         }
     }
     warnings
@@ -81,16 +82,16 @@ fn unsupported_warnings(object: &ServiceObject) -> Vec<String> {
 
 /// The interface that an annotation names. `None` stands for the default, and for [`AUTO_INTERFACE`], which is
 /// resolved later for each address.
-pub(super) fn parse_interface(text: &str, config: &ServicesConfig, errors: &mut Vec<String>) -> Option<Interface> {
+pub(super) fn parse_interface(text: &str, config: &ServicesConfig, errors: &mut Vec<Message>) -> Option<Interface> {
     let name = text.trim();
     let binds_addresses = config.interface != Interface::None;
     if !binds_addresses || name.is_empty() || name == AUTO_INTERFACE {
         return None;
     }
     if !is_interface_name(name) {
-        errors.push(format!(
-            "{INTERFACE}: {} is not a valid interface name; using the default interface",
-            shortened(name)
+        errors.push(Message::new(
+            format!("{INTERFACE}: {} is not a valid interface name", shortened(name)),
+            "using the default interface",
         ));
         return None;
     }
@@ -98,10 +99,15 @@ pub(super) fn parse_interface(text: &str, config: &ServicesConfig, errors: &mut 
 }
 
 /// The shared lease that an annotation names.
-pub(super) fn parse_lease(text: &str, is_local: bool, namespace: &str, errors: &mut Vec<String>) -> Option<ObjectName> {
+pub(super) fn parse_lease(
+    text: &str,
+    is_local: bool,
+    namespace: &str,
+    errors: &mut Vec<Message>,
+) -> Option<ObjectName> {
     if is_local {
         let why = "the pods of Services that share a lease may be on different nodes";
-        errors.push(format!("{LEASE} has no effect with externalTrafficPolicy Local: {why}"));
+        errors.push(Message::plain(format!("{LEASE} has no effect with externalTrafficPolicy Local: {why}")));
         return None;
     }
     // The lease is always in the Service's namespace, so a `NAMESPACE/` prefix is dropped.
@@ -110,12 +116,15 @@ pub(super) fn parse_lease(text: &str, is_local: bool, namespace: &str, errors: &
     if is_dns_subdomain(&name) {
         return Some(ObjectName::new(namespace, &name));
     }
-    errors.push(format!("{LEASE}: {} is not a valid lease name; using the default lease", shortened(text)));
+    errors.push(Message::new(
+        format!("{LEASE}: {} is not a valid lease name", shortened(text)),
+        "using the default lease",
+    ));
     None
 }
 
 /// The BGP attributes; `None` if the annotation is invalid.
-pub(super) fn parse_bgp_options(object: &ServiceObject, errors: &mut Vec<String>) -> Option<Attributes> {
+pub(super) fn parse_bgp_options(object: &ServiceObject, errors: &mut Vec<Message>) -> Option<Attributes> {
     let Some(text) = object.annotations.get(OPTIONS) else { return Some(Attributes::default()) };
     match attributes(text) {
         Ok(attributes) => Some(attributes),
@@ -123,7 +132,7 @@ pub(super) fn parse_bgp_options(object: &ServiceObject, errors: &mut Vec<String>
             for error in option_errors.iter().take(MAX_OPTION_ERRORS) {
                 // The errors quote input of any length.
                 let shown: String = error.chars().take(MAX_ERROR_CHARS).collect();
-                errors.push(format!("{OPTIONS}: {shown}"));
+                errors.push(Message::plain(format!("{OPTIONS}: {shown}")));
             }
             None
         }

@@ -6,6 +6,7 @@ use super::{AddressSource, ServiceObject, ServiceRequest, ServiceStatus, family_
 use crate::base::annotations::{
     ADDRESSES, ALLOCATED_FROM, IGNORE, OPTIONS, POOL_LABELS, REQUESTED_ADDRESSES, REQUESTED_POOL, SHARING_KEY,
 };
+use crate::base::message::Message;
 use crate::controller::evidence::Mark;
 use crate::controller::model::PoolId;
 use crate::ownership::placement::hints::Labels;
@@ -80,16 +81,18 @@ pub(in crate::controller) fn read(
     request.errors.extend(super::spelling::misspelled_for_metallb(&object.annotations));
     if has_kube_vip_addresses {
         let remedy = format!("use {REQUESTED_ADDRESSES}");
-        request.errors.push(format!("{ADDRESSES} has no effect with --metallbNamespace; {remedy}"));
+        request.errors.push(Message::new(format!("{ADDRESSES} has no effect with --metallbNamespace"), remedy));
     }
     if has_options {
-        request.errors.push(format!("{OPTIONS} has no effect with --metallbNamespace; use a BGPAdvertisement"));
+        request
+            .errors
+            .push(Message::new(format!("{OPTIONS} has no effect with --metallbNamespace"), "use a BGPAdvertisement"));
     }
 
     let addresses = match requested_addresses(object, &request) {
         Ok(addresses) => addresses,
         Err(error) => {
-            request.errors.push(error.to_string());
+            request.errors.push(error.message());
             RequestedAddresses::Invalid
         }
     };
@@ -125,14 +128,29 @@ pub(super) fn annotation<'a>(object: &'a ServiceObject, key: &str) -> Option<&'a
 }
 
 /// Why the requested addresses are invalid.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug)]
 enum RequestError {
-    #[error("both spec.loadBalancerIP and {REQUESTED_ADDRESSES} are set; remove one of them")]
     BothSources,
-    #[error("{field}: {} {reason}; request one address for each IP family", shortened(.text))]
     Invalid { field: &'static str, text: String, reason: String },
-    #[error("{field}: {} does not match spec.ipFamilies; request one address each for {expected}", shortened(.text))]
     FamilyMismatch { field: &'static str, text: String, expected: String },
+}
+
+impl RequestError {
+    fn message(&self) -> Message {
+        match self {
+            Self::BothSources => Message::new(
+                format!("both spec.loadBalancerIP and {REQUESTED_ADDRESSES} are set"),
+                "remove one of them",
+            ),
+            Self::Invalid { field, text, reason } => {
+                Message::new(format!("{field}: {} {reason}", shortened(text)), "request one address for each IP family")
+            }
+            Self::FamilyMismatch { field, text, expected } => Message::new(
+                format!("{field}: {} does not match spec.ipFamilies", shortened(text)),
+                format!("request one address each for {expected}"),
+            ),
+        }
+    }
 }
 
 /// Parses the addresses that the owner has chosen. There must be exactly one for each IP family of the Service.

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 
 use super::pooled;
 use crate::base::annotations::{Kind, keys_of};
+use crate::base::message::Message;
 use crate::settings::{distance, shortened};
 
 /// The maximum edit distance that counts as a typo.
@@ -25,19 +26,22 @@ fn known_keys() -> impl Iterator<Item = &'static str> {
 }
 
 /// A warning for each annotation whose key is close to a known one.
-pub(super) fn misspelled(annotations: &BTreeMap<String, String>) -> Vec<String> {
+pub(super) fn misspelled(annotations: &BTreeMap<String, String>) -> Vec<Message> {
     let warnings = annotations.keys().filter_map(|key| Some(warning(key, intended_key(key)?)));
     warnings.take(MAX_WARNINGS).collect()
 }
 
 /// A warning for each annotation whose key is close to one of MetalLB's.
-pub(super) fn misspelled_for_metallb(annotations: &BTreeMap<String, String>) -> Vec<String> {
+pub(super) fn misspelled_for_metallb(annotations: &BTreeMap<String, String>) -> Vec<Message> {
     let warnings = annotations.keys().filter_map(|key| Some(warning(key, &intended_for_metallb(key)?)));
     warnings.take(MAX_WARNINGS).collect()
 }
 
-fn warning(key: &str, intended: &str) -> String {
-    format!("annotation {} is unknown and has no effect; did you mean {intended}?", shortened(key))
+fn warning(key: &str, intended: &str) -> Message {
+    Message::new(
+        format!("annotation {} is unknown and has no effect", shortened(key)),
+        format!("did you mean {intended}?"),
+    )
 }
 
 /// The known key that an unknown one resembles. The prefixes of kube-vip and vipcast are easily confused.

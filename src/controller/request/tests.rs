@@ -119,7 +119,8 @@ fn a_local_service_shares_no_lease() {
     let wanted = service(local, "{}", &[(LEASE, "shared"), ("kube-vip.io/forwardUPNP", "false")]).unwrap();
     let refused = "kube-vip.io/leaseName has no effect with externalTrafficPolicy Local: the pods of Services that share a \
                    lease may be on different nodes";
-    assert_eq!((wanted.lease, wanted.errors), (None, vec![refused.to_owned()]));
+    assert_eq!(wanted.lease, None);
+    assert_eq!(wanted.errors, [refused]);
 }
 
 #[test]

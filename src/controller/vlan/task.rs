@@ -1,7 +1,6 @@
 //! Keeps the requested VLAN interfaces on every node that has their parent, so that any of them can take over.
 
 use std::collections::BTreeMap;
-use std::fmt::Display;
 use std::io;
 
 use crate::base::clock::now;
@@ -10,6 +9,7 @@ use crate::controller::effects::{Feature, Problem, RETRY_INTERVAL, Reporter};
 use crate::controller::locator::Locator;
 use crate::controller::needs::{Needs, VlanNeed};
 use crate::host::net::Links;
+use crate::host::net::StepError;
 use crate::host::net::monitor::{Monitor, Subject};
 use crate::host::net::vlan::{self, Vlan};
 
@@ -49,9 +49,9 @@ pub(in crate::controller) async fn run(
 }
 
 /// Attributes the failure of an interface to the oldest Service that requests it.
-fn problem_of(needs: &Needs, interface: &str, error: impl Display) -> Problem {
+fn problem_of(needs: &Needs, interface: &str, error: &StepError) -> Problem {
     let request = needs.vlans.iter().find(|need| *need.vlan.name() == *interface);
-    Problem { service: request.map(|need| need.service.clone()), text: format!("failed to {error}") }
+    Problem { service: request.map(|need| need.service.clone()), text: error.message().prefixed("failed to ") }
 }
 
 /// The requested VLAN interfaces on this node.

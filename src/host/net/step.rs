@@ -1,10 +1,11 @@
 //! The error of a step that configures an optional kernel feature.
 
+use crate::base::message::Message;
 use std::io;
 
 /// A failed step. The text follows "failed to ".
 #[derive(Debug, thiserror::Error)]
-#[error("{step}: {source}{}", self.hint())]
+#[error("{}", self.message())]
 pub(crate) struct StepError {
     /// What was attempted.
     step: String,
@@ -24,14 +25,15 @@ impl StepError {
         Self::of(step, "CONFIG_IP_MULTIPLE_TABLES and CONFIG_IPV6_MULTIPLE_TABLES")
     }
 
-    fn hint(&self) -> String {
-        match self.source.raw_os_error() {
-            Some(libc::EPERM) => "; grant CAP_NET_ADMIN".to_owned(),
+    pub(crate) fn message(&self) -> Message {
+        let remedy = match self.source.raw_os_error() {
+            Some(libc::EPERM) => Some("grant CAP_NET_ADMIN".to_owned()),
             Some(libc::EOPNOTSUPP | libc::EAFNOSUPPORT | libc::EPROTONOSUPPORT | libc::ENOENT) => {
-                format!("; the kernel needs {}", self.requires)
+                Some(format!("the kernel needs {}", self.requires))
             }
-            _ => String::new(),
-        }
+            _ => None,
+        };
+        Message { cause: format!("{}: {}", self.step, self.source), remedy }
     }
 }
 

@@ -32,6 +32,7 @@ use super::roster::{Roster, Source};
 use super::storage::{Form, PlanStore};
 use super::succession::{Assigner, FormerPeers, Succession};
 use crate::base::keyed::Map;
+use crate::base::message::Message;
 use crate::base::time::{Instant, Until, lifetime};
 use crate::base::vip::ObjectName;
 use crate::ownership::election::elector::Moment;
@@ -183,7 +184,7 @@ impl Agent {
     }
 
     /// Why Services are not served. Only the coordinator knows.
-    pub(crate) const fn unserved(&self) -> &Map<ObjectName, String> {
+    pub(crate) const fn unserved(&self) -> &Map<ObjectName, Message> {
         &self.decision.unserved
     }
 

@@ -27,6 +27,7 @@ use super::planner::PlannerInputs;
 use super::recovery;
 use super::report::{Impairment, Penalty};
 use super::roster::Member;
+use crate::base::message::Message;
 use crate::base::time::Instant;
 
 /// How long a preferred node must have been healthy before an address fails back to it.
@@ -56,7 +57,7 @@ pub(crate) struct Choice<'a> {
     /// `None` if no node can serve any of its demands.
     pub(crate) node: Option<Node>,
     /// The demands that the node cannot serve, each with the reason.
-    pub(crate) unserved: Vec<(&'a Demand, String)>,
+    pub(crate) unserved: Vec<(&'a Demand, Message)>,
     /// Whether a change of any member may alter the choice, and not only one of the chosen node.
     pub(crate) depends_on_all_members: bool,
     /// Whether only the load keeps the unit from moving to a newcomer.
@@ -73,7 +74,7 @@ impl Choice<'_> {
 
 /// Whether `demand` is in `unserved`. It compares by identity, because the demands of a unit may share their address or
 /// their Service.
-fn is_unserved(unserved: &[(&Demand, String)], demand: &Demand) -> bool {
+fn is_unserved(unserved: &[(&Demand, Message)], demand: &Demand) -> bool {
     unserved.iter().any(|(other, _)| std::ptr::eq(demand, *other))
 }
 
@@ -285,7 +286,7 @@ impl<'a> Chooser<'a> {
         &self,
         unit: &[&'d Demand],
         current: Option<&Node>,
-    ) -> (Members<'a>, Vec<(&'d Demand, String)>) {
+    ) -> (Members<'a>, Vec<(&'d Demand, Message)>) {
         let mut nodes = self.candidates.clone();
         // A node that is shutting down gets no new unit, but keeps one that no other node can serve.
         nodes.retain(|(node, member)| !member.report.profile.is_leaving() || Some(*node) == current);
@@ -315,7 +316,7 @@ impl<'a> Chooser<'a> {
         node: &Node,
         unit: &[&Demand],
         eligible_nodes: &Members<'a>,
-        unserved: &[(&Demand, String)],
+        unserved: &[(&Demand, Message)],
     ) -> Option<ImpairedOwner<'a>> {
         if !self.is_candidate(node) {
             return None;
@@ -466,15 +467,17 @@ impl DemandCheck<'_> {
     }
 
     /// Why none of the nodes that the earlier demands of the unit have left can serve this one.
-    fn explain_unserved(&self) -> String {
+    fn explain_unserved(&self) -> Message {
         let candidates = &self.chooser.candidates;
         let mut staying_nodes = candidates.iter().filter(|(_, member)| !member.report.profile.is_leaving());
         let is_servable_alone = staying_nodes.any(|(node, member)| self.obstacle(node, member).is_none());
         if is_servable_alone {
-            return format!(
-                "no node can serve {} together with the addresses that it is grouped with; align the endpoints and \
-                 node selectors of their Services",
-                self.demand.address
+            return Message::new(
+                format!(
+                    "no node can serve {} together with the addresses that it is grouped with",
+                    self.demand.address
+                ),
+                "align the endpoints and node selectors of their Services",
             );
         }
 

@@ -6,6 +6,7 @@ use super::demand::{Demand, History};
 use super::hints::Labels;
 use super::report::{Attachment, Impairment, Profile, Report};
 use crate::base::annotations::{INTERFACE, NODE_SELECTOR};
+use crate::base::message::Message;
 
 /// How many nodes with an endpoint an explanation names.
 const MAX_NAMED_NODES: usize = 3;
@@ -111,55 +112,63 @@ fn has_family_of(link: &Attachment, address: IpAddr) -> bool {
 }
 
 /// Explains why no node can serve `demand`. `obstacle` is that of the node that passed the most checks.
-pub(crate) fn explain(demand: &Demand, obstacle: Option<&Obstacle>) -> String {
+pub(crate) fn explain(demand: &Demand, obstacle: Option<&Obstacle>) -> Message {
     let address: IpAddr = demand.address;
     let nodes = if demand.endpoints.is_some() { "node with a ready endpoint" } else { "node" };
 
     let reason = match obstacle {
-        None => "no node is available; check the vipcast pods".to_owned(),
+        None => Message::new("no node is available", "check the vipcast pods"),
         Some(Obstacle::NoEndpoint) => {
             let endpoint_nodes = demand.endpoints.iter().flatten();
             let names: Vec<&str> = endpoint_nodes.clone().take(MAX_NAMED_NODES).map(String::as_str).collect();
             let more = if endpoint_nodes.count() > names.len() { " and others" } else { "" };
-            format!(
-                "externalTrafficPolicy is Local and the endpoints are on {}{more}; run vipcast there, or move the pods",
-                names.join(", ")
+            Message::new(
+                format!("externalTrafficPolicy is Local and the endpoints are on {}{more}", names.join(", ")),
+                "run vipcast there, or move the pods",
             )
         }
-        Some(Obstacle::NotAdvertised) => {
-            format!("no L2Advertisement selects an available {nodes}; check its nodeSelectors and the vipcast pods")
-        }
+        Some(Obstacle::NotAdvertised) => Message::new(
+            format!("no L2Advertisement selects an available {nodes}"),
+            "check its nodeSelectors and the vipcast pods",
+        ),
         Some(Obstacle::NotSelected) => {
-            format!("no {nodes} matches {NODE_SELECTOR}; label a node, and allow vipcast to list Nodes")
+            Message::new(format!("no {nodes} matches {NODE_SELECTOR}"), "label a node, and allow vipcast to list Nodes")
         }
         Some(Obstacle::NoVlanParent(name)) => {
-            format!("no {nodes} has {name}, the parent of its VLAN; correct kube-vip.io/serviceVLAN")
+            Message::new(format!("no {nodes} has {name}, the parent of its VLAN"), "correct kube-vip.io/serviceVLAN")
         }
-        Some(Obstacle::NoInterface(name)) if demand.hints.vlan_parent.is_some() => {
-            format!(
-                "no {nodes} could create the VLAN {name}; load the 8021q module, and see the Service's other Events"
-            )
+        Some(Obstacle::NoInterface(name)) if demand.hints.vlan_parent.is_some() => Message::new(
+            format!("no {nodes} could create the VLAN {name}"),
+            "load the 8021q module, and see the Service's other Events",
+        ),
+        Some(Obstacle::NoInterface(name)) => {
+            Message::new(format!("no {nodes} has the interface {name}"), format!("correct {INTERFACE}"))
         }
-        Some(Obstacle::NoInterface(name)) => format!("no {nodes} has the interface {name}; correct {INTERFACE}"),
-        Some(Obstacle::OtherNetwork) => {
-            format!("no available {nodes} is attached to its subnet; restore such a node, or choose another address")
+        Some(Obstacle::OtherNetwork) => Message::new(
+            format!("no available {nodes} is attached to its subnet"),
+            "restore such a node, or choose another address",
+        ),
+        Some(Obstacle::NoCarrier(name)) => {
+            Message::new(format!("{name} has no carrier on any eligible node"), "check the links")
         }
-        Some(Obstacle::NoCarrier(name)) => format!("{name} has no carrier on any eligible node; check the links"),
     };
 
-    format!("no node can serve {address}: {reason}")
+    reason.prefixed(format!("no node can serve {address}: "))
 }
 
 /// Why the member with `report`, which is the best node for an address, does not announce it.
-pub(crate) fn announcement_problem(report: &Report, address: IpAddr) -> Option<String> {
+pub(crate) fn announcement_problem(report: &Report, address: IpAddr) -> Option<Message> {
     let Report { node, profile, progress, .. } = report;
     if progress.failed.contains(&address) {
         let reason = &progress.failure;
-        return Some(format!("node {node} cannot announce {address}, and no other node is eligible: {reason}"));
+        return Some(Message::new(
+            format!("node {node} cannot announce {address}, and no other node is eligible: {reason}"),
+            "run vipcast check on that node",
+        ));
     }
 
     if !profile.uses_arp() && profile.impairments.contains(&Impairment::Disconnected) {
-        return Some(format!("no node that can serve {address} has a BGP session; check the peers"));
+        return Some(Message::new(format!("no node that can serve {address} has a BGP session"), "check the peers"));
     }
     None
 }

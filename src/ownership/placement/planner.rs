@@ -34,6 +34,7 @@ use super::report::{Attachment, MemberState};
 use super::roster::{Member, Roster};
 use super::storage::{Compatibility, Form};
 use crate::base::keyed::Map;
+use crate::base::message::Message;
 use crate::base::schedule::Schedule;
 use crate::base::time::Instant;
 use crate::base::vip::ObjectName;
@@ -107,7 +108,7 @@ pub(crate) struct Decision {
     /// The members whose epochs are to be revoked.
     pub(crate) revoke: Vec<Node>,
     /// Why Services are not served.
-    pub(crate) unserved: Map<ObjectName, String>,
+    pub(crate) unserved: Map<ObjectName, Message>,
     /// When to plan again if no input changes.
     pub(crate) deadline: Option<Instant>,
 }

@@ -243,7 +243,9 @@ fn a_failing_service_disturbs_no_other() {
     assert!(matches!(owners[1], Some(1 | 2)));
     let unserved = cluster.unserved();
     assert!(
-        unserved[0].ends_with("cannot announce 10.0.0.2, and no other node is eligible: failed to bind"),
+        unserved[0].ends_with(
+            "cannot announce 10.0.0.2, and no other node is eligible: failed to bind; run vipcast check on that node"
+        ),
         "{unserved:?}"
     );
     assert_eq!(

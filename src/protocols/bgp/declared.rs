@@ -11,20 +11,31 @@ use std::sync::Arc;
 use super::changes::{Effect, classify_change};
 use super::error::Error;
 use super::settings::{LocalEnd, PeerKey, PeerSettings, SpeakerConfig};
+use crate::base::message::Message;
 use crate::base::peer::{DeclaredPeer, PeerName, PeerProblems, SpeakerOverrides};
 
 /// Why a declared peer may not get Graceful Restart.
 const RESTART_NOT_OFFERED: &str = "Graceful Restart is not offered, because the router would keep the route of \
-                                   the control-plane VIP after this node has given it up; disable \
-                                   enableGracefulRestart";
+                                   the control-plane VIP after this node has given it up";
 
 /// Why a declared peer gets no session.
 #[derive(Debug, thiserror::Error)]
 enum Rejection {
     #[error(transparent)]
     Invalid(#[from] Error),
-    #[error("peer {0} already has a session in another VRF; use another address or port")]
+    #[error("{}", self.message())]
     OtherVrf(PeerKey),
+}
+
+impl Rejection {
+    fn message(&self) -> Message {
+        match self {
+            Self::Invalid(error) => Message::plain(error.to_string()),
+            Self::OtherVrf(key) => {
+                Message::new(format!("peer {key} already has a session in another VRF"), "use another address or port")
+            }
+        }
+    }
 }
 
 /// The sessions that result from the flags and the declared peers.
@@ -75,10 +86,12 @@ impl Sessions {
                 None => false,
             };
             if keeps_previous {
-                merged.problems.insert(peer.name.clone(), format!("{reason}; keeping the previous settings"));
+                merged
+                    .problems
+                    .insert(peer.name.clone(), Message::new(reason.to_string(), "keeping the previous settings"));
             } else {
                 merged.rejected.insert(peer.settings.key(), reason.to_string());
-                merged.problems.insert(peer.name.clone(), reason.to_string());
+                merged.problems.insert(peer.name.clone(), reason.message());
             }
         }
         merged
@@ -96,7 +109,7 @@ impl Sessions {
 
     /// Records that a declared session could not be started.
     pub(super) fn reject(&mut self, session: &PeerSettings, reason: &str) {
-        self.problems.extend(session.names.iter().map(|name| (name.clone(), reason.to_owned())));
+        self.problems.extend(session.names.iter().map(|name| (name.clone(), Message::plain(reason))));
         self.rejected.insert(session.key(), reason.to_owned());
     }
 
@@ -115,7 +128,7 @@ impl Sessions {
                 self.config.check_bfd(&settings)?;
                 self.config.peers.push(settings);
                 if peer.graceful_restart && !allows_graceful_restart {
-                    Some(RESTART_NOT_OFFERED.to_owned())
+                    Some(Message::new(RESTART_NOT_OFFERED, "disable enableGracefulRestart"))
                 } else {
                     None
                 }
@@ -135,7 +148,7 @@ fn join_session(
     speaker: &SpeakerConfig,
     session: &mut PeerSettings,
     mut declared: PeerSettings,
-) -> Result<Option<String>, Rejection> {
+) -> Result<Option<Message>, Rejection> {
     let key = session.key();
     // The status and the metrics identify a peer by address and port alone.
     if session.vrf != declared.vrf {
@@ -149,7 +162,7 @@ fn join_session(
         return Ok(None);
     }
     let owner = if session.is_declared() { "another BGPPeer" } else { "the flags" };
-    Ok(Some(format!("the session with {key} is shared with {owner}, whose different settings apply")))
+    Ok(Some(Message::plain(format!("the session with {key} is shared with {owner}, whose different settings apply"))))
 }
 
 /// The validated settings of a declared peer, with the derived ones filled in.

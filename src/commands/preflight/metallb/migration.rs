@@ -166,15 +166,18 @@ impl Comparison<'_> {
 
     fn check_rejection(&self, forecast: &Forecast, rejection: &Rejection) -> Option<Check> {
         let (cause, remedy) = match (rejection, &forecast.class) {
-            (Rejection::Refused(reason), _) if forecast.is_on_node && forecast.is_in_pool => {
-                let cause = reason.split_once("; ").map_or(reason.as_str(), |(cause, _)| cause);
+            (Rejection::Refused(reasons), _) if forecast.is_on_node && forecast.is_in_pool => {
+                let causes: Vec<&str> = reasons.iter().map(|reason| reason.cause.as_str()).collect();
                 let remedy = format!(
                     "list the Service's ports in the annotation {PORTS_ANNOTATION} of its IPAddressPool, or give it \
                      another address first"
                 );
-                (cause.to_owned(), remedy)
+                (causes.join("; "), remedy)
             }
-            (Rejection::Refused(reason), _) => (reason.clone(), "give the Service another address first".to_owned()),
+            (Rejection::Refused(reasons), _) => {
+                let lines: Vec<String> = reasons.iter().map(ToString::to_string).collect();
+                (lines.join("; "), "give the Service another address first".to_owned())
+            }
             _ if !self.present.serves(forecast) => return None,
             (Rejection::OtherNamespace, _) => {
                 ("its namespace is not watched".to_owned(), "remove --svc_namespace".to_owned())

@@ -5,6 +5,7 @@ use super::{
     STRICT, entries, is_pool_key,
 };
 use crate::base::findings::{Finding, Kind, Severity};
+use crate::base::message::Message;
 use crate::controller::findings::{INVALID_OBJECT, POOL_MISSING, from_message, similar};
 use crate::controller::ipam::node_addresses::ports_warning;
 use crate::controller::model::range::size_warning;
@@ -35,7 +36,7 @@ impl Pool {
         let mut findings = Vec::new();
         for (key, text) in self.0.iter().filter(|(key, _)| is_pool_key(key)) {
             if let Err(range) = self.pool(key, text) {
-                let message = PoolError::Invalid { key: key.clone(), range }.to_string();
+                let message = PoolError::Invalid { key: key.clone(), range }.message();
                 findings.push(from_message(Severity::Error, INVALID_OBJECT, object.clone(), &message));
             }
         }
@@ -53,7 +54,7 @@ impl Pool {
     }
 
     /// A warning for each entry with a doubtful value, or with a key that is close to a known one.
-    pub(in crate::controller) fn warnings(&self) -> Vec<String> {
+    pub(in crate::controller) fn warnings(&self) -> Vec<Message> {
         let warning = |(key, value): (&String, &String)| {
             entry_warning(key, value.trim()).or_else(|| self.pool_warning(key, value))
         };
@@ -61,7 +62,7 @@ impl Pool {
     }
 
     /// Warns of a pool that another one hides, or that is larger than it looks.
-    fn pool_warning(&self, key: &str, value: &str) -> Option<String> {
+    fn pool_warning(&self, key: &str, value: &str) -> Option<Message> {
         if !is_pool_key(key) {
             return self.global_option_warning(key);
         }
@@ -69,64 +70,84 @@ impl Pool {
         if let Some((winner, _)) = self.setting(scope, CIDR)
             && winner != key
         {
-            return Some(format!(
-                "pool key {key} has no effect, because {winner} takes precedence; move its addresses to {CIDR}-{scope}"
+            return Some(Message::new(
+                format!("pool key {key} has no effect, because {winner} takes precedence"),
+                format!("move its addresses to {CIDR}-{scope}"),
             ));
         }
         let warning = entries(value).iter().find_map(|entry| size_warning(entry))?;
-        Some(format!("pool key {key}: {warning}"))
+        Some(warning.prefixed(format!("pool key {key}: ")))
     }
 
     /// Warns of an option of the global pool, if there are only other pools.
-    fn global_option_warning(&self, key: &str) -> Option<String> {
+    fn global_option_warning(&self, key: &str) -> Option<Message> {
         let name =
             [NODE_PORTS, RENUMBER].into_iter().find(|name| key.eq_ignore_ascii_case(&format!("{name}-{GLOBAL}")))?;
         if !self.has_pools() || self.pool_entry(GLOBAL).is_some() {
             return None;
         }
-        Some(format!("pool key {key} has no effect, because there is no global pool; use {name}-NAMESPACE"))
+        Some(Message::new(
+            format!("pool key {key} has no effect, because there is no global pool"),
+            format!("use {name}-NAMESPACE"),
+        ))
     }
 
     /// Why the ConfigMap `name`, which has this data, has no pool for a namespace.
-    pub(in crate::controller) fn explain_missing(&self, name: &PoolName, namespace: &str) -> String {
+    pub(in crate::controller) fn explain_missing(&self, name: &PoolName, namespace: &str) -> Message {
         let config_map = format!("ConfigMap {}/{}", name.namespace, name.name);
         if self.0.is_empty() {
-            return format!(
-                "the pool {config_map} is missing, empty or unreadable; create it, or correct --servicesPool"
+            return Message::new(
+                format!("the pool {config_map} is missing, empty or unreadable"),
+                "create it, or correct --servicesPool",
             );
         }
         let cause = format!("{config_map} has no pool for namespace {namespace}");
         for (kind, scope) in [(CIDR, GLOBAL), (RANGE, GLOBAL), (CIDR, namespace), (RANGE, namespace)] {
             let key = format!("{kind}-{scope}");
             if let Some(typo) = similar(&key, self.0.keys().map(String::as_str)) {
-                return format!("{cause}, but has the similar key {typo}; add {key}, or correct that key");
+                return Message::new(
+                    format!("{cause}, but has the similar key {typo}"),
+                    format!("add {key}, or correct that key"),
+                );
             }
         }
-        format!("{cause}; add {RANGE}-{namespace} or {RANGE}-{GLOBAL}")
+        Message::new(cause, format!("add {RANGE}-{namespace} or {RANGE}-{GLOBAL}"))
     }
 }
 
-fn entry_warning(stored: &str, value: &str) -> Option<String> {
+fn entry_warning(stored: &str, value: &str) -> Option<Message> {
     let key = stored.to_lowercase();
     let Some(values) = valid_values(&key) else {
         let intended = intended_key(&key)?;
-        return Some(format!("pool key {} is unknown and has no effect; did you mean {intended}?", shortened(stored)));
+        return Some(Message::new(
+            format!("pool key {} is unknown and has no effect", shortened(stored)),
+            format!("did you mean {intended}?"),
+        ));
     };
     if let Some(intended) = intended_global(&key) {
-        return Some(format!("pool key {stored} applies to only one namespace; did you mean {intended}?"));
+        return Some(Message::new(
+            format!("pool key {stored} applies to only one namespace"),
+            format!("did you mean {intended}?"),
+        ));
     }
 
     if key == STRICT && ["", "0", "no", "off", "disabled"].contains(&value.to_lowercase().as_str()) {
-        return Some(format!("pool key {stored}: {value:?} turns strict mode on; expected true or false"));
+        return Some(Message::new(
+            format!("pool key {stored}: {value:?} turns strict mode on"),
+            "expected true or false",
+        ));
     }
     if key.starts_with(NODE_PORTS) {
-        return ports_warning(value).map(|warning| format!("pool key {stored}: {warning}"));
+        return ports_warning(value).map(|warning| warning.prefixed(format!("pool key {stored}: ")));
     }
     if values.is_empty() || values.iter().any(|valid| valid.eq_ignore_ascii_case(value)) {
         return None;
     }
     let expected = values.join(" or ");
-    Some(format!("pool key {stored}: {} is invalid and has no effect; expected {expected}", shortened(value)))
+    Some(Message::new(
+        format!("pool key {stored}: {} is invalid and has no effect", shortened(value)),
+        format!("expected {expected}"),
+    ))
 }
 
 /// The valid values of a key; empty if they are not restricted. `None` if the key is unknown.

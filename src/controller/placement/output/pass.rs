@@ -15,16 +15,14 @@ use std::sync::Arc;
 use super::{Context, InputTables, Output, RenderMode, RenderedService, ServiceOwner};
 use crate::base::annotations::NODE_SELECTOR;
 use crate::base::vip::{Assignment, Claim, Nodes, ObjectName, Owner, Role, Vip};
-use crate::controller::ServiceVerdict;
+use crate::controller::findings::NO_ELIGIBLE_NODE;
+use crate::controller::{ServiceVerdict, UnservedReason};
 use crate::integrations::kube::inventory::Inventory;
 use crate::ownership::placement::agent::Agent;
 use crate::ownership::placement::demand::Demand;
 use crate::ownership::placement::eligibility::{Candidate, Obstacle, explain};
 use crate::ownership::placement::plan::{Entry, Node, Phase};
 use crate::ownership::placement::report::Profile;
-
-/// The reason for a Service that has an address without an entry in the plan.
-const UNPLACED: &str = "not assigned to any node; see the Service's Events";
 
 /// The keys to render again.
 #[derive(Debug, Default)]
@@ -53,13 +51,6 @@ impl Dirty {
         self.services.extend(current.unserved.changed_keys(&earlier.unserved).cloned());
         self.leases.extend(desired.leases.changed_keys(&earlier_desired.leases).cloned());
     }
-}
-
-/// Why this node does not advertise an address that needs no election.
-struct WithholdingReason {
-    reason: String,
-    /// Whether the reason applies to all nodes.
-    is_cluster_wide: bool,
 }
 
 /// The inputs of one rendering, in the form in which they are compared with those of the last.
@@ -141,8 +132,7 @@ impl RenderPass<'_> {
         served.retain(|address| self.withholding_reason(verdict, *address).is_none());
 
         let verdict = Arc::make_mut(verdict);
-        verdict.unserved_reason = Some(withheld.reason);
-        verdict.is_reason_cluster_wide = withheld.is_cluster_wide;
+        verdict.unserved_reason = Some(withheld);
         verdict.is_served_here &= !served.is_empty();
         verdict.served = served;
         // The reconciler delays the status until the addresses are bound, which a withheld one never is.
@@ -150,7 +140,7 @@ impl RenderPass<'_> {
     }
 
     /// Every node advertises, unless the Service does not select it or a healthier node can serve instead.
-    fn withholding_reason(&self, verdict: &ServiceVerdict, address: IpAddr) -> Option<WithholdingReason> {
+    fn withholding_reason(&self, verdict: &ServiceVerdict, address: IpAddr) -> Option<UnservedReason> {
         let demand = self.demands_at(address).iter().find(|demand| demand.service == verdict.name)?;
         if let Some(withheld) = self.selector_mismatch(demand) {
             return Some(withheld);
@@ -161,22 +151,19 @@ impl RenderPass<'_> {
             return None;
         }
         let (node, _) = self.context.healthier.iter().find(|(node, profile)| self.can_serve(node, profile, demand))?;
-        Some(WithholdingReason { reason: format!("this node is unhealthy and {node} is not"), is_cluster_wide: false })
+        Some(UnservedReason::YieldsTo(node.to_string()))
     }
 
     /// Withholds an address whose node selector excludes this node.
-    fn selector_mismatch(&self, demand: &Demand) -> Option<WithholdingReason> {
+    fn selector_mismatch(&self, demand: &Demand) -> Option<UnservedReason> {
         let selector = &demand.hints.selector;
         if selector.matches(self.labels(self.node())) {
             return None;
         }
         if self.inventory.values().any(|node| selector.matches(Some(&node.labels))) {
-            return Some(WithholdingReason {
-                reason: format!("this node does not match {NODE_SELECTOR}"),
-                is_cluster_wide: false,
-            });
+            return Some(UnservedReason::Ineligible(format!("this node does not match {NODE_SELECTOR}")));
         }
-        Some(WithholdingReason { reason: explain(demand, Some(&Obstacle::NotSelected)), is_cluster_wide: true })
+        Some(UnservedReason::everywhere(NO_ELIGIBLE_NODE, explain(demand, Some(&Obstacle::NotSelected))))
     }
 
     /// A claim for each placed Service that has this address.
@@ -290,19 +277,18 @@ impl RenderPass<'_> {
     /// Sets why the Service is not served.
     fn apply_reason(&self, verdict: &mut ServiceVerdict, demanded: &[IpAddr]) {
         if let Some(reason) = self.tables.unserved.get(&verdict.name) {
-            verdict.unserved_reason = Some(reason.clone());
-            verdict.is_reason_cluster_wide = true;
+            verdict.unserved_reason = Some(UnservedReason::everywhere(NO_ELIGIBLE_NODE, reason.clone()));
             return;
         }
         // In these cases the reason does not depend on the node.
-        if verdict.is_reason_cluster_wide || demanded.is_empty() || has_conflict(verdict, demanded) {
+        if verdict.is_reason_cluster_wide() || demanded.is_empty() || has_conflict(verdict, demanded) {
             return;
         }
 
         // Any other reason describes this node only, and another node may serve the Service.
         let has_plan = matches!(self.context.mode, RenderMode::Plan { is_known: true, .. });
         let lacks_entry = demanded.iter().any(|address| self.entry(*address).is_none());
-        verdict.unserved_reason = if has_plan && lacks_entry { Some(UNPLACED.to_owned()) } else { None };
+        verdict.unserved_reason = if has_plan && lacks_entry { Some(UnservedReason::Unplaced) } else { None };
     }
 
     /// The owner of a Service, once it announces all addresses that have no conflict.

@@ -82,7 +82,7 @@ impl Inputs {
                 self.tables.duties.put(address, is_present.then(|| duty(value)));
             }
             12 => {
-                self.tables.unserved.put(name(&service), is_present.then(|| "no node".to_owned()));
+                self.tables.unserved.put(name(&service), is_present.then(|| Message::plain("no node")));
             }
             13 => {
                 let labels = [("rack".to_owned(), if is_present { "a" } else { "b" }.to_owned())].into();

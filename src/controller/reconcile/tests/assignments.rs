@@ -66,7 +66,7 @@ fn unusable_and_foreign_addresses_are_neither_accepted_nor_allocated() {
     let web = |last| object("web", 2, last, 80, "Cluster");
     for (last, reason) in [(1, "assigned to a/foreign"), (3, "broadcast address"), (4, "network address")] {
         let verdict = reconcile(web(last)).verdicts.remove(0);
-        assert!(verdict.addresses.is_empty() && verdict.refusals[0].contains(reason), "{verdict:?}");
+        assert!(verdict.addresses.is_empty() && verdict.refusals[0].to_string().contains(reason), "{verdict:?}");
     }
     for accepted in [web(9), assigned(web(1)), assigned(web(4))] {
         assert_eq!(reconcile(accepted).claims.len(), 1);
@@ -105,7 +105,7 @@ fn allocation_follows_edits_of_the_spec() {
 fn annotation_of_the_owner_or_an_earlier_release_keeps_precedence() {
     let desired = pooled(&[with(&object("web", 1, 6, 80, "Cluster"), ADDRESSES, "10.0.0.5")]).desired_for(&host());
     assert_eq!((&desired.verdicts[0].served, granted(&desired)), (&vec![ip(5)], None));
-    assert!(desired.verdicts[0].refusals[0].contains("is overridden by"));
+    assert!(desired.verdicts[0].refusals[0].to_string().contains("is overridden by"));
 }
 
 #[test]
@@ -126,7 +126,7 @@ fn strict(objects: &[ServiceObject]) -> (usize, String) {
     services.admission.pool =
         pool(&[("strict", "true"), ("range-global", "10.0.0.1-10.0.0.9"), ("range-c", "10.0.0.20-10.0.0.29")]);
     let verdict = services.desired_for(&host()).verdicts.pop().unwrap();
-    (verdict.addresses.len(), verdict.refusals.concat())
+    (verdict.addresses.len(), refusals_of(&verdict).concat())
 }
 
 #[test]

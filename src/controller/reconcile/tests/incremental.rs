@@ -251,7 +251,7 @@ fn a_vlan_beyond_the_limit_is_created_when_another_is_no_longer_needed() {
     let outcome = |cache: &mut ServiceCache| {
         let all = cache.reconcile(&host());
         let refusals = &all.desired.verdicts[&numbered(last).full_name()].refusals;
-        (all.needs.vlans.len(), refusals.iter().filter(|text| text.contains("limit of 32 VLANs")).count())
+        (all.needs.vlans.len(), refusals.iter().filter(|text| text.cause.contains("limit of 32 VLANs")).count())
     };
     assert_eq!(outcome(&mut cache), (MAX_VLANS, 1));
     cache.remove(&name("web-0"));

@@ -63,7 +63,7 @@ fn only_the_pool_of_the_namespace_opens_its_listed_ports() {
             assert_eq!((new.new_ingress(), old.new_ingress()), (Some(vec![ip(1)]), None), "{data:?}");
             assert_eq!(new.marks(&[ip(1)]), [Mark::OnNode(ip(1))].into());
         } else {
-            assert!(new.refusals.concat().contains(refusal), "{data:?}: {:?}", new.refusals);
+            assert!(refusals_of(&new).concat().contains(refusal), "{data:?}: {:?}", new.refusals);
             assert_eq!((new.new_ingress(), old.new_ingress()), (None, Some(Vec::new())), "{data:?}");
         }
     }

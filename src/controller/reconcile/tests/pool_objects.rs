@@ -81,7 +81,7 @@ fn announced(cache: &mut ServiceCache, host: &HostState) -> Vec<String> {
         (Via::Routes(routes), Interface::None) if claim.nodes == Nodes::All => format!("/{}", routes[0].prefix_length),
         other => format!("{other:?}"),
     };
-    desired.claims.iter().map(describe).chain(desired.verdicts[0].unserved_reason.clone()).collect()
+    desired.claims.iter().map(describe).chain(reason_of(&desired.verdicts[0])).collect()
 }
 
 #[test]

@@ -199,7 +199,7 @@ fn a_guest_cannot_change_how_an_address_is_announced() {
             let all = running(&[with(&guest, key, value), assigned(web(1))]).reconcile(&host());
             assert_eq!((&all.desired.claims, &all.demands), (&alone.desired.claims, &alone.demands), "{key}");
             let refusals = &all.desired.verdicts[&guest.full_name()].refusals;
-            assert!(refusals[0].starts_with("10.0.0.1 is held by a/web, "), "{key}: {refusals:?}");
+            assert!(refusals[0].cause.starts_with("10.0.0.1 is held by a/web, "), "{key}: {refusals:?}");
         }
     }
 }
@@ -210,7 +210,11 @@ fn a_guest_cannot_draw_a_local_address_to_its_own_pods() {
     for service in &mut objects {
         service.spec.external_traffic_policy = Some("Local".to_owned());
     }
-    assert!(verdict(running(&objects), &host()).refusals[0].contains("its own pods under externalTrafficPolicy Local"));
+    assert!(
+        verdict(running(&objects), &host()).refusals[0]
+            .cause
+            .contains("its own pods under externalTrafficPolicy Local")
+    );
 }
 
 #[test]

@@ -16,6 +16,7 @@ use super::ledger::Ledger;
 use super::owners::OwnerStatus;
 use super::{Planner, PlannerInputs, Round};
 use crate::base::keyed::Map;
+use crate::base::message::Message;
 use crate::base::schedule::Schedule;
 use crate::base::time::Instant;
 use crate::base::vip::ObjectName;
@@ -29,7 +30,7 @@ pub(super) struct Cache {
     /// Finds the addresses that must be served together with a given one.
     pub(super) units: UnitIndex,
     /// Why Services are not served.
-    pub(super) unserved: Map<ObjectName, String>,
+    pub(super) unserved: Map<ObjectName, Message>,
     /// When each address has to be evaluated although no input changes.
     pub(super) wakeups: Schedule<IpAddr>,
     /// The addresses whose choice depends on all members, not only on their owner.

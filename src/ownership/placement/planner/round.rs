@@ -9,6 +9,7 @@ use super::super::plan::{Entry, NO_BARRIER, Node, Phase, Plan};
 use super::super::roster::Member;
 use super::owners::OwnerStatus;
 use super::{PlannerInputs, next_revision};
+use crate::base::message::Message;
 use crate::base::time::Instant;
 use crate::base::vip::ObjectName;
 use crate::ownership::election::record::LAST_TERM;
@@ -36,7 +37,7 @@ pub(super) struct Round<'a> {
     /// The Services that the round evaluates.
     pub(super) services: BTreeSet<ObjectName>,
     /// Why some of those Services are not served.
-    pub(super) unserved: BTreeMap<ObjectName, String>,
+    pub(super) unserved: BTreeMap<ObjectName, Message>,
     /// The [`Plan::barrier`] of the plan that it makes.
     pub(super) barrier: u64,
     /// The members whose epochs are to be revoked.

@@ -10,6 +10,7 @@ use super::super::demand::{Demand, History};
 use super::super::plan::{Entry, Node, Phase};
 use super::targets::{Target, Targets};
 use super::{Planner, Round, SPREAD_WINDOW};
+use crate::base::message::Message;
 
 /// Lower than any term.
 const NO_PREVIOUS_TERM: u64 = 0;
@@ -57,7 +58,10 @@ impl Planner {
                 self.cache.ledger.entries().contains_key(&address) || round.orphans.contains_key(&address);
             if !has_reserved_room {
                 if !sizes.has_room(address, round.inputs.compatibility) {
-                    let reason = format!("{address} waits for room in the placement plan; release other addresses");
+                    let reason = Message::new(
+                        format!("{address} waits for room in the placement plan"),
+                        "release other addresses",
+                    );
                     round.unserved.insert(demand.service.clone(), reason);
                     // Any change of the plan may make room, so every round tries again.
                     self.cache.load_dependent.insert(address);

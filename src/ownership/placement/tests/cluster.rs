@@ -324,7 +324,7 @@ impl Cluster {
 
     /// Why the coordinator leaves Services unserved.
     pub(super) fn unserved(&self) -> Vec<String> {
-        self.nodes[self.coordinator()].agent.as_ref().unwrap().unserved().values().cloned().collect()
+        self.nodes[self.coordinator()].agent.as_ref().unwrap().unserved().values().map(ToString::to_string).collect()
     }
 
     /// Runs the cluster. The caller may have changed any input since the last run.

@@ -18,6 +18,7 @@ use tokio::sync::mpsc;
 use tokio::task::{Id, JoinError, JoinSet};
 
 use crate::base::clock::now;
+use crate::base::message::Message;
 use crate::base::peer::{DeclaredPeer, PeerProblems};
 use crate::base::publish;
 use crate::protocols::bfd;
@@ -296,7 +297,7 @@ impl Supervisor {
         let flags = with_passwords(self.flags.clone(), &self.passwords.get());
         if let Err(error) = self.apply(flags).await {
             // Nothing was applied, so the error concerns every declaration.
-            let problem = format!("failed to {error}");
+            let problem = Message::plain(format!("failed to {error}"));
             let problems = self.declared.iter().map(|peer| (peer.name.clone(), problem.clone())).collect();
             self.publish_problems(problems);
         }
@@ -400,6 +401,7 @@ impl Supervisor {
     fn publish_problems(&self, problems: PeerProblems) {
         let previous = self.problems.get();
         for (name, reason) in problems.iter().filter(|(name, reason)| previous.get(*name) != Some(*reason)) {
+            let reason = reason.to_string();
             tracing::warn!(peer = %name, reason, event = "peer_not_honoured", "a BGPPeer is not applied as declared");
         }
         self.problems.set(problems);
