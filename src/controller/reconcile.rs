@@ -7,18 +7,23 @@
 //! |---|---|
 //! | Admit or refuse each requested address | [`addresses`], [`sharing`], [`on_nodes`] |
 //! | Choose the lease, and derive the claims and the demands | [`serving`], [`advertised`] |
-//! | Derive the *verdict*, from which the status and the Events are written | [`verdict`] |
+//! | Derive the *verdict*, from which the status and the Events are written | [`verdict`], [`allocation`], [`status`] |
+//! | Add what the Service needs of the kernel, and its findings | [`features`], [`remarks`] |
 //! | Replace the earlier results | [`results`] |
 
 mod addresses;
 mod advertised;
+mod allocation;
 mod endpoints;
+mod features;
 mod on_nodes;
 mod overwrites;
+mod remarks;
 mod results;
 mod services;
 mod serving;
 mod sharing;
+mod status;
 mod verdict;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,3 +1,4 @@
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use serde_json::{Value, json};
@@ -13,6 +14,7 @@ use crate::controller::ipam::pools::Pools;
 use crate::controller::metallb::{Kind, NodeView, Store, Translator};
 use crate::controller::model::EXCLUDE_LABEL;
 use crate::controller::reconcile::tests::{config, host, name, numbered_services, object, services};
+use crate::controller::reconciled::Reconciled;
 use crate::controller::request::ExtraSpec;
 use crate::controller::{Ingress, Readiness, ServiceCache, ServiceObject};
 use crate::integrations::kube::WatchUpdate;

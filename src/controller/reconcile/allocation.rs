@@ -1,0 +1,67 @@
+//! Compares a Service's addresses with the pools, and decides whether the allocator has to act. Performs no I/O.
+
+use std::net::IpAddr;
+
+use super::ServiceCache;
+use crate::base::message::Message;
+use crate::base::vip::ObjectName;
+use crate::controller::ipam::choice::Applicant;
+use crate::controller::ipam::renumbering::Renumbering;
+use crate::controller::{AddressSource, ServiceRequest};
+
+impl ServiceCache {
+    /// A warning for each address that a Service keeps although no pool object contains it.
+    pub(super) fn pool_warnings(&self, addresses: &[IpAddr]) -> Vec<Message> {
+        let Some(pooled) = &self.pooled else { return Vec::new() };
+        let outside = addresses.iter().filter(|address| pooled.model.pool_of(**address).is_none());
+        outside
+            .map(|address| {
+                Message::new(format!("{address} is in no IPAddressPool but stays assigned"), "add it to a pool")
+            })
+            .collect()
+    }
+
+    /// The address that has to follow the prefix of its pool. `applicant` is set if the pools are MetalLB's objects.
+    pub(super) fn renumbering(
+        &self,
+        name: &ObjectName,
+        request: &ServiceRequest,
+        applicant: Option<Applicant<'_>>,
+    ) -> Option<Renumbering> {
+        let (namespace, _) = name.parts();
+        match self.pooled.as_ref().zip(applicant) {
+            Some((pooled, applicant)) => applicant.renumbering(&pooled.model),
+            None => self.admission.pool.renumbering(namespace, request),
+        }
+    }
+
+    /// Whether the allocator has to act. `applicant` is set if the pools are MetalLB's objects.
+    pub(super) fn needs_address(
+        &self,
+        name: &ObjectName,
+        request: &ServiceRequest,
+        applicant: Option<Applicant<'_>>,
+        accepted: &[IpAddr],
+    ) -> bool {
+        if let (Some(pooled), Some(applicant)) = (&self.pooled, applicant) {
+            return request.address_source != AddressSource::Withdrawn && applicant.needs_allocation(&pooled.model);
+        }
+        self.config.pool.is_some() && self.needs_allocation(name, request, accepted)
+    }
+
+    /// Whether the allocation of a Service from the ConfigMap is missing or outdated.
+    fn needs_allocation(&self, name: &ObjectName, request: &ServiceRequest, accepted: &[IpAddr]) -> bool {
+        // Without status updates, nothing records whether an address was ever announced.
+        let is_occupied = |address: &IpAddr| {
+            let has_conflict = self.host.answered_elsewhere.contains_key(address);
+            self.config.writes_status && (has_conflict || self.is_removed_node_address(name, request, *address))
+        };
+        match request.address_source {
+            AddressSource::None => true,
+            AddressSource::Explicit => {
+                self.records.get(name).is_some_and(|record| record.needs_update(request, accepted, is_occupied))
+            }
+            AddressSource::Status | AddressSource::Withdrawn => false,
+        }
+    }
+}
