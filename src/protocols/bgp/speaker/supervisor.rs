@@ -213,6 +213,7 @@ impl Supervisor {
             status.bfd = None;
             if let Some(error) = listen_error {
                 status.last_error = Some(error.to_owned());
+                status.obstacle = None;
             }
         });
 
@@ -278,6 +279,7 @@ impl Supervisor {
         self.statuses.update(|statuses| {
             if let Some(status) = statuses.get_mut(key) {
                 status.last_error = Some(format!("peer task failed: {error}"));
+                status.obstacle = None;
             }
         });
     }
@@ -389,6 +391,7 @@ impl Supervisor {
             let has_password = false;
             let status = statuses.entry(key.clone()).or_insert_with(|| PeerStatus::unknown(now(), has_password));
             status.last_error = Some(reason.clone());
+            status.obstacle = None;
         }
         for (key, status) in statuses {
             let peer = configured.get(key);
