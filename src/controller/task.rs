@@ -343,7 +343,12 @@ impl Controller<'_> {
     ) {
         let Self { config, services, api, nodes, inputs, .. } = *self;
         if services.closes_ports {
-            let filter = firewall::run(outputs.desired.clone(), reconciled.clone(), inputs.announcer.clone());
+            let filter = firewall::run(
+                outputs.desired.clone(),
+                reconciled.clone(),
+                inputs.announcer.clone(),
+                inputs.findings.clone(),
+            );
             if config.metallb_namespace.is_some() {
                 tasks.spawn("Service firewall", firewall::with_ipvs(inputs.links.clone(), filter));
             } else {
@@ -357,6 +362,8 @@ impl Controller<'_> {
                 announcer: inputs.bindings.clone(),
                 links: inputs.links.clone(),
                 control_plane: inputs.vips.clone(),
+                peers: inputs.sessions.clone(),
+                findings: inputs.findings.clone(),
             };
             tasks.spawn("unbound addresses", unbound.run());
         }

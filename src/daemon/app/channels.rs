@@ -61,7 +61,7 @@ pub(super) struct Channels {
     /// The heartbeat failure detector.
     pub(super) liveness: Liveness,
     /// The list to which all checks publish.
-    findings: publish::Sender<Findings>,
+    pub(super) findings: publish::Sender<Findings>,
     /// What forwards the traffic of Services on this node.
     data_plane: publish::Sender<DataPlane>,
 }
