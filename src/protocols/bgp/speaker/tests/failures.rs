@@ -4,6 +4,7 @@ use super::*;
 use crate::base::vip::{Deadline, GrantKey};
 use crate::protocols::bgp::fsm::CONNECT_TIMEOUT;
 use crate::protocols::bgp::watchdog;
+use crate::protocols::bgp::{Mismatch, Obstacle};
 
 /// Discards the remaining data and returns how the stream ends.
 fn end_of(script: &Script) -> Result<u64, ErrorKind> {
@@ -347,4 +348,29 @@ fn a_collision_without_a_second_connection_names_the_remedy_and_is_retried() {
     // The router's other session may be a stale one of this node, so the first Cease causes no hold-off.
     drop(Script::with_route(&listener));
     running.stop("");
+}
+
+#[test]
+fn the_status_has_the_cause_of_a_rejected_open() {
+    let own_id = Ipv4Addr::new(10, 0, 0, 1);
+    let open = |id, hold_time| Outgoing::Open(Open { asn: 65001, hold_time, id, capabilities: Vec::new() });
+    for (answer, obstacle, mismatch) in [
+        (open(own_id, 90), Obstacle::Sent((2, 3)), Some(Mismatch::SameRouterId(own_id))),
+        (open(Ipv4Addr::UNSPECIFIED, 90), Obstacle::Sent((2, 3)), None),
+        (open(Ipv4Addr::new(10, 0, 0, 254), 2), Obstacle::Sent((2, 6)), None),
+        (Outgoing::Notification(Notification::plain((6, 0))), Obstacle::Received((6, 0)), None),
+    ] {
+        let listener = listen();
+        let peer = PeerSettings { asn: Some(65001), ..settings(&listener) };
+        let running = Running::start(vec![peer.clone()], RouteSet::default());
+        let script = Script::accept(&listener);
+        script.send(&encode(&answer, &Session::default()));
+        let status = running.wait(&peer, |status| status.obstacle.is_some());
+        assert_eq!((status.obstacle, status.mismatch), (Some(obstacle), mismatch));
+
+        drop((script, listener));
+        let status = running.wait(&peer, |status| status.obstacle == Some(Obstacle::Refused));
+        assert_eq!(status.mismatch, mismatch);
+        running.stop("");
+    }
 }
