@@ -57,6 +57,11 @@ pub(super) fn as_documented(site: &mut Site) -> Result<()> {
     let status = machine.run("vipcast status")?;
     ensure!(status.contains("connection to 127.0.0.1:80 refused"), "the status lacks the cause: {status}");
 
+    // The restart loop must end although the check fails, as it does on a database's replica.
+    let [restart] = &blocks(PAGE, "Restarting members", "sh")?[..] else { bail!("expected one restart in {PAGE}") };
+    let output = machine.run(restart)?;
+    ensure!(output.contains("state: unhealthy"), "the restart loop has printed: {output}");
+
     let _restarted = start_haproxy(site.lab.nodes.get(leader).context("no such host")?, &config)?;
     wait::until("the first leader to recover", TIMEOUT, || machine.run("vipcast status --ready"))?;
     wait::holds("the VIP to stay", OBSERVATION, || {
