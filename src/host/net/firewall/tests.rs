@@ -119,15 +119,17 @@ fn redirect_covers_both_families_and_local_clients() {
 }
 
 #[test]
-fn the_loop_guard_covers_both_families_on_every_uplink() {
+fn the_loop_guard_covers_both_families_between_any_two_uplinks() {
     let addresses = ["10.0.0.1", "fd00::1"].map(|address| address.parse().unwrap()).into();
     let rules = UnboundRules::LoopGuard { addresses, uplinks: vec!["eth0".to_owned(), "eth1".to_owned()] };
     let messages = decode(|batch| rules.add_to(batch));
-    let v4 = "loop-guard: meta 8 15; cmp 8 0 2; payload 8 1 16 4; lookup addresses4 8; meta 8 7";
-    let v6 = "loop-guard: meta 8 15; cmp 8 0 10; payload 8 1 24 16; lookup addresses6 8; meta 8 7";
-    let expected = [(v4, "eth0"), (v4, "eth1"), (v6, "eth0"), (v6, "eth1")];
+    let v4 = "loop-guard: meta 8 15; cmp 8 0 2; payload 8 1 16 4; lookup addresses4 8";
+    let v6 = "loop-guard: meta 8 15; cmp 8 0 10; payload 8 1 24 16; lookup addresses6 8";
+    let paths = [("eth0", "eth0"), ("eth0", "eth1"), ("eth1", "eth0"), ("eth1", "eth1")];
+    let paths = paths.map(|(input, output)| format!("meta 8 6; cmp 8 0 {input}; meta 8 7; cmp 8 0 {output}"));
+    let expected = [v4, v6].map(|matches| paths.each_ref().map(|path| format!("{matches}; {path}; immediate 0 0")));
     let lines: Vec<_> = bytecode(&messages).iter().map(|line| line.replace('\0', "")).collect();
-    assert_eq!(lines, expected.map(|(matches, name)| format!("{matches}; cmp 8 0 {name}; immediate 0 0")));
+    assert_eq!(lines, expected.concat());
     assert_eq!(keys(&messages, "addresses4"), [[10, 0, 0, 1]]);
 }
 

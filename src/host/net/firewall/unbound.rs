@@ -62,11 +62,18 @@ fn add_loop_guard(batch: &mut Batch, addresses: &BTreeSet<IpAddr>, uplinks: &[St
     for family in IpVersion::ALL {
         let set = &family_set_name("addresses", family);
         add_addresses(batch, set, family, addresses.iter(), None);
-        for uplink in uplinks {
-            // With an index, a saved ruleset could be loaded only while the interface exists.
-            let is_to_uplink = Field::OutputName.is_interface(uplink);
-            let is_for_service = in_set(&[Field::Destination(family)], set);
-            batch.add_rule(LOOP_GUARD, [family.matches(), is_for_service, is_to_uplink, verdict(libc::NF_DROP)]);
+        for input in uplinks {
+            for output in uplinks {
+                // With an index, a saved ruleset could be loaded only while the interface exists.
+                let rule = [
+                    family.matches(),
+                    in_set(&[Field::Destination(family)], set),
+                    Field::InputName.is_interface(input),
+                    Field::OutputName.is_interface(output),
+                    verdict(libc::NF_DROP),
+                ];
+                batch.add_rule(LOOP_GUARD, rule);
+            }
         }
     }
 }
