@@ -5,22 +5,23 @@
 //! dropped. With `--servicesAnswerPing`, the node answers echo requests instead.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io;
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use ipnetwork::IpNetwork;
 
 use crate::base::clock::{now, sleep_until};
+use crate::base::findings::Findings;
 use crate::base::keyed::Set;
 use crate::base::observed::AnnouncerState;
 use crate::base::publish;
 use crate::base::vip::{Claim, Interface, Nodes, Owner, Role, Vip};
 use crate::controller::DesiredServices;
 use crate::controller::host::GATEWAY_POLL_INTERVAL;
-use crate::host::net::{Firewall, Link, Links, UnboundRules, is_routable, uplinks};
+use crate::host::net::{Keeper, Link, Links, Pings, Ruleset, is_routable, uplinks};
 
-/// The least time between two updates, each of which visits all addresses.
+/// The least time between two updates, so that a burst of changes takes few transactions.
 const UPDATE_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The networks that may reach an address. If there are none, every client may.
@@ -33,30 +34,26 @@ pub(in crate::controller) struct UnboundTask {
     pub(in crate::controller) announcer: publish::Receiver<AnnouncerState>,
     pub(in crate::controller) links: publish::Receiver<Links>,
     pub(in crate::controller) control_plane: publish::Receiver<Vec<IpAddr>>,
+    pub(in crate::controller) findings: publish::Sender<Findings>,
 }
 
 impl UnboundTask {
     pub(in crate::controller) async fn run(mut self) {
         // The tables are separate, so that a kernel without NAT still stops the loop.
-        let mut guard = Table::default();
-        let mut ping = Table::default();
+        let guard = Keeper::start(&self.findings);
+        let ping = Keeper::start(&self.findings);
+        let mut unbound = Unbound::default();
         loop {
-            let desired = self.desired.get_and_update();
-            let announcer = self.announcer.get_and_update();
-            let links = self.links.get_and_update();
-            let mut addresses = unbound_addresses(&desired, &announcer.bound);
-            for vip in self.control_plane.get().iter() {
-                addresses.remove(vip);
-            }
-
-            let rules = loop_guard(outside_subnets(&addresses, &links), &links).await;
-            let impact = "packets for unused ports of Service addresses may loop via the router; dropping them \
-                          requires CAP_NET_ADMIN and Linux 5.12 with nftables";
-            guard.update(rules, impact).await;
+            unbound.update(Inputs {
+                desired: self.desired.get_and_update(),
+                present: self.announcer.get_and_update().bound.clone(),
+                links: self.links.get_and_update(),
+                control_plane: self.control_plane.get(),
+            });
+            let rules = unbound.loop_guard().await;
+            guard.set(rules);
             if self.answers_ping {
-                let impact = "failed to apply --servicesAnswerPing; it requires CAP_NET_ADMIN and Linux 5.12 with \
-                              nftables and nft_nat";
-                ping.update(ping_redirect(&addresses, &links), impact).await;
+                ping.set(unbound.ping_redirect());
             }
 
             sleep_until(now() + UPDATE_INTERVAL).await;
@@ -64,8 +61,8 @@ impl UnboundTask {
                 result = self.desired.changed() => result,
                 result = self.announcer.changed() => result,
                 result = self.links.changed() => result,
-                // A routing daemon can change the default route. This also retries a failed update.
-                () = sleep_until(now() + GATEWAY_POLL_INTERVAL), if !addresses.is_empty() => Ok(()),
+                // A routing daemon can change the default route.
+                () = sleep_until(now() + GATEWAY_POLL_INTERVAL), if !unbound.guarded.is_empty() => Ok(()),
             };
             if result.is_err() {
                 return;
@@ -74,52 +71,105 @@ impl UnboundTask {
     }
 }
 
-/// An nftables table that exists only while it has rules.
-#[derive(Default)]
-struct Table {
-    firewall: Option<Firewall>,
-    applied: Option<UnboundRules>,
-    has_warned: bool,
+/// What the rules are derived from.
+#[derive(Clone, Default)]
+struct Inputs {
+    desired: Arc<DesiredServices>,
+    /// The addresses that this node answers for.
+    present: Set<Vip>,
+    links: Arc<Links>,
+    control_plane: Arc<Vec<IpAddr>>,
 }
 
-impl Table {
-    /// `impact` is logged with the first failure.
-    async fn update(&mut self, rules: Option<UnboundRules>, impact: &str) {
-        if rules == self.applied {
-            return;
+impl Inputs {
+    /// The addresses whose claims, Services or presence differ from the `earlier` ones.
+    fn changed_addresses(&self, earlier: &Self) -> BTreeSet<IpAddr> {
+        let claims = self.desired.claims.changed_keys(&earlier.desired.claims);
+        let vips = claims.chain(self.present.changed_keys(&earlier.present));
+        let mut changed: BTreeSet<IpAddr> = vips.map(|vip| vip.address()).collect();
+        let verdicts = self.desired.verdicts.changes_since(&earlier.desired.verdicts);
+        for verdict in verdicts.filter_map(|change| change.new) {
+            changed.extend(self.desired.claims_of(verdict).map(|claim| claim.vip.address()));
         }
-        match self.replace(rules.clone()).await {
-            Ok(()) => self.applied = rules,
-            Err(_) if self.has_warned => {}
-            Err(error) => {
-                self.has_warned = true;
-                tracing::warn!(reason = %error, event = "service_firewall_failed", "{impact}");
+        if self.control_plane != earlier.control_plane {
+            changed.extend(self.control_plane.iter().chain(earlier.control_plane.iter()));
+        }
+        changed
+    }
+
+    /// The clients of an address, if this node may attract its traffic without binding it.
+    fn clients_if_unbound(&self, address: IpAddr) -> Option<Clients> {
+        let vip = Vip::new(address);
+        let claims = self.desired.claims.get(&vip)?;
+        let is_unbound =
+            |claim: &Claim| if claim.via.is_lan() { self.present.contains(&vip) } else { is_routed(claim) };
+        if self.control_plane.contains(&address) || !claims.iter().any(is_unbound) {
+            return None;
+        }
+        Some(clients(&self.desired, claims))
+    }
+}
+
+/// The unbound addresses. An update visits only those whose inputs have changed.
+#[derive(Default)]
+struct Unbound {
+    inputs: Inputs,
+    subnets: Vec<IpNetwork>,
+    addresses: BTreeMap<IpAddr, Clients>,
+    /// Those of them that are in none of the `subnets`.
+    guarded: Set<IpAddr>,
+    pings: Pings,
+}
+
+impl Unbound {
+    fn update(&mut self, inputs: Inputs) {
+        let mut changed = inputs.changed_addresses(&self.inputs);
+        if !Arc::ptr_eq(&inputs.links, &self.inputs.links) {
+            self.pings.targets = ping_targets(&inputs.links);
+            let subnets: Vec<_> = inputs.links.values().flat_map(Link::subnet_addresses).collect();
+            if subnets != self.subnets {
+                self.subnets = subnets;
+                changed.extend(self.addresses.keys());
             }
         }
-    }
-
-    async fn replace(&mut self, rules: Option<UnboundRules>) -> io::Result<()> {
-        let existing = self.firewall.take();
-        let Some(rules) = rules else {
-            // Removing a table can be slow too.
-            return tokio::task::spawn_blocking(|| drop(existing)).await.map_err(io::Error::other);
-        };
-        let (firewall, result) = Firewall::change(existing, move |table| table.handle_unbound(&rules)).await;
-        self.firewall = firewall;
-        result
-    }
-}
-
-/// The addresses whose traffic this node may attract without binding them. `present` has those that it answers for.
-fn unbound_addresses(desired: &DesiredServices, present: &Set<Vip>) -> BTreeMap<IpAddr, Clients> {
-    let mut addresses = BTreeMap::new();
-    for (vip, claims) in &desired.claims {
-        let is_unbound = |claim: &Claim| if claim.via.is_lan() { present.contains(vip) } else { is_routed(claim) };
-        if claims.iter().any(is_unbound) {
-            addresses.insert(vip.address(), clients(desired, claims));
+        self.inputs = inputs;
+        for address in changed {
+            self.update_address(address);
         }
     }
-    addresses
+
+    fn update_address(&mut self, address: IpAddr) {
+        let clients = self.inputs.clients_if_unbound(address);
+        let is_in_subnet = self.subnets.iter().any(|subnet| subnet.contains(address));
+        self.guarded.put(address, clients.is_some() && !is_in_subnet);
+
+        if let Some(former) = self.addresses.remove(&address)
+            && let Some(group) = self.pings.by_clients.get_mut(&former)
+        {
+            group.remove(&address);
+            if group.is_empty() {
+                self.pings.by_clients.remove(&former);
+            }
+        }
+        if let Some(clients) = clients {
+            self.pings.by_clients.entry(clients.clone()).or_default().insert(address);
+            self.addresses.insert(address, clients);
+        }
+    }
+
+    async fn loop_guard(&self) -> Option<Ruleset> {
+        if self.guarded.is_empty() {
+            return None;
+        }
+        let indexes = uplinks().await;
+        let links = indexes.iter().filter_map(|index| self.inputs.links.get(index));
+        let uplinks = links.map(|link| link.name.clone()).collect();
+        Some(Ruleset::LoopGuard { addresses: self.guarded.clone(), uplinks })
+    }
+
+    fn ping_redirect(&self) -> Option<Ruleset> {
+        if self.addresses.is_empty() { None } else { Some(Ruleset::Ping(self.pings.clone())) }
+    }
 }
 
 /// Whether this node may advertise the address of a claim without binding it.
@@ -146,42 +196,17 @@ fn clients(desired: &DesiredServices, claims: &[Claim]) -> Clients {
     all
 }
 
-/// The addresses that are in none of the node's subnets.
-fn outside_subnets(addresses: &BTreeMap<IpAddr, Clients>, links: &Links) -> BTreeSet<IpAddr> {
-    let subnets: Vec<_> = links.values().flat_map(Link::subnet_addresses).collect();
-    addresses.keys().copied().filter(|address| !subnets.iter().any(|subnet| subnet.contains(*address))).collect()
-}
-
-async fn loop_guard(addresses: BTreeSet<IpAddr>, links: &Links) -> Option<UnboundRules> {
-    if addresses.is_empty() {
-        return None;
-    }
-    let indexes = uplinks().await;
-    let uplinks = indexes.iter().filter_map(|index| links.get(index)).map(|link| link.name.clone()).collect();
-    Some(UnboundRules::LoopGuard { addresses, uplinks })
-}
-
-fn ping_redirect(addresses: &BTreeMap<IpAddr, Clients>, links: &Links) -> Option<UnboundRules> {
-    if addresses.is_empty() {
-        return None;
-    }
-    let mut by_clients = BTreeMap::<Clients, BTreeSet<IpAddr>>::new();
-    for (address, clients) in addresses {
-        by_clients.entry(clients.clone()).or_default().insert(*address);
-    }
-
-    // Any address of the node will do, because the reply is translated back.
+/// One address of the node for each family. Any will do, because the reply is translated back.
+fn ping_targets(links: &Links) -> Vec<IpAddr> {
     let usable = links.values().filter(|link| link.has_carrier && !link.is_for_ipvs());
     let own: Vec<IpAddr> = usable.flat_map(Link::addresses).map(|network| network.ip()).filter(is_routable).collect();
     let ipv4 = own.iter().find(|address| address.is_ipv4());
     let ipv6 = own.iter().find(|address| address.is_ipv6());
-    Some(UnboundRules::Ping { by_clients, targets: ipv4.into_iter().chain(ipv6).copied().collect() })
+    ipv4.into_iter().chain(ipv6).copied().collect()
 }
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use super::*;
     use crate::base::vip::{Assignment, Via};
     use crate::controller::reconcile::tests::{host, object, services};
@@ -207,8 +232,10 @@ mod tests {
 
     #[test]
     fn a_client_may_ping_an_address_if_any_of_its_services_admits_it() {
-        let clients = |web: &[&str], ssh: &[&str]| {
-            Vec::from_iter(unbound_addresses(&desired(web, ssh), &Set::new()).remove(&address()).unwrap())
+        let mut unbound = Unbound::default();
+        let mut clients = |web: &[&str], ssh: &[&str]| {
+            unbound.update(Inputs { desired: Arc::new(desired(web, ssh)), ..Inputs::default() });
+            Vec::from_iter(unbound.pings.by_clients.keys().flatten().copied())
         };
         assert_eq!(clients(&["10.1.0.0/16"], &["10.2.0.0/16", "fd00::/8"]), networks(&["10.1.0.0/16", "10.2.0.0/16"]));
         assert_eq!(clients(&["10.1.0.0/16"], &[]), networks(&[]));
@@ -229,10 +256,12 @@ mod tests {
             (answered.clone(), Set::from([vip]), 1),
             (answered, Set::new(), 0),
         ];
+        let mut unbound = Unbound::default();
         for (claim, present, count) in cases {
             let mut desired = DesiredServices::default();
             desired.claims.insert(vip, vec![claim.clone()].into());
-            assert_eq!(unbound_addresses(&desired, &present).len(), count, "{claim:?}");
+            unbound.update(Inputs { desired: Arc::new(desired), present, ..Inputs::default() });
+            assert_eq!(unbound.guarded.len(), count, "{claim:?}");
         }
     }
 
@@ -245,12 +274,25 @@ mod tests {
             (4, Link::new("eth1", true, &networks(&["10.0.0.11/24", "fe80::1/64", "fd00::11/64"]))),
         ]);
         let routed = IpAddr::from([10, 88, 0, 1]);
-        let addresses = BTreeMap::from([(address(), Clients::new()), (routed, Clients::new())]);
-        assert_eq!(outside_subnets(&addresses, &links), BTreeSet::from([routed]));
-
-        let by_clients = BTreeMap::from([(Clients::new(), BTreeSet::from([address(), routed]))]);
+        let mut desired = DesiredServices::default();
+        for vip in [address(), routed].map(Vip::new) {
+            desired
+                .claims
+                .insert(vip, vec![Claim { interface: Interface::None, ..Claim::new(vip, Nodes::All) }].into());
+        }
+        let inputs = Inputs { desired: Arc::new(desired), links: Arc::new(links), ..Inputs::default() };
+        let mut unbound = Unbound::default();
+        unbound.update(inputs.clone());
+        assert_eq!(unbound.guarded, Set::from([routed]));
+        let by_clients = BTreeMap::from([(Clients::new(), Set::from([address(), routed]))]);
         let targets = vec!["10.0.0.11".parse().unwrap(), "fd00::11".parse().unwrap()];
-        assert_eq!(ping_redirect(&addresses, &links), Some(UnboundRules::Ping { by_clients, targets }));
-        assert_eq!(ping_redirect(&BTreeMap::new(), &links), None);
+        assert_eq!(unbound.ping_redirect(), Some(Ruleset::Ping(Pings { by_clients, targets })));
+
+        unbound.update(Inputs { control_plane: Arc::new(vec![routed]), ..inputs.clone() });
+        assert_eq!(unbound.guarded, Set::new());
+        unbound.update(Inputs { links: Arc::default(), ..inputs });
+        assert_eq!(unbound.guarded, Set::from([address(), routed]));
+        unbound.update(Inputs::default());
+        assert_eq!(unbound.ping_redirect(), None);
     }
 }

@@ -4,89 +4,49 @@
 //! ephemeral *internal* port, and connections to a VIP are redirected to it while this node has that VIP bound.
 
 use std::collections::BTreeSet;
-use std::fmt::Display;
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::time::Duration;
 
-use tokio::time::sleep;
-
-use crate::base::clock::now;
+use crate::base::findings::Findings;
 use crate::base::keyed::Set;
 use crate::base::observed::AnnouncerState;
 use crate::base::publish;
-use crate::base::time::LogThrottle;
 use crate::base::vip::Vip;
-use crate::host::net::Firewall;
+use crate::host::net::{Keeper, Ruleset};
 use crate::integrations::kube::Vips;
 
-/// Delay before retrying a failed nftables update.
-const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// The inputs of the redirect, and the list for its failures.
+#[derive(Clone)]
+pub(super) struct Redirect {
+    pub(super) vips: Vips,
+    pub(super) announcer: publish::Receiver<AnnouncerState>,
+    pub(super) findings: publish::Sender<Findings>,
+}
 
-/// Keeps the redirect rules in sync with the VIPs that are bound on this node.
-pub(super) async fn sync_redirects(
-    port: u16,
-    internal_port: u16,
-    mut vips: Vips,
-    mut announcer: publish::Receiver<AnnouncerState>,
-) {
-    // The nftables table, which the first change creates.
-    let mut firewall = None;
-    let mut bound_vips = BoundVips::default();
-    // The VIPs that the installed rules cover.
-    let mut redirected_vips = Set::new();
-    let mut log_throttle = LogThrottle::default();
-    loop {
-        let bound = bound_vips.update(vips.get_and_update(), &announcer.get_and_update().bound_or_retained());
-        let mut needs_retry = false;
-        if bound != redirected_vips {
-            let addresses: BTreeSet<IpAddr> = bound.iter().copied().collect();
-            let (table, result) =
-                Firewall::change(firewall, move |table| table.redirect(&addresses, port, internal_port)).await;
-            firewall = table;
-            match result {
-                Ok(()) => redirected_vips = bound,
-                Err(error) => {
-                    needs_retry = true;
-                    log_redirect_failure(&mut log_throttle, &error);
-                }
+impl Redirect {
+    /// Keeps the redirect rules in sync with the VIPs that are bound on this node.
+    pub(super) async fn run(mut self, port: u16, internal_port: u16) {
+        let original_port = Keeper::start(&self.findings);
+        original_port.set(Some(Ruleset::OriginalPort { from: port, to: internal_port }));
+
+        let redirect = Keeper::start(&self.findings);
+        let mut bound_vips = BoundVips::default();
+        let mut redirected_vips = Set::new();
+        loop {
+            let all_bound = self.announcer.get_and_update().bound_or_retained();
+            let addresses = bound_vips.update(self.vips.get_and_update(), &all_bound);
+            // The table stays after the last VIP, because open connections are translated only while a NAT chain exists.
+            if addresses != redirected_vips {
+                redirected_vips = addresses.clone();
+                redirect.set(Some(Ruleset::Redirect { addresses, from: port, to: internal_port }));
+            }
+
+            tokio::select! {
+                changed = self.announcer.changed() => if changed.is_err() { return },
+                changed = self.vips.changed() => if changed.is_err() { return },
             }
         }
-
-        tokio::select! {
-            changed = announcer.changed() => if changed.is_err() { return },
-            changed = vips.changed() => if changed.is_err() { return },
-            () = sleep(RETRY_INTERVAL), if needs_retry => {}
-        }
     }
-}
-
-fn log_redirect_failure(throttle: &mut LogThrottle, error: &impl Display) {
-    let should_log = throttle.should_log(now(), &error.to_string());
-    if !should_log {
-        return;
-    }
-    tracing::error!(
-        reason = %error,
-        event = "balancer_redirect_failed",
-        "failed to redirect VIP traffic to the load balancer (requires CAP_NET_ADMIN and Linux 5.12); retrying"
-    );
-}
-
-/// Makes a host firewall's rules for `port` apply to the redirected connections, until the returned table is dropped.
-pub(super) async fn filter_by_original_port(port: u16, internal_port: u16) -> Option<Firewall> {
-    let (table, result) = Firewall::change(None, move |table| table.filter_by_original_port(port, internal_port)).await;
-    if let Err(error) = result {
-        tracing::warn!(
-            port,
-            reason = %error,
-            event = "balancer_firewall_rule_needed",
-            "failed to install nftables rules, so a host firewall sees load balancer connections on port \
-             {internal_port}; if it blocks them, add the input rule \
-             \"meta l4proto tcp ct original proto-dst {port} accept\""
-        );
-    }
-    table
 }
 
 /// Tracks which VIPs of the control plane are bound, without visiting the addresses that have not changed.

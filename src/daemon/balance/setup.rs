@@ -5,7 +5,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use super::discovery::{static_backends, watch_api_servers};
-use super::redirect::{filter_by_original_port, sync_redirects};
+use super::redirect::Redirect;
+use crate::base::findings::Findings;
 use crate::base::observed::AnnouncerState;
 use crate::base::publish;
 use crate::base::tasks::Tasks;
@@ -46,8 +47,10 @@ pub(crate) fn start(
     kubernetes: Option<&Kubernetes>,
     vips: &Vips,
     announcer: &publish::Receiver<AnnouncerState>,
+    findings: &publish::Sender<Findings>,
 ) -> Arc<[Balancer]> {
-    config.balancers.iter().map(|balancer| start_balancer(tasks, balancer, kubernetes, vips, announcer)).collect()
+    let redirect = Redirect { vips: vips.clone(), announcer: announcer.clone(), findings: findings.clone() };
+    config.balancers.iter().map(|balancer| start_balancer(tasks, balancer, kubernetes, vips, &redirect)).collect()
 }
 
 fn start_balancer(
@@ -55,7 +58,7 @@ fn start_balancer(
     config: &BalancerConfig,
     kubernetes: Option<&Kubernetes>,
     vips: &Vips,
-    announcer: &publish::Receiver<AnnouncerState>,
+    redirect: &Redirect,
 ) -> Balancer {
     let servers = Arc::new(Backends::default());
     // Without a list of backends, the load balancer serves the cluster's API servers.
@@ -70,25 +73,21 @@ fn start_balancer(
     };
     tasks.spawn("load balancer health checks", follow(servers.clone(), addresses, protocol, vips.clone()));
 
-    let redirected_vips = if config.at_vips { Some(vips.clone()) } else { None };
+    let redirect = if config.at_vips { Some(redirect.clone()) } else { None };
     let (errors, listen_error) = publish::channel(None);
-    tasks.spawn(
-        "load balancer",
-        listen_and_serve(config.port, servers.clone(), redirected_vips, announcer.clone(), errors),
-    );
+    tasks.spawn("load balancer", listen_and_serve(config.port, servers.clone(), redirect, errors));
     Balancer { port: config.port, servers, listen_error }
 }
 
-/// Listens on `port`. With `vips`, listens on an ephemeral port and redirects to it instead, because the local API
+/// Listens on `port`. With `redirect`, listens on an ephemeral port and redirects to it instead, because the local API
 /// server may have bound `port` on all addresses.
 async fn listen_and_serve(
     port: u16,
     servers: Arc<Backends>,
-    vips: Option<Vips>,
-    announcer: publish::Receiver<AnnouncerState>,
+    redirect: Option<Redirect>,
     errors: publish::Sender<Option<String>>,
 ) -> io::Result<()> {
-    let is_redirected = vips.is_some();
+    let is_redirected = redirect.is_some();
     let address = wildcard(if is_redirected { EPHEMERAL_PORT } else { port });
     // The status shows the error of the last attempt.
     let bind = move |address: SocketAddr| {
@@ -102,10 +101,8 @@ async fn listen_and_serve(
     serve(listeners, &servers, is_redirected)?;
     tracing::info!(port, event = "balancer_listening", "load balancer listening");
 
-    if let Some(vips) = vips {
-        // The rules stay installed for as long as this value lives.
-        let _table = filter_by_original_port(port, internal_port).await;
-        sync_redirects(port, internal_port, vips, announcer).await;
+    if let Some(redirect) = redirect {
+        redirect.run(port, internal_port).await;
     }
     // The relay threads do the work from here on. Returning would count as a task failure.
     std::future::pending().await

@@ -8,9 +8,11 @@
 mod batch;
 mod egress;
 mod expr;
+mod keeper;
 mod relay;
 mod return_path;
 mod rules;
+mod ruleset;
 mod sets;
 mod tunnel;
 mod unbound;
@@ -25,7 +27,9 @@ use rtnetlink::packet_core::{NetlinkMessage, NetlinkPayload};
 use rustix::net::{RecvFlags, recv};
 use socket2::{Domain, Protocol, Socket, Type};
 
-pub(crate) use self::unbound::UnboundRules;
+pub(crate) use self::keeper::Keeper;
+pub(crate) use self::ruleset::Ruleset;
+pub(crate) use self::unbound::Pings;
 
 /// Runs after DNAT, so that route lookups see the same addresses as `rp_filter` and the reply do.
 const AFTER_DNAT: i32 = libc::NF_IP_PRI_NAT_DST + 10;
@@ -97,11 +101,6 @@ impl Firewall {
     /// If the kernel rejects the update. The previous rules then stay in force.
     pub fn allow(&mut self, allowed: &BTreeSet<Allowed>) -> io::Result<()> {
         let accepts_replies = false;
-        self.filter_ports(allowed, accepts_replies)
-    }
-
-    /// Like [`Self::allow`], but can also accept the replies to egress connections.
-    pub(crate) fn filter_ports(&mut self, allowed: &BTreeSet<Allowed>, accepts_replies: bool) -> io::Result<()> {
         self.replace(|batch| rules::port_filter(batch, allowed, accepts_replies))
     }
 
@@ -112,14 +111,6 @@ impl Firewall {
     /// If the kernel rejects the update. The previous rules then stay in force.
     pub fn redirect(&mut self, addresses: &BTreeSet<IpAddr>, from: u16, to: u16) -> io::Result<()> {
         self.replace(|batch| rules::redirect(batch, addresses, from, to))
-    }
-
-    /// Makes the host firewall filter redirected connections by their original port `from` instead of `to`.
-    ///
-    /// Use a separate table and do not update it: a packet in flight during a replacement could miss the second of the
-    /// two rules.
-    pub(crate) fn filter_by_original_port(&mut self, from: u16, to: u16) -> io::Result<()> {
-        self.replace(|batch| rules::original_port(batch, from, to))
     }
 
     /// Replaces the table's contents with what `fill` adds, in one transaction.

@@ -245,6 +245,16 @@ impl Batch {
         }
     }
 
+    /// Adds `key` to a set, or deletes it. Deleting a missing key fails the transaction.
+    pub(super) fn put_element(&mut self, set: &str, key: &[u8], is_member: bool) {
+        let message = element_message(&self.table, set, key);
+        if is_member {
+            self.push_request(NfTablesMessage::NewSetElement(message), NLM_F_CREATE);
+        } else {
+            self.push_request(NfTablesMessage::DeleteSetElement(message), 0);
+        }
+    }
+
     fn push_control(&mut self, message: ControlMessage) {
         let subsystem = u8::from(NetfilterSubsystem::NfTables).into();
         let header = NetfilterHeader::new(NetfilterProtoFamily::Unspec, NFNETLINK_V0, subsystem);
@@ -269,13 +279,17 @@ impl Batch {
 
 /// A request for one element of a set, which fails with `ENOENT` if there is none. It is not part of a transaction.
 pub(super) fn element_lookup(table: &str, set: &str, key: &[u8]) -> NetfilterMessage {
+    let header = NetfilterHeader::new(NetfilterProtoFamily::Inet, NFNETLINK_V0, 0);
+    NetfilterMessage::new(header, NfTablesMessage::GetSetElement(element_message(table, set, key)))
+}
+
+fn element_message(table: &str, set: &str, key: &[u8]) -> SetElementMessage {
     let attributes = vec![
         SetElementList::Table(table.to_owned()),
         SetElementList::Set(set.to_owned()),
         SetElementList::Elements(vec![ListAttribute::Element(vec![element_key(key)])]),
     ];
-    let header = NetfilterHeader::new(NetfilterProtoFamily::Inet, NFNETLINK_V0, 0);
-    NetfilterMessage::new(header, NfTablesMessage::GetSetElement(SetElementMessage { attributes }))
+    SetElementMessage { attributes }
 }
 
 /// The request that dumps the elements of a set.

@@ -9,8 +9,9 @@ use super::batch::{Batch, ChainType, KeyType};
 use super::expr::{
     Field, IP_CT_DIR_ORIGINAL, IPPROTO_TCP, Statement, dnat_to_port, in_set, octets, set_tcp_port, verdict,
 };
-use super::sets::{family_set_name, port_key};
+use super::sets::{family_set_name, port_key, put_address};
 use super::{Allowed, OUTPUT, PREROUTING};
+use crate::base::keyed::Set;
 use crate::host::net::ip_version::IpVersion;
 
 /// Runs before kube-proxy's DNAT changes the destination.
@@ -26,6 +27,10 @@ const SERVICES: &str = "services";
 const BEFORE_FIREWALL_CHAIN: &str = "before-firewall";
 const AFTER_FIREWALL_CHAIN: &str = "after-firewall";
 
+// The sets of the port filter.
+const PORTS: &str = "ports";
+const ADDRESSES: &str = "addresses";
+
 const IPPROTO_ICMP: u8 = 1;
 const IPPROTO_ICMPV6: u8 = 58;
 
@@ -39,8 +44,23 @@ pub(super) fn port_filter(batch: &mut Batch, allowed: &BTreeSet<Allowed>, accept
     }
 }
 
+/// Changes the sets of a port filter from `old` to `new`.
+pub(super) fn edit_port_filter(batch: &mut Batch, old: &Set<Allowed>, new: &Set<Allowed>) {
+    let mut addresses = BTreeSet::new();
+    for entry in new.changed_keys(old) {
+        let set = family_set_name(PORTS, IpVersion::of(entry.address));
+        batch.put_element(&set, &allowed_key(entry), new.contains(entry));
+        addresses.insert(entry.address);
+    }
+    for address in addresses {
+        let first = Allowed { address, protocol: u8::MIN, port: u16::MIN };
+        let is_filtered = new.range(first..).next().is_some_and(|entry| entry.address == address);
+        put_address(batch, ADDRESSES, address, is_filtered);
+    }
+}
+
 fn accept_allowed_ports(batch: &mut Batch, family: IpVersion, allowed: &BTreeSet<Allowed>) {
-    let set = &family_set_name("ports", family);
+    let set = &family_set_name(PORTS, family);
     let fields = [Field::Destination(family), Field::Protocol, Field::DestinationPort];
     let key = KeyType::address_protocol_and_port(family);
 
@@ -51,7 +71,7 @@ fn accept_allowed_ports(batch: &mut Batch, family: IpVersion, allowed: &BTreeSet
 }
 
 fn drop_other_traffic(batch: &mut Batch, family: IpVersion, allowed: &BTreeSet<Allowed>, accepts_replies: bool) {
-    let set = &family_set_name("addresses", family);
+    let set = &family_set_name(ADDRESSES, family);
     let entries = allowed.iter().filter(|entry| IpVersion::of(entry.address) == family);
     let mut addresses: Vec<_> = entries.map(|entry| octets(entry.address)).collect();
     // The entries are sorted by address, so duplicates are adjacent.

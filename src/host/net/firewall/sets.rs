@@ -30,6 +30,11 @@ pub(super) fn add_addresses<'a>(
     batch.add_expiring_set(name, KeyType::address(family), &keys, lifetime);
 }
 
+/// Adds `address` to the set `name` of its family, or deletes it.
+pub(super) fn put_address(batch: &mut Batch, name: &str, address: IpAddr, is_member: bool) {
+    batch.put_element(&family_set_name(name, IpVersion::of(address)), &octets(address), is_member);
+}
+
 /// Adds an interval set with the `networks` of one family.
 pub(super) fn add_networks(batch: &mut Batch, name: &str, family: IpVersion, networks: &BTreeSet<IpNetwork>) {
     batch.add_interval_set(name, KeyType::address(family), &intervals(family, networks));

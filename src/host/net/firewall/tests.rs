@@ -10,6 +10,7 @@ use netlink_packet_netfilter::nftables::{
 use rtnetlink::packet_core::{Emitable, NlasIterator};
 
 use super::*;
+use crate::base::keyed::Set;
 
 fn decode(fill: impl FnOnce(&mut Batch)) -> Vec<NfTablesMessage> {
     let mut batch = Batch::begin("t");
@@ -121,7 +122,7 @@ fn redirect_covers_both_families_and_local_clients() {
 #[test]
 fn the_loop_guard_covers_both_families_between_any_two_uplinks() {
     let addresses = ["10.0.0.1", "fd00::1"].map(|address| address.parse().unwrap()).into();
-    let rules = UnboundRules::LoopGuard { addresses, uplinks: vec!["eth0".to_owned(), "eth1".to_owned()] };
+    let rules = Ruleset::LoopGuard { addresses, uplinks: vec!["eth0".to_owned(), "eth1".to_owned()] };
     let messages = decode(|batch| rules.add_to(batch));
     let v4 = "loop-guard: meta 8 15; cmp 8 0 2; payload 8 1 16 4; lookup addresses4 8";
     let v6 = "loop-guard: meta 8 15; cmp 8 0 10; payload 8 1 24 16; lookup addresses6 8";
@@ -133,13 +134,69 @@ fn the_loop_guard_covers_both_families_between_any_two_uplinks() {
     assert_eq!(keys(&messages, "addresses4"), [[10, 0, 0, 1]]);
 }
 
+/// One line per message of the edit, or `None` if the table has to be replaced.
+fn edit(old: &Ruleset, new: &Ruleset) -> Option<Vec<String>> {
+    let edit = new.edit("t", old)?;
+    let mut lines = Vec::new();
+    for message in decode(|batch| *batch = edit) {
+        let (verb, message) = match message {
+            NfTablesMessage::NewSetElement(message) => ("add", message),
+            NfTablesMessage::DeleteSetElement(message) => ("delete", message),
+            other => panic!("{other:?}"),
+        };
+        let SetElementList::Set(set) = message.attributes[1].clone() else { panic!("{message:?}") };
+        let key = keys(&[NfTablesMessage::NewSetElement(message)], &set).concat();
+        lines.push(format!("{verb} {set} {key:?}"));
+    }
+    Some(lines)
+}
+
+fn numbered(numbers: std::ops::Range<u32>) -> Set<IpAddr> {
+    numbers.map(|number| IpAddr::from((0x0a00_0000 + number).to_be_bytes())).collect()
+}
+
+#[test]
+fn a_change_among_5000_guarded_addresses_sends_only_its_elements() {
+    let guard =
+        |numbers, uplink: &str| Ruleset::LoopGuard { addresses: numbered(numbers), uplinks: vec![uplink.to_owned()] };
+    let old = guard(0..5000, "eth0");
+    let expected = ["delete addresses4 [10, 0, 0, 0]", "add addresses4 [10, 0, 19, 136]"];
+    assert_eq!(edit(&old, &guard(1..5001, "eth0")).unwrap(), expected);
+    assert_eq!(edit(&old, &guard(0..5000, "eth1")), None);
+}
+
+#[test]
+fn an_address_leaves_the_port_filter_with_its_last_port() {
+    let filter = |ports: &[u16], accepts_replies| {
+        let allowed = ports.iter().map(|&port| Allowed { address: [10, 0, 0, 1].into(), protocol: 6, port });
+        Ruleset::PortFilter { allowed: allowed.collect(), accepts_replies }
+    };
+    let port = "delete ports4 [10, 0, 0, 1, 6, 0, 0, 0, 0, 22, 0, 0]";
+    assert_eq!(edit(&filter(&[22, 80], false), &filter(&[80], false)).unwrap(), [port, "add addresses4 [10, 0, 0, 1]"]);
+    assert_eq!(edit(&filter(&[22], false), &filter(&[], false)).unwrap(), [port, "delete addresses4 [10, 0, 0, 1]"]);
+    assert_eq!(edit(&filter(&[22], false), &filter(&[22], true)), None);
+}
+
+#[test]
+fn pings_are_edited_only_in_sets_that_exist() {
+    let ipv4 = IpAddr::from([10, 0, 0, 11]);
+    let ipv6 = IpAddr::from(Ipv6Addr::LOCALHOST);
+    let pings = |addresses, target| {
+        Ruleset::Ping(Pings { by_clients: [(BTreeSet::new(), addresses)].into(), targets: vec![target] })
+    };
+    let old = pings(numbered(0..1), ipv4);
+    assert_eq!(edit(&old, &pings(numbered(0..2), ipv4)).unwrap(), ["add pinged0v4 [10, 0, 0, 1]"]);
+    assert_eq!(edit(&old, &pings(Set::from([ipv4, ipv6]), ipv4)), None);
+    assert_eq!(edit(&pings(numbered(0..1), ipv6), &pings(numbered(0..2), ipv6)), Some(Vec::new()));
+}
+
 #[test]
 fn only_the_echo_requests_of_admitted_clients_are_translated() {
     let clients = BTreeSet::from(["192.0.2.0/24".parse().unwrap()]);
-    let open = (BTreeSet::new(), BTreeSet::from(["fd00::1".parse().unwrap()]));
-    let restricted = (clients, BTreeSet::from([IpAddr::from([10, 0, 0, 1])]));
+    let open = (BTreeSet::new(), Set::from(["fd00::1".parse().unwrap()]));
+    let restricted = (clients, Set::from([IpAddr::from([10, 0, 0, 1])]));
     let targets = vec![IpAddr::from([10, 0, 0, 11]), "fd00::11".parse().unwrap()];
-    let rules = UnboundRules::Ping { by_clients: [open, restricted].into(), targets };
+    let rules = Pings { by_clients: [open, restricted].into(), targets };
     let v6 = format!(
         "meta 8 15; cmp 8 0 10; meta 8 16; cmp 8 0 58; payload 8 2 0 1; cmp 8 0 128; payload 8 1 24 16; \
          lookup pinged0v6 8; immediate 8 0xfd{:030}; nat 1 10 8",

@@ -1,7 +1,6 @@
 //! The rules for Service addresses that are not bound: the loop guard, and the redirect of pings.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io;
 use std::net::IpAddr;
 
 use ipnetwork::IpNetwork;
@@ -10,57 +9,75 @@ use netlink_packet_netfilter::nftables::InetHookNumber::{Forward, LocalOut, PreR
 use super::batch::{Batch, ChainType};
 use super::expr::{Field, dnat_to, in_set, verdict};
 use super::rules::{BEFORE_KUBE_PROXY, icmp};
-use super::sets::{add_addresses, add_networks, family_set_name};
-use super::{Firewall, OUTPUT, PREROUTING};
+use super::sets::{add_addresses, add_networks, family_set_name, put_address};
+use super::{OUTPUT, PREROUTING};
+use crate::base::keyed::Set;
 use crate::host::net::ip_version::IpVersion;
 use crate::host::net::relay::echo_request;
 
 const LOOP_GUARD: &str = "loop-guard";
+/// The sets of the loop guard.
+const ADDRESSES: &str = "addresses";
 
-/// The contents of one table.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum UnboundRules {
-    /// Drops the packets for `addresses` that would be forwarded to one of the `uplinks`. A translated packet has
-    /// another destination by then. Other interfaces stay open, because some CNI plugins route a Service's traffic into
-    /// their own.
-    LoopGuard { addresses: BTreeSet<IpAddr>, uplinks: Vec<String> },
-    /// Translates echo requests to an address of the node, so that its kernel answers them.
-    Ping {
-        /// The addresses by the networks that may ping them. No networks stand for all clients.
-        by_clients: BTreeMap<BTreeSet<IpNetwork>, BTreeSet<IpAddr>>,
-        /// At most one address of the node for each family.
-        targets: Vec<IpAddr>,
-    },
+/// Translates echo requests to an address of the node, so that its kernel answers them.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Pings {
+    /// The addresses by the networks that may ping them. No networks stand for all clients.
+    pub(crate) by_clients: BTreeMap<BTreeSet<IpNetwork>, Set<IpAddr>>,
+    /// At most one address of the node for each family.
+    pub(crate) targets: Vec<IpAddr>,
 }
 
-impl UnboundRules {
+impl Pings {
     pub(super) fn add_to(&self, batch: &mut Batch) {
-        match self {
-            Self::LoopGuard { addresses, uplinks } => add_loop_guard(batch, addresses, uplinks),
-            Self::Ping { by_clients, targets } => {
-                batch.add_chain(PREROUTING, ChainType::Nat, PreRouting, BEFORE_KUBE_PROXY);
-                batch.add_chain(OUTPUT, ChainType::Nat, LocalOut, BEFORE_KUBE_PROXY);
-                for (number, (clients, addresses)) in by_clients.iter().enumerate() {
-                    for target in targets {
-                        redirect_pings(batch, number, clients, addresses, *target);
-                    }
+        batch.add_chain(PREROUTING, ChainType::Nat, PreRouting, BEFORE_KUBE_PROXY);
+        batch.add_chain(OUTPUT, ChainType::Nat, LocalOut, BEFORE_KUBE_PROXY);
+        for (number, (clients, addresses)) in self.by_clients.iter().enumerate() {
+            for target in &self.targets {
+                redirect_pings(batch, number, clients, addresses, *target);
+            }
+        }
+    }
+
+    /// Whether the tables differ at most in the elements of their address sets.
+    pub(super) fn has_rules_of(&self, other: &Self) -> bool {
+        self.targets == other.targets
+            && self.by_clients.keys().eq(other.by_clients.keys())
+            && self.by_clients.values().map(families).eq(other.by_clients.values().map(families))
+    }
+
+    /// Changes the address sets of the `installed` table, which has the same rules.
+    pub(super) fn edit(&self, batch: &mut Batch, installed: &Self) {
+        for (number, (old, new)) in installed.by_clients.values().zip(self.by_clients.values()).enumerate() {
+            for address in new.changed_keys(old) {
+                if self.targets.iter().any(|target| target.is_ipv4() == address.is_ipv4()) {
+                    put_address(batch, &pinged_set(number), *address, new.contains(address));
                 }
             }
         }
     }
 }
 
-impl Firewall {
-    /// Replaces the table's contents with these rules.
-    pub(crate) fn handle_unbound(&mut self, rules: &UnboundRules) -> io::Result<()> {
-        self.replace(|batch| rules.add_to(batch))
+/// The families that occur among `addresses`, which are sorted by family.
+fn families(addresses: &Set<IpAddr>) -> BTreeSet<IpVersion> {
+    addresses.get_min().into_iter().chain(addresses.get_max()).copied().map(IpVersion::of).collect()
+}
+
+fn pinged_set(number: usize) -> String {
+    format!("pinged{number}v")
+}
+
+/// Changes the addresses of a loop guard from `old` to `new`.
+pub(super) fn edit_loop_guard(batch: &mut Batch, old: &Set<IpAddr>, new: &Set<IpAddr>) {
+    for address in new.changed_keys(old) {
+        put_address(batch, ADDRESSES, *address, new.contains(address));
     }
 }
 
-fn add_loop_guard(batch: &mut Batch, addresses: &BTreeSet<IpAddr>, uplinks: &[String]) {
+pub(super) fn add_loop_guard(batch: &mut Batch, addresses: &Set<IpAddr>, uplinks: &[String]) {
     batch.add_chain(LOOP_GUARD, ChainType::Filter, Forward, libc::NF_IP_PRI_FILTER);
     for family in IpVersion::ALL {
-        let set = &family_set_name("addresses", family);
+        let set = &family_set_name(ADDRESSES, family);
         add_addresses(batch, set, family, addresses.iter(), None);
         for input in uplinks {
             for output in uplinks {
@@ -83,14 +100,14 @@ fn redirect_pings(
     batch: &mut Batch,
     number: usize,
     clients: &BTreeSet<IpNetwork>,
-    addresses: &BTreeSet<IpAddr>,
+    addresses: &Set<IpAddr>,
     target: IpAddr,
 ) {
     let family = IpVersion::of(target);
-    if addresses.iter().all(|address| IpVersion::of(*address) != family) {
+    if !families(addresses).contains(&family) {
         return;
     }
-    let set = &family_set_name(&format!("pinged{number}v"), family);
+    let set = &family_set_name(&pinged_set(number), family);
     add_addresses(batch, set, family, addresses.iter(), None);
     let mut rule = vec![
         family.matches(),
