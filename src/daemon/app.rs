@@ -26,6 +26,7 @@ use crate::daemon::reload::{ConfigLoader, ReloadInputs, startup};
 use crate::daemon::shutdown::{SignalStream, Signals, death_on_demand, die, hang_on_demand};
 use crate::host::listen::wildcard;
 use crate::host::net;
+use crate::integrations::children::reap_orphans;
 use crate::integrations::kube::nodes::NodeWatch;
 use crate::integrations::provider::{self, Reported};
 use crate::ownership::election::store;
@@ -90,6 +91,9 @@ async fn run_daemon(config: Config, loader: ConfigLoader) -> Result<(), Error> {
     // This starts first, so that the liveness probe succeeds while the node waits for its configuration.
     if let Some(port) = config.health_port {
         tasks.spawn("/healthz", http::serve(wildcard(port), "--healthCheckPort", Arc::new(Alive)));
+    }
+    if rustix::process::getpid().is_init() {
+        tasks.spawn("orphan reaper", reap_orphans());
     }
     let vips = publish::Sender::new(config.vip_addresses());
     let (nodes, node_watch) = NodeWatch::new(config.node_name.clone());

@@ -4,12 +4,13 @@ use std::io::{self, ErrorKind, PipeReader, Read as _};
 use std::os::unix::fs::PermissionsExt as _;
 use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::{Command, ExitStatus, Stdio};
 use std::time::Duration;
 
-use rustix::process::{Pid, Signal, WaitOptions, kill_process_group, waitpgid};
+use rustix::process::{Signal, WaitOptions, kill_process_group, waitpgid};
 use tokio::sync::OwnedSemaphorePermit;
 
+use super::children::Child;
 use super::failure::{Failure, MAX_OUTPUT, secret_parts};
 use crate::settings::hooks::{Placeholder, Program};
 use crate::settings::options::OPTIONS;
@@ -134,7 +135,7 @@ impl ProcessGroup {
         command.stdin(Stdio::null()).stdout(writer.try_clone()?).stderr(writer);
         // Group 0 starts a new group, whose ID is the PID of the command.
         command.process_group(0);
-        Ok((Self { leader: command.spawn()?, permit }, reader))
+        Ok((Self { leader: Child::spawn(&mut command)?, permit }, reader))
     }
 
     /// The exit status of the leader, or `None` while it runs.
@@ -145,9 +146,9 @@ impl ProcessGroup {
 
 impl Drop for ProcessGroup {
     fn drop(&mut self) {
-        let group = Pid::from_child(&self.leader);
+        let group = self.leader.pid();
         if kill_process_group(group, Signal::KILL).is_ok() {
-            // In a container vipcast is PID 1, so it also inherits and has to reap the command's children.
+            // In a container vipcast is PID 1, so this also waits for the command's children.
             let permit = self.permit.take();
             let reap = move || {
                 while waitpgid(group, WaitOptions::empty()).is_ok() {}

@@ -1,6 +1,8 @@
 //! Clients of other systems: the Kubernetes API, the providers of run-time settings and the operator's commands.
 
 #[cfg(feature = "daemon")]
+pub(crate) mod children;
+#[cfg(feature = "daemon")]
 pub(crate) mod command;
 #[cfg(feature = "daemon")]
 pub(crate) mod failure;

@@ -12,10 +12,10 @@ use crate::lab::{management_address, node_address, node_numbers};
 use crate::outcome::SetupFailed;
 use crate::parts::etcd::Etcd;
 use crate::parts::router::{Router, RouterConfig, RouterKind};
-use crate::parts::vipcast::VipcastSpec;
+use crate::parts::vipcast::{VipcastSpec, socket};
 use crate::scenarios::TIMEOUT;
 use crate::site::{PREFIX, Site, step};
-use crate::wait;
+use crate::{paths, wait};
 
 /// An argument of the command, which no log line may show.
 const SECRET: &str = "hunter2hunter2";
@@ -23,6 +23,8 @@ const PASS: &str = "exit 0";
 const FAIL: &str = "echo wrong password $1; exit 3";
 /// Records its process ID, and ignores SIGTERM.
 const HANG: &str = "trap '' TERM; echo $$ >>$0.pids; sleep 600";
+/// Hangs in a process group of its own, which outlives the command. Records the ID of that group's leader.
+const HANG_UNDER_TIMEOUT: &str = "timeout 2 sleep 600 & echo $! >>$0.orphans; wait";
 /// The value of `--log` for the debug level.
 const DEBUG: i8 = -4;
 
@@ -38,7 +40,44 @@ pub(super) fn without_kubernetes(site: &mut Site) -> Result<()> {
     for (name, specs) in [("anycast", anycast), ("etcd", in_etcd), ("members", members)] {
         step(name, || follow_command(site, &bird, specs))?;
     }
+    step("as PID 1", || reap_orphans(site, &bird))?;
     etcd.remove()
+}
+
+/// In a PID namespace of its own, vipcast reaps what its commands leave behind, and still gets their exit statuses.
+fn reap_orphans(site: &Site, router: &Router) -> Result<()> {
+    let node = site.node(1)?;
+    set_script(site, 1, HANG_UNDER_TIMEOUT)?;
+    let spec = site
+        .spec(1, &[router])
+        .without(CHECK_ADDRESS)
+        .flag("controlPlaneHealthCheckCommand", format!("/bin/sh {}", node.file("check.sh").display()))
+        .flag("controlPlaneHealthCheckPeriodSeconds", 1)
+        .flag("controlSocket", socket("init", node).display());
+    let vipcast = paths::vipcast()?;
+    let container = node.spawn("init", Path::new("unshare"), |command| {
+        command.args(["--pid", "--kill-child", "--mount-proc"]).arg(&vipcast).args(spec.args());
+        command.env_clear().env("PATH", paths::SYSTEM_PATH);
+    })?;
+    container.wait_log(&event("unhealthy").field_has("reason", "timed out after 1s"), TIMEOUT)?;
+
+    let processes = format!("/proc/{}/root/proc", container.pid());
+    ensure!(fs::read_to_string(format!("{processes}/1/comm"))? == "vipcast\n", "vipcast is not PID 1");
+    let orphans = fs::read_to_string(node.file("check.sh.orphans"))?;
+    ensure!(!orphans.is_empty(), "the command has left no process");
+    wait::until("the orphans to be reaped", TIMEOUT, || {
+        let remaining: Vec<&str> = orphans.lines().filter(|pid| Path::new(&processes).join(pid).exists()).collect();
+        ensure!(remaining.is_empty(), "these processes remain: {remaining:?}");
+        Ok(())
+    })?;
+
+    set_script(site, 1, PASS)?;
+    wait_only_path(router, 1)?;
+    // `unshare` passes on the exit status, but no signal.
+    set_script(site, 1, "rm $0; kill $PPID")?;
+    let status = container.wait_exit(TIMEOUT)?;
+    ensure!(status.success(), "vipcast ended with {status}");
+    Ok(())
 }
 
 pub(super) fn with_lease(cluster: &mut Cluster) -> Result<()> {

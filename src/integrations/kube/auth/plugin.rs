@@ -4,7 +4,7 @@
 
 use std::ffi::OsString;
 use std::io::{self, Read as _};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use base64::Engine as _;
@@ -13,6 +13,7 @@ use serde_json::{Value, json};
 
 use crate::base::clock;
 use crate::base::time::Instant;
+use crate::integrations::children::Child;
 use crate::integrations::http::tls::{Identity, PemError};
 use crate::integrations::kube::kubeconfig::{AuthProvider, Cluster, Console, Exec, KubeconfigError, Text, User};
 
@@ -193,11 +194,9 @@ fn run(command: &mut Command, mode: Mode) -> Result<String, PluginError> {
         Mode::Interactive => (Stdio::inherit(), None),
         Mode::Unattended => (Stdio::null(), Some(clock::now() + TIMEOUT)),
     };
-    let output = command.stdin(stdin).stdout(Stdio::piped()).spawn().and_then(|mut child| {
+    let output = Child::spawn(command.stdin(stdin).stdout(Stdio::piped())).and_then(|mut child| {
         let output = collect_output(&mut child, deadline);
-        // Neither has an effect if the plugin has exited.
-        let _ = child.kill();
-        let _ = child.wait();
+        child.kill();
         output
     });
     output.map_err(|reason| PluginError::Failed { program: command.get_program().to_owned(), reason })
@@ -205,7 +204,7 @@ fn run(command: &mut Command, mode: Mode) -> Result<String, PluginError> {
 
 /// Polls the child until it exits, its output is too long, or `deadline` passes.
 fn collect_output(child: &mut Child, deadline: Option<Instant>) -> io::Result<String> {
-    let stdout = child.stdout.take().ok_or(io::ErrorKind::BrokenPipe)?;
+    let stdout = child.take_stdout().ok_or(io::ErrorKind::BrokenPipe)?;
     // Reads must not block, so that the deadline applies to a plugin that prints nothing.
     rustix::io::ioctl_fionbio(&stdout, true)?;
     let mut stdout = stdout.take(MAX_OUTPUT_BYTES + 1);
