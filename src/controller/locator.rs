@@ -10,6 +10,7 @@ use std::sync::Arc;
 use futures::future::OptionFuture;
 
 use super::ReservedBy;
+use super::annotations::Ports;
 use super::needs::{Holder, Needs, Target};
 use super::reconciled::Reconciled;
 use crate::base::clock::sleep_until;
@@ -17,7 +18,7 @@ use crate::base::keyed::{Map, Set};
 use crate::base::observed::AnnouncerState;
 use crate::base::publish;
 use crate::base::time::Instant;
-use crate::base::vip::{Assignment, Facts, Grant, Nodes, Vip};
+use crate::base::vip::{Assignment, Facts, Grant, Nodes, Owner, Vip};
 use crate::ownership::placement::Placements;
 use crate::ownership::placement::plan::Node;
 
@@ -125,6 +126,29 @@ impl Locator {
             // There is no owner, or it is this node, which does not announce the address.
             Some(_) | None => Location::Nowhere,
         }
+    }
+
+    /// The ports of the Services at each address. A reserved address, such as a node's, has other listeners too, and is
+    /// left out.
+    pub(super) fn service_ports<'a>(&self, targets: impl Iterator<Item = &'a Target>) -> BTreeMap<IpAddr, Ports> {
+        let reconciled = self.reconciled.get();
+        let desired = &reconciled.desired;
+        let mut by_address = BTreeMap::<IpAddr, Ports>::new();
+        for Target { service, address, .. } in targets {
+            if address.is_unspecified() || desired.reserved.contains_key(address) {
+                continue;
+            }
+            let mut names = vec![&service.name];
+            for claim in desired.claims.get(&Vip::new(*address)).into_iter().flat_map(|claims| claims.iter()) {
+                if let Owner::Service(name) = &claim.owner {
+                    names.push(name);
+                }
+            }
+            let verdicts = names.into_iter().filter_map(|name| desired.verdicts.get(name));
+            let ports = verdicts.flat_map(|verdict| &verdict.request.ports);
+            by_address.entry(*address).or_default().extend(ports.map(|port| (port.number(), port.port)));
+        }
+        by_address
     }
 
     /// The addresses of the API servers and of the control plane.

@@ -313,6 +313,12 @@ pub(super) const SERVICES: &[Scenario] = &[
         run: Run::Cluster(egress::forwarding::from_all_nodes),
     },
     Scenario {
+        name: "80-services-egress-restart",
+        description: "--arp: a forwarded pod's TCP connections survive a rolling restart, even if the server sends first",
+        tags: Tags::full(Area::Egress).one_per_cpu(),
+        run: Run::Cluster(egress::restart::keeps_connections),
+    },
+    Scenario {
         name: "80-services-ipvs",
         description: "with kube-proxy in IPVS mode (Debian kernel), a forwarded egress pod reaches ClusterIPs, also \
              after a crash",

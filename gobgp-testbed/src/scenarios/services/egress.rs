@@ -7,6 +7,7 @@
 pub(super) mod forwarding;
 pub(super) mod ipvs;
 pub(super) mod owner;
+pub(super) mod restart;
 mod tunnel;
 
 use std::net::{IpAddr, SocketAddr};

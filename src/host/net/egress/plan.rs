@@ -23,6 +23,8 @@ pub(crate) struct Plan {
     pub(crate) tunnel_port: Option<u16>,
     /// The addresses that may send into the tunnel.
     pub(crate) nodes: BTreeSet<IpAddr>,
+    /// The addresses whose connections can continue on another owner, each with the protocols and ports of its Services.
+    pub(crate) service_ports: BTreeMap<IpAddr, BTreeSet<(u8, u16)>>,
     /// Whether IPVS implements Services on this node.
     pub(crate) has_ipvs: bool,
 }

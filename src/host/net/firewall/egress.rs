@@ -18,12 +18,13 @@ use rtnetlink::sys::protocols::NETLINK_NETFILTER;
 use super::batch::{Batch, ChainType, KeyType, element_lookup};
 use super::expr::Mark::Packet;
 use super::expr::{
-    Field, IP_CT_DIR_ORIGINAL, Statement, clamp_mss, in_set, is_for_this_host, not_in_set, octets, padded_name,
-    snat_to, snat_to_itself, update_set, verdict,
+    Field, INVALID, IP_CT_DIR_ORIGINAL, IPPROTO_TCP, NEW, Statement, TCP_ACK, clamp_mss, has_state, in_set,
+    is_for_this_host, not_in_set, octets, padded_name, snat_to, snat_to_itself, update_set, verdict,
 };
+use super::rules::accept_allowed_ports;
 use super::sets::{add_addresses, add_networks, add_ports, family_set_name};
 use super::tunnel::{ACCEPTED, add_gate_chains, admit};
-use super::{AFTER_DNAT, Firewall, POSTROUTING, PREROUTING};
+use super::{AFTER_DNAT, Allowed, Firewall, POSTROUTING, PREROUTING};
 use crate::host::net::egress::{GUARD_LIFETIME, NAME, Plan, Policy, Route, SENDER_LIFETIME};
 use crate::host::net::fwmark::{EgressMark, MarkMask};
 use crate::host::net::ip_version::IpVersion;
@@ -114,21 +115,7 @@ impl Firewall {
         batch.add_persistent_table();
         batch.delete_table();
         batch.add_persistent_table();
-        let selectors = SelectorBuilder::new(&mut batch, plan, mask, Table::Guard);
-
-        // Runs just after the chain of `add_steering_rules`, which marks the admitted packets.
-        batch.add_chain(PREROUTING, ChainType::Filter, PreRouting, AFTER_DNAT + 1);
-        let is_not_admitted = Packet.is_not(mask.egress(EgressMark::Admitted));
-        batch.add_rule(PREROUTING, [from_tunnel(), is_not_admitted, verdict(libc::NF_DROP)]);
-
-        batch.add_chain(POSTROUTING, ChainType::Filter, PostRouting, AFTER_SNAT);
-        batch.add_rule(POSTROUTING, [into_tunnel(), verdict(libc::NF_ACCEPT)]);
-        for (number, policy) in plan.policies.iter().enumerate().filter(|(_, policy)| policy.is_guarded) {
-            let selector = selectors.add(&mut batch, number, policy);
-            let is_leak = Field::Source(IpVersion::of(policy.address)).is_not(&octets(policy.address));
-            batch.add_rule(POSTROUTING, [selector.matches, is_leak, verdict(libc::NF_DROP)]);
-        }
-
+        add_guard(&mut batch, plan, mask);
         Self::new()?.commit(batch)
     }
 
@@ -147,6 +134,54 @@ impl Firewall {
         batch.delete_table();
         ignore_missing(Self::new()?.commit(batch))
     }
+}
+
+pub(super) fn add_guard(batch: &mut Batch, plan: &Plan, mask: MarkMask) {
+    let selectors = SelectorBuilder::new(batch, plan, mask, Table::Guard);
+
+    // Runs just after the chain of `add_steering_rules`, which marks the admitted packets.
+    batch.add_chain(PREROUTING, ChainType::Filter, PreRouting, AFTER_DNAT + 1);
+    let is_not_admitted = Packet.is_not(mask.egress(EgressMark::Admitted));
+    batch.add_rule(PREROUTING, [from_tunnel(), is_not_admitted, verdict(libc::NF_DROP)]);
+
+    batch.add_chain(POSTROUTING, ChainType::Filter, PostRouting, AFTER_SNAT);
+    batch.add_rule(POSTROUTING, [into_tunnel(), verdict(libc::NF_ACCEPT)]);
+    for (number, policy) in plan.policies.iter().enumerate().filter(|(_, policy)| policy.is_guarded) {
+        let selector = selectors.add(batch, number, policy);
+        let is_leak = Field::Source(IpVersion::of(policy.address)).is_not(&octets(policy.address));
+        batch.add_rule(POSTROUTING, [selector.matches, is_leak, verdict(libc::NF_DROP)]);
+    }
+    drop_early_replies(batch, plan);
+}
+
+/// Drops the TCP segments for an egress address that conntrack cannot translate.
+///
+/// A new owner learns a connection from the pod's next segment. If the server's arrives first, the kernel would answer
+/// it with a reset. The clients of a Service need that reset, so its ports are left out.
+fn drop_early_replies(batch: &mut Batch, plan: &Plan) {
+    batch.add_chain(INPUT, ChainType::Filter, LocalIn, libc::NF_IP_PRI_FILTER);
+    for family in IpVersion::ALL {
+        let addresses = &family_set_name("egress", family);
+        add_addresses(batch, addresses, family, plan.service_ports.keys(), Some(GUARD_LIFETIME));
+        accept_allowed_ports(batch, INPUT, "served", family, &service_destinations(plan));
+        let rule = [
+            family.matches(),
+            in_set(&[Field::Destination(family)], addresses),
+            Field::Protocol.is(&[IPPROTO_TCP]),
+            Field::TcpFlags.has_any(&[TCP_ACK]),
+            has_state(NEW | INVALID),
+            verdict(libc::NF_DROP),
+        ];
+        batch.add_rule(INPUT, rule);
+    }
+}
+
+fn service_destinations(plan: &Plan) -> BTreeSet<Allowed> {
+    let mut destinations = BTreeSet::new();
+    for (&address, ports) in &plan.service_ports {
+        destinations.extend(ports.iter().map(|&(protocol, port)| Allowed { address, protocol, port }));
+    }
+    destinations
 }
 
 /// Admits the expected packets from the tunnel, and marks those that have to enter it.

@@ -48,6 +48,13 @@ const NFT_FIB_RESULT_ADDRTYPE: u32 = 3;
 const NFTA_FIB_F_SADDR: u32 = 1;
 const NFTA_FIB_F_DADDR: u32 = 2;
 
+// The bits of `ct state`.
+pub(super) const INVALID: u32 = 1;
+pub(super) const ESTABLISHED: u32 = 2;
+pub(super) const RELATED: u32 = 4;
+pub(super) const NEW: u32 = 8;
+pub(super) const UNTRACKED: u32 = 64;
+
 const IPV4_SOURCE_OFFSET: u32 = 12;
 const IPV6_SOURCE_OFFSET: u32 = 8;
 const IPV4_DESTINATION_OFFSET: u32 = 16;
@@ -59,6 +66,7 @@ const TCP_FLAGS_OFFSET: u32 = 13;
 pub(super) const TCP_FIN: u8 = 1;
 pub(super) const TCP_SYN: u8 = 2;
 pub(super) const TCP_RST: u8 = 4;
+pub(super) const TCP_ACK: u8 = 16;
 const IPV4_TTL_OFFSET: u32 = 8;
 const IPV4_CHECKSUM_OFFSET: u32 = 10;
 const IPV6_HOP_LIMIT_OFFSET: u32 = 7;
@@ -226,6 +234,11 @@ impl Field {
 /// An interface's name, as the kernel compares it.
 pub(super) fn padded_name(name: &str) -> Vec<u8> {
     name.bytes().chain(std::iter::repeat(0)).take(libc::IFNAMSIZ).collect()
+}
+
+/// `ct state STATES`
+pub(super) fn has_state(states: u32) -> Statement {
+    Field::State.has_any(&states.to_ne_bytes())
 }
 
 fn load_meta(register: u32, key: MetaKey) -> Expressions {

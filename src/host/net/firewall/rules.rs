@@ -39,7 +39,7 @@ const IPPROTO_ICMPV6: u8 = 58;
 pub(super) fn port_filter(batch: &mut Batch, allowed: &BTreeSet<Allowed>, accepts_replies: bool) {
     batch.add_chain(SERVICES, ChainType::Filter, PreRouting, BEFORE_KUBE_PROXY);
     for family in IpVersion::ALL {
-        accept_allowed_ports(batch, family, allowed);
+        accept_allowed_ports(batch, SERVICES, PORTS, family, allowed);
         drop_other_traffic(batch, family, allowed, accepts_replies);
     }
 }
@@ -59,15 +59,21 @@ pub(super) fn edit_port_filter(batch: &mut Batch, old: &Set<Allowed>, new: &Set<
     }
 }
 
-fn accept_allowed_ports(batch: &mut Batch, family: IpVersion, allowed: &BTreeSet<Allowed>) {
-    let set = &family_set_name(PORTS, family);
+pub(super) fn accept_allowed_ports(
+    batch: &mut Batch,
+    chain: &str,
+    set: &str,
+    family: IpVersion,
+    allowed: &BTreeSet<Allowed>,
+) {
+    let set = &family_set_name(set, family);
     let fields = [Field::Destination(family), Field::Protocol, Field::DestinationPort];
     let key = KeyType::address_protocol_and_port(family);
 
     let entries = allowed.iter().filter(|entry| IpVersion::of(entry.address) == family);
     let elements: Vec<_> = entries.map(allowed_key).collect();
     batch.add_set(set, key, &elements);
-    batch.add_rule(SERVICES, [family.matches(), in_set(&fields, set), verdict(libc::NF_ACCEPT)]);
+    batch.add_rule(chain, [family.matches(), in_set(&fields, set), verdict(libc::NF_ACCEPT)]);
 }
 
 fn drop_other_traffic(batch: &mut Batch, family: IpVersion, allowed: &BTreeSet<Allowed>, accepts_replies: bool) {

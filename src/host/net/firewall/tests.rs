@@ -11,6 +11,8 @@ use rtnetlink::packet_core::{Emitable, NlasIterator};
 
 use super::*;
 use crate::base::keyed::Set;
+use crate::host::net::MarkMask;
+use crate::host::net::egress::{Plan, Policy, Route};
 
 fn decode(fill: impl FnOnce(&mut Batch)) -> Vec<NfTablesMessage> {
     let mut batch = Batch::begin("t");
@@ -217,6 +219,29 @@ fn only_redirected_connections_have_their_port_swapped_and_restored() {
         format!("after-firewall: {port} 6443; {redirected}; immediate 8 40000; payload 8 2 2 2 1 16"),
     ];
     assert_eq!(bytecode(&decode(|batch| rules::original_port(batch, 6443, 40000))), expected);
+}
+
+#[test]
+fn the_egress_guard_exempts_service_ports_in_a_set_that_no_policy_uses() {
+    let address = IpAddr::from([10, 0, 0, 1]);
+    let policy = Policy {
+        address,
+        route: Route::Here,
+        is_guarded: true,
+        local_pods: BTreeSet::new(),
+        remote_pods: [].into(),
+        allowed: BTreeSet::new(),
+        denied: BTreeSet::new(),
+        ports: [(6, 25)].into(),
+        includes_cluster: false,
+    };
+    // The names of their sets end with 0 to 6, which includes the suffixes of both families.
+    let policies = vec![policy; 7];
+    let plan = Plan { policies, service_ports: [(address, [(6, 80)].into())].into(), ..Plan::default() };
+    let messages = decode(|batch| egress::add_guard(batch, &plan, MarkMask::new(0x101e)));
+    assert_eq!(keys(&messages, "ports4"), [[6, 0, 0, 0, 0, 25, 0, 0]]);
+    assert_eq!(keys(&messages, "served4"), [[10, 0, 0, 1, 6, 0, 0, 0, 0, 80, 0, 0]]);
+    assert_eq!(keys(&messages, "egress4"), [[10, 0, 0, 1]]);
 }
 
 #[test]

@@ -4,16 +4,11 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
 use crate::host::net::firewall::batch::{Batch, KeyType};
-use crate::host::net::firewall::expr::{Field, IPPROTO_TCP, Statement, TCP_FIN, TCP_RST, in_set, octets, verdict};
+use crate::host::net::firewall::expr::{
+    Field, INVALID, IPPROTO_TCP, NEW, Statement, TCP_FIN, TCP_RST, has_state, in_set, octets, verdict,
+};
 use crate::host::net::firewall::rules::icmp;
 use crate::host::net::ip_version::IpVersion;
-
-// The bits of `ct state`.
-pub(super) const INVALID: u32 = 1;
-pub(super) const ESTABLISHED: u32 = 2;
-pub(super) const RELATED: u32 = 4;
-const NEW: u32 = 8;
-pub(super) const UNTRACKED: u32 = 64;
 
 /// Conntrack never adopts a connection by a FIN or RST. Other invalid segments are outside the window of a known
 /// connection, or their replies bypass conntrack. Another node would reset them.
@@ -79,10 +74,6 @@ pub(super) fn is_too_big(family: IpVersion) -> Statement {
         IpVersion::V4 => [is_icmp(family, UNREACHABLE), Field::IcmpCode.is(&[FRAGMENTATION_NEEDED])].concat(),
         IpVersion::V6 => is_icmp(family, PACKET_TOO_BIG),
     }
-}
-
-pub(super) fn has_state(states: u32) -> Statement {
-    Field::State.has_any(&states.to_ne_bytes())
 }
 
 pub(super) fn is_not_tcp() -> Statement {

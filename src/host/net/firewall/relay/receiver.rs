@@ -4,12 +4,14 @@
 use netlink_packet_netfilter::nftables::InetHookNumber::{Forward, PreRouting};
 
 use super::matches::{
-    ESTABLISHED, INVALID, RELATED, accept, discard, has_state, is_among, is_for_address, is_for_any, is_icmp,
-    is_not_tcp, is_too_big, unknown_segments, unknown_states,
+    accept, discard, is_among, is_for_address, is_for_any, is_icmp, is_not_tcp, is_too_big, unknown_segments,
+    unknown_states,
 };
 use crate::host::net::firewall::batch::{Batch, ChainType};
 use crate::host::net::firewall::egress::DNAT;
-use crate::host::net::firewall::expr::{Field, Statement, duplicate_to, octets, padded_name, reset};
+use crate::host::net::firewall::expr::{
+    ESTABLISHED, Field, INVALID, RELATED, Statement, duplicate_to, has_state, octets, padded_name, reset,
+};
 use crate::host::net::firewall::rules::BEFORE_KUBE_PROXY;
 use crate::host::net::firewall::tunnel::{ACCEPTED, add_gate_chains, admit};
 use crate::host::net::ip_version::IpVersion;

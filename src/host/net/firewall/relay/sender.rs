@@ -4,14 +4,11 @@ use std::time::Duration;
 
 use netlink_packet_netfilter::nftables::InetHookNumber::{LocalOut, PostRouting, PreRouting};
 
-use super::matches::{
-    INVALID, UNTRACKED, accept, discard, has_state, is_for_address, is_for_any, is_not_tcp, is_too_big,
-    unknown_segments,
-};
+use super::matches::{accept, discard, is_for_address, is_for_any, is_not_tcp, is_too_big, unknown_segments};
 use crate::host::net::firewall::batch::{Batch, ChainType, KeyType};
 use crate::host::net::firewall::expr::{
-    Field, IPPROTO_TCP, Statement, TCP_SYN, duplicate_to, in_set, not_in_set, octets, padded_name, set_ttl, untrack,
-    update_set,
+    Field, INVALID, IPPROTO_TCP, Statement, TCP_SYN, UNTRACKED, duplicate_to, has_state, in_set, not_in_set, octets,
+    padded_name, set_ttl, untrack, update_set,
 };
 use crate::host::net::firewall::rules::{BEFORE_KUBE_PROXY, icmp};
 use crate::host::net::firewall::sets::intervals;
