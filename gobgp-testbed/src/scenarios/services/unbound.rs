@@ -6,10 +6,11 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use serde_json::json;
 
-use super::observe::wait_nodes;
-use super::{WEB_IP, ready_service, spec};
+use super::observe::{status_document, wait_nodes};
+use super::{OTHER_IP, WEB_IP, ready_service, spec};
 use crate::cluster::Cluster;
 use crate::host::Host;
+use crate::json::Lookup as _;
 use crate::parts::probe::Probe;
 use crate::parts::router::{RouterConfig, RouterKind};
 use crate::scenarios::TIMEOUT;
@@ -29,7 +30,7 @@ pub(super) fn check(cluster: &mut Cluster) -> Result<()> {
     let node = cluster.site.node(NODE)?.clone();
     node.sysctl(&["net.ipv4.ip_forward=1"])?;
     let spec = spec(cluster, NODE, &[&bird])?.switch("servicesAnswerPing");
-    cluster.site.vipcast(NODE, &spec)?;
+    let vipcast = cluster.site.vipcast(NODE, &spec)?;
     wait_nodes(&bird, WEB_IP, &[NODE])?;
 
     let client = &cluster.site.lab.client;
@@ -43,6 +44,9 @@ pub(super) fn check(cluster: &mut Cluster) -> Result<()> {
         expect_dropped(&node, 1)
     })?;
 
+    expect_pod_may_call(cluster, &node, address)?;
+    expect_sets_edited(cluster, &node)?;
+
     service.patch(&json!({"spec": {"loadBalancerSourceRanges": ["192.0.2.0/24"]}}))?;
     wait::until("the pings of another client to end on the node", TIMEOUT, || {
         let _counters = count_packets(&node)?;
@@ -54,7 +58,57 @@ pub(super) fn check(cluster: &mut Cluster) -> Result<()> {
 
     service.patch(&json!({"spec": {"loadBalancerSourceRanges": ["192.0.2.0/24", "10.0.0.0/8"]}}))?;
     Probe::start(client, address, PING_INTERVAL)?.wait_reply(NODE, Duration::ZERO, TIMEOUT)?;
+
+    vipcast.terminate(TIMEOUT)?;
+    cluster.site.vipcast(NODE, &spec.drop_capability("net_admin"))?;
+    wait::until("both tables to be reported", TIMEOUT, || {
+        let status = status_document(&node)?;
+        let findings = status.items_at("/findings");
+        let failures = findings.iter().filter(|finding| finding.text_at("/code") == "nftables_failed");
+        let remedies: Vec<&str> = failures.map(|finding| finding.text_at("/remedy")).collect();
+        ensure!(remedies == ["grant CAP_NET_ADMIN"; 2], "the findings are {findings:#?}");
+        Ok(())
+    })?;
     service.delete()
+}
+
+/// A pod's packet leaves for the router, which may prefer another host. This router returns it, and it ends there.
+fn expect_pod_may_call(cluster: &Cluster, node: &Host, address: IpAddr) -> Result<()> {
+    let pod = cluster.site.lab.host("caller", &[])?;
+    let add_link = format!("link add caller up type veth peer name eth0 netns {}", pod.namespace());
+    let _link = NetworkChange::ip(node, &add_link, "link del caller")?;
+    node.ip("address add 10.244.9.1/24 dev caller")?;
+    for command in ["link set eth0 up", "address add 10.244.9.2/24 dev eth0", "route add default via 10.244.9.1"] {
+        pod.ip(command)?;
+    }
+
+    let _counters = count_packets(node)?;
+    let socket = pod.in_namespace(|| Ok(UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?))?;
+    socket.send_to(&[], (address, DISCARD_PORT))?;
+    wait::until("the pod's packet to leave once, and to return", TIMEOUT, || {
+        let arrived = counted_packets(node, "scenario", "arrived")?;
+        let left = counted_packets(node, "scenario", "looped")?;
+        ensure!((arrived, left) == (2, 1), "it has arrived {arrived} times, and left {left} times");
+        Ok(())
+    })
+}
+
+/// Another Service enters and leaves the sets of both tables. A table that was replaced would have a new handle.
+fn expect_sets_edited(cluster: &Cluster, node: &Host) -> Result<()> {
+    let wait_elements = |count: usize| {
+        wait::until(&format!("{OTHER_IP} to be in {count} sets"), TIMEOUT, || {
+            let ruleset = node.exec("nft", &["--handle", "list", "ruleset"])?;
+            ensure!(ruleset.matches(OTHER_IP).count() == count, "the ruleset is {ruleset}");
+            Ok(ruleset)
+        })
+    };
+    let before = wait_elements(0)?;
+    let other = ready_service(&cluster.api(1)?, "routed-too", OTHER_IP.parse()?, &[])?;
+    wait_elements(2)?;
+    other.delete()?;
+    let after = wait_elements(0)?;
+    ensure!(after == before, "the ruleset has changed from {before} to {after}");
+    Ok(())
 }
 
 /// Counts the packets for the address that arrive at the node, and those that leave it again.
