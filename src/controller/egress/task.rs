@@ -131,7 +131,10 @@ impl EgressTask {
             silent_nodes,
             control_plane: self.locator.control_plane().clone(),
         };
-        cluster.plan(&needs.egress, &locations)
+        let mut outcome = cluster.plan(&needs.egress, &locations);
+        let forwarded = needs.egress.iter().filter(|assignment| assignment.request.covers_all_nodes);
+        outcome.plan.service_ports = self.locator.service_ports(forwarded.map(|assignment| &assignment.target));
+        outcome
     }
 }
 
