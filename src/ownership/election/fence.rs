@@ -21,7 +21,7 @@ use crate::base::vip::FenceAttributes;
 use crate::base::vip::{Grant, Preference};
 #[cfg(feature = "daemon")]
 use crate::ownership::session::standby_prepend;
-use crate::ownership::session::{Fences, SPREAD_TIME};
+use crate::ownership::session::{Fences, REST_DELAY, SPREAD_TIME};
 
 /// The least stale bound for a holder that records none: kube-vip's default hold time, doubled for BIRD.
 const FOREIGN_STALE_BOUND: Duration = Duration::from_secs(60);
@@ -72,6 +72,7 @@ pub(crate) struct Fence {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct OwnTerm {
     route: Route,
+    began_at: Instant,
     /// When the route got its current attributes.
     since: Instant,
     /// Whether the term began with attributes that stale routes have forced, and the route has not settled since.
@@ -293,7 +294,7 @@ impl Fence {
         }
 
         let is_beating = !self.fences.is_settled(route.attributes);
-        self.own_term = Some(OwnTerm { route, since: now, is_beating });
+        self.own_term = Some(OwnTerm { route, began_at: now, since: now, is_beating });
         notices
     }
 
@@ -324,7 +325,9 @@ impl Fence {
         // A better route than the recorded one must not be sent, because a successor would not know that it has to beat it.
         let current = own_route.attributes;
         let rivals = self.rivals(now, Some(&own_route)).map(|(route, _)| route.attributes);
-        let attributes = self.fences.relaxed(current, rivals).worse_of(current);
+        let may_rest = self.rests_at().is_some_and(|at| now >= at);
+        let sufficient = if may_rest { self.fences.beating(rivals) } else { self.fences.relaxed(current, rivals) };
+        let attributes = sufficient.worse_of(current);
         if attributes == current {
             return None;
         }
@@ -340,6 +343,16 @@ impl Fence {
         is_restored.then_some(Notice::Restored)
     }
 
+    /// When a lowered MED returns to rest: after the [`REST_DELAY`], and once all stale routes have expired.
+    fn rests_at(&self) -> Option<Instant> {
+        let OwnTerm { route: own_route, began_at, .. } = self.own_term.as_ref()?;
+        if !self.fences.has_lowered_med(own_route.attributes) {
+            return None;
+        }
+        let rivals = self.routes.iter().filter(|(route, _)| !own_route.is_same_term(route));
+        rivals.map(|(_, until)| until).chain([*began_at + REST_DELAY]).max()
+    }
+
     /// When the leader's current route has replaced its earlier ones at all routers, if it has any and is synced.
     fn own_routes_replaced_at(&self) -> Option<Instant> {
         let OwnTerm { route: own_route, since, .. } = self.own_term.as_ref()?;
@@ -351,7 +364,7 @@ impl Fence {
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
         let own_route = &self.own_term.as_ref()?.route;
         if self.fences.is_settled(own_route.attributes) {
-            return None;
+            return self.rests_at();
         }
         let rivals = self.routes.iter().filter(|(route, _)| !own_route.is_same_term(route));
         rivals.map(|(_, until)| until).chain(self.own_routes_replaced_at()).min()

@@ -31,8 +31,11 @@ pub const LONGEST_STEP: u8 = 10;
 /// between two nodes of a fabric.
 pub(crate) const BACKUP_PREPEND: u8 = 6;
 
-/// An owner raises its MED again only from this value down. Routers that damp flaps count each change.
+/// An owner raises its MED at once only from this value down. Routers that damp flaps count each change.
 const RESET_MED: u8 = RESTING_MED / 2;
+/// After this long, an owner raises any other MED too, unless a route is stale. Another cluster may share the address
+/// by ECMP, and gets no clients meanwhile. With the usual half-life of 15 minutes, most of a flap's penalty has decayed.
+pub(crate) const REST_DELAY: Duration = Duration::from_secs(20 * 60);
 
 /// How long a failed node's route counts as stale, unless the node confirms that it is gone. A router's default hold
 /// time reaches 240 s, BIRD takes up to twice as long to act, and vipcast sees only the first session of the path.
@@ -140,7 +143,12 @@ impl Fences {
         attributes
     }
 
-    /// Whether an owner keeps these attributes even if no route is stale.
+    /// Whether the MED has yet to return to rest.
+    pub(crate) fn has_lowered_med(self, attributes: FenceAttributes) -> bool {
+        attributes.med.is_some() && attributes.med < self.at_rest().med
+    }
+
+    /// Whether an owner keeps these attributes for the [`REST_DELAY`], even if no route is stale.
     pub(crate) fn is_settled(self, attributes: FenceAttributes) -> bool {
         self.relaxed(attributes, []) == attributes
     }

@@ -17,7 +17,7 @@ use super::super::roster::{Member, Roster};
 use super::{Planner, PlannerInputs, Round};
 use crate::base::time::Instant;
 use crate::base::vip::FenceAttributes;
-use crate::ownership::session::{Fences, STALE_ROUTE_LIFETIME};
+use crate::ownership::session::{Fences, REST_DELAY, STALE_ROUTE_LIFETIME};
 use crate::settings::OriginFence;
 use crate::wire::bgp::Origin;
 
@@ -50,6 +50,8 @@ pub(super) struct StaleRoutes {
     suspects: BTreeSet<Node>,
     /// The owner's own stale attributes, where they are better than its entry's. The entry does not imply them.
     replaced: BTreeMap<IpAddr, FenceAttributes>,
+    /// When each address with a lowered MED has had its owner for the [`REST_DELAY`], counted within this term.
+    rests_at: BTreeMap<IpAddr, Instant>,
 }
 
 impl StaleRoutes {
@@ -183,10 +185,15 @@ impl Planner {
     /// Applies the members' reports to the stale routes, and returns the addresses that need an evaluation.
     pub(super) fn follow_stale_routes(&mut self, round: &Round<'_>) -> Vec<IpAddr> {
         let inputs = round.inputs;
+        let mut addresses = Vec::new();
         if self.stale_routes.term != Some(inputs.term) {
             self.infer_stale_routes(round);
+            // Their evaluation starts the time until they rest.
+            let lowered = round.stored.entries.iter().filter(|(_, entry)| round.fences.has_lowered_med(entry.fence));
+            addresses.extend(lowered.map(|(address, _)| *address));
         }
-        self.stale_routes.follow(inputs.at.now, inputs.roster, self.config.duration)
+        addresses.extend(self.stale_routes.follow(inputs.at.now, inputs.roster, self.config.duration));
+        addresses
     }
 
     /// Starts a coordinator's term with the stale routes that the plan implies.
@@ -277,10 +284,22 @@ impl Planner {
             );
         }
 
-        let Some(next) = next else { return };
+        let Some(next) = next else {
+            self.stale_routes.rests_at.remove(&address);
+            return;
+        };
         let has_same_owner = previous.is_some_and(|previous| previous.owner == next.owner);
-        let rivals = self.stale_routes.rivals_of(address, &next.owner);
-        let fence = if has_same_owner { fences.relaxed(next.fence, rivals) } else { fences.beating(rivals) };
+        // A round that changes the entry is followed by another evaluation, which then starts the time.
+        let is_calm = if has_same_owner && fences.has_lowered_med(next.fence) {
+            self.poll_rest_delay(now, address)
+        } else {
+            self.stale_routes.rests_at.remove(&address);
+            false
+        };
+        let rivals: Vec<_> = self.stale_routes.rivals_of(address, &next.owner).collect();
+        let may_rest = is_calm && rivals.is_empty();
+        let fence =
+            if has_same_owner && !may_rest { fences.relaxed(next.fence, rivals) } else { fences.beating(rivals) };
         if fence == next.fence {
             return;
         }
@@ -289,5 +308,15 @@ impl Planner {
             self.stale_routes.insert(now, address, Advertiser::Node(next.owner.clone()), fences.sent(next.fence));
         }
         self.cache.ledger.put(address, Some(Entry { fence, ..next }));
+    }
+
+    /// Returns whether the [`REST_DELAY`] of `address` has passed. If not, schedules an evaluation for its end.
+    fn poll_rest_delay(&mut self, now: Instant, address: IpAddr) -> bool {
+        let rests_at = *self.stale_routes.rests_at.entry(address).or_insert(now + REST_DELAY);
+        if now >= rests_at {
+            return true;
+        }
+        self.schedule_evaluation(address, rests_at);
+        false
     }
 }

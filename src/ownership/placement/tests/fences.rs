@@ -4,7 +4,7 @@ use super::super::report::{Impairment, OriginSource};
 use super::cluster::Cluster;
 use super::{FAILOVER, SECOND, SETTLE, Strategy, address, demand, on, owners};
 use crate::base::vip::Peering;
-use crate::ownership::session::STALE_ROUTE_LIFETIME;
+use crate::ownership::session::{REST_DELAY, STALE_ROUTE_LIFETIME};
 use crate::settings::OriginFence;
 use crate::wire::bgp::Origin::{self, Egp, Igp, Incomplete};
 
@@ -299,4 +299,32 @@ fn a_new_coordinator_does_not_take_a_kept_med_for_a_stale_route() {
     cluster.kill(1);
     cluster.run(FAILOVER * 2);
     assert_eq!((route(&cluster), med(&cluster)), (Some((0, Incomplete)), 7));
+}
+
+#[test]
+fn the_med_rests_after_twenty_minutes_with_the_same_owner_and_no_stale_route() {
+    for (stale_seconds, delay) in [(18, REST_DELAY), (1300, SECOND * 1300)] {
+        let mut cluster = start_with(None, OriginFence::Off, &[(65000, 65101); 2]);
+        cluster.nodes[1].profile.stale_seconds = stale_seconds;
+        cluster.run(FAILOVER);
+        fail_owner(&mut cluster);
+        cluster.run(delay - FAILOVER - SECOND);
+        assert_eq!(med(&cluster), 7, "stale for {stale_seconds} s");
+        cluster.run(FAILOVER * 2);
+        assert_eq!(med(&cluster), 8, "stale for {stale_seconds} s");
+    }
+}
+
+#[test]
+fn the_next_coordinator_returns_the_med_to_rest() {
+    let mut cluster = racks(None);
+    cluster.demands = vec![on(&[0, 3], demand(0))];
+    fail_owner(&mut cluster);
+    cluster.run(STALE_ROUTE_LIFETIME + FAILOVER);
+    let coordinator = 1;
+    cluster.kill(coordinator);
+    cluster.run(FAILOVER);
+    assert_eq!((route(&cluster), med(&cluster)), (Some((0, Incomplete)), 7));
+    cluster.run(REST_DELAY + FAILOVER);
+    assert_eq!(med(&cluster), 8);
 }

@@ -313,3 +313,33 @@ fn a_successor_beats_the_routes_of_all_processes_that_share_the_lease() {
     racks.take_over(1);
     assert_eq!(racks.med(), 6);
 }
+
+#[test]
+fn the_med_rests_after_twenty_minutes_with_the_same_leader() {
+    for fences in [MED, ORIGIN, Fences { med: MedFence::Ibgp, ..MED }] {
+        let mut racks = Racks::new(fences);
+        racks.take_over(1);
+        racks.run(1000);
+        racks.take_over(2);
+        racks.run(1199);
+        assert_eq!((racks.med(), racks.fences[2].next_deadline()), (6, Some(at(2200))));
+        racks.run(1);
+        assert_eq!((racks.fences[2].attributes(), racks.fences[2].next_deadline()), (fences.at_rest(), None));
+
+        // The leader fails before routers have the update.
+        racks.take_over(3);
+        assert_eq!(racks.med(), 5);
+    }
+}
+
+#[test]
+fn the_med_does_not_rest_while_a_route_may_be_stale() {
+    let mut racks = Racks::new(MED);
+    racks.fences[0].set_stale_bound(Duration::from_secs(2000));
+    racks.run(1);
+    racks.take_over(1);
+    racks.run(2004);
+    assert_eq!((racks.med(), racks.fences[1].next_deadline()), (7, Some(at(2006))));
+    racks.run(1);
+    assert_eq!(racks.med(), 8);
+}
