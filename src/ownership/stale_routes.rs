@@ -7,10 +7,14 @@ pub(crate) mod sync;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use tokio::time::sleep;
+
 use self::sync::{Reachability, RouterSync};
-use crate::base::clock::{now, sleep_until};
+use crate::base::clock::now;
 use crate::base::publish::{self, Receiver, Sender};
-use crate::ownership::liveness::Liveness;
+use crate::base::vip::{Condition, Facts, RetentionPolicy};
+use crate::host::net::Links;
+use crate::ownership::liveness::Evidence;
 use crate::ownership::session::STALE_ROUTE_LIFETIME;
 use crate::protocols::bgp::{PeerKey, PeerStatus};
 use crate::settings::{Config, ROUTER_SLACK};
@@ -32,31 +36,54 @@ pub(crate) fn fence_bound(hold_time: Option<Duration>) -> Duration {
     stale_bound(hold_time).max(STALE_ROUTE_LIFETIME)
 }
 
-/// Follows whether this node's routers have just the routes that it currently advertises. Never without BGP.
-pub(crate) fn watch_sync(
-    config: &Config,
-    mut peers: Receiver<BTreeMap<PeerKey, PeerStatus>>,
-    liveness: &Liveness,
-) -> Receiver<bool> {
+/// The node's state that [`watch`] follows.
+pub(crate) struct Subscriptions {
+    pub(crate) for_control_plane: Receiver<Condition>,
+    pub(crate) for_services: Receiver<Condition>,
+    pub(crate) peers: Receiver<BTreeMap<PeerKey, PeerStatus>>,
+    pub(crate) links: Receiver<Links>,
+    pub(crate) evidence: Receiver<Evidence>,
+}
+
+/// Keeps [`Facts::retention`] up to date. Returns whether this node's routers have just the routes that it currently
+/// advertises, which is never so without BGP.
+pub(crate) fn watch(config: &Config, mut inputs: Subscriptions, facts: Sender<Facts>) -> Receiver<bool> {
     if !config.bgp.is_on {
         return publish::constant(false);
     }
 
+    let retains_addresses = retention::is_enabled(config);
     let mut sync = RouterSync::new(now(), config.bgp.hold_time);
-    let mut evidence = liveness.evidence.clone();
-    let (sender, receiver) = publish::channel(false);
+    let subnets = retention::subnets(&inputs.links.get_and_update());
+    let mut policy = RetentionPolicy { subnets, ..RetentionPolicy::default() };
+    let (is_synced, receiver) = publish::channel(false);
     tokio::spawn(async move {
+        let mut has_speaker = true;
         loop {
             let now = now();
-            sync.update(now, &peers.get_and_update(), Reachability::of(&evidence.get_and_update()));
-            sender.set(sync.is_synced(now));
-
-            let wake_at = sync.deadline(now);
+            sync.update(now, &inputs.peers.get_and_update(), Reachability::of(&inputs.evidence.get_and_update()));
             // The speaker stops before the process does, and the last value then stays in force.
+            if has_speaker {
+                is_synced.set(sync.is_synced(now));
+            }
+
+            policy.control_plane = sync.retention(now, inputs.for_control_plane.get_and_update().health);
+            policy.services = sync.retention(now, inputs.for_services.get_and_update().health);
+            if retains_addresses && facts.get().retention != policy {
+                facts.update(|facts| facts.retention = policy.clone());
+            }
+
+            // This timer needs no descriptor, but stops during a suspend. Being synced late is safe, and a retained
+            // address has a lifetime.
+            let delay = sync.deadline(now).map(|deadline| deadline.saturating_since(now));
             tokio::select! {
-                result = peers.changed() => if result.is_err() { return },
-                Ok(()) = evidence.changed() => {}
-                () = sleep_until(wake_at.unwrap_or(now)), if wake_at.is_some() => {}
+                result = inputs.peers.changed(), if has_speaker => has_speaker = result.is_ok(),
+                Ok(()) = inputs.evidence.changed() => {}
+                Ok(()) = inputs.for_control_plane.changed() => {}
+                Ok(()) = inputs.for_services.changed() => {}
+                Ok(()) = inputs.links.changed() => policy.subnets = retention::subnets(&inputs.links.get_and_update()),
+                () = sleep(delay.unwrap_or_default()), if delay.is_some() => {}
+                else => return,
             }
         }
     });

@@ -43,6 +43,7 @@ impl PlacementSetup {
         mut self,
         tasks: &mut Tasks,
         condition: Receiver<Condition>,
+        is_synced: Receiver<bool>,
         elections_handle: &ElectionsHandle,
     ) -> ShutdownHandle {
         // Without a health check, kube-proxy counts as healthy.
@@ -62,6 +63,7 @@ impl PlacementSetup {
             watch: None,
             idle_timeout: Sender::new(GONE_AFTER),
             condition,
+            is_synced: if self.places_routes { is_synced } else { publish::constant(false) },
             proxy,
             elections: elections_handle.elections.clone(),
             last_elections: elections_handle.elections.get(),
@@ -88,6 +90,8 @@ struct MemberSession {
 /// The task and its inputs.
 struct Driver {
     setup: PlacementSetup,
+    /// Whether this node's routers have just the routes that it currently advertises.
+    is_synced: Receiver<bool>,
     placer: Placer,
     heartbeats: Heartbeats,
     /// Renews this node's member Lease.
@@ -150,7 +154,7 @@ impl Driver {
                 // Each step finds out what has changed in these.
                 Ok(()) = self.heartbeats.evidence.changed(), if uses_plan => false,
                 Ok(()) = reconciled.changed() => false,
-                Ok(()) = self.setup.is_synced.changed() => false,
+                Ok(()) = self.is_synced.changed() => false,
                 Ok(()) = announcer.changed(), if uses_plan => false,
                 Ok(()) = peers.changed(), if uses_plan => false,
                 Ok(()) = self.elections.changed(), if uses_plan => false,
@@ -224,7 +228,7 @@ impl Driver {
     /// Applies the inputs that change often. Returns whether the profile or a lease's holder may have changed.
     fn read_changes(&mut self) -> bool {
         self.update_evidence();
-        self.placer.agent.set_synced(*self.setup.is_synced.get_and_update());
+        self.placer.agent.set_synced(*self.is_synced.get_and_update());
         let uses_plan = self.uses_plan();
         let Channels { reconciled, announcer, peers, connections, .. } = &mut self.setup.channels;
         let services = reconciled.get_and_update();

@@ -23,7 +23,6 @@ use crate::ownership::placement::Placements;
 use crate::ownership::placement::agent::AgentSettings;
 use crate::ownership::placement::records::Records;
 use crate::ownership::placement::report::Profile;
-use crate::ownership::stale_routes::watch_sync;
 use crate::protocols::bgp::{PeerKey, PeerStatus};
 use crate::settings::{Config, LeaseConfig, ServicesConfig};
 
@@ -51,8 +50,8 @@ pub(crate) struct PlacementSetup {
     /// The parts of the profile that never change.
     pub(super) static_profile: Profile,
     pub(super) peering: Receiver<Option<Peering>>,
-    /// Whether this node's routers have just the routes that it currently advertises.
-    pub(super) is_synced: Receiver<bool>,
+    /// Whether addresses are placed, and advertised by BGP.
+    pub(super) places_routes: bool,
     /// The number of BGP sessions whose hold timer is about to expire.
     pub(super) silent_sessions: Receiver<usize>,
     pub(super) honors_exclude_label: bool,
@@ -87,10 +86,7 @@ impl PlacementSetup {
                 Some(_) => watch_peering(config, channels.sessions.clone()),
                 None => publish::constant(None),
             },
-            is_synced: match bgp {
-                Some(_) if config.places_services() => watch_sync(config, channels.peers.clone(), &channels.liveness),
-                Some(_) | None => publish::constant(false),
-            },
+            places_routes: bgp.is_some() && config.places_services(),
             silent_sessions: watch_silent_sessions(channels.sessions.clone()),
             honors_exclude_label: config.honors_exclude_label,
             proxy: config.kube_proxy_health,

@@ -32,7 +32,7 @@ use crate::ownership::drain::{self, DrainControl, cordon};
 use crate::ownership::election::groups::ElectionsHandle;
 use crate::ownership::election::store;
 use crate::ownership::health::monitor;
-use crate::ownership::stale_routes::retention;
+use crate::ownership::stale_routes;
 use crate::protocols::bgp::SpeakerHandle;
 use crate::settings::Config;
 
@@ -76,11 +76,11 @@ pub(super) async fn start_components(
     // Ownership decides which addresses this node serves.
     let store = store.map(|store| controller.with_owners(&config, store));
     let leases = controller.leases.clone();
-    let election_inputs = channels.for_elections(targets.current.subscribe(), member.as_ref());
+    let is_synced = stale_routes::watch(&config, channels.for_stale_routes(&conditions), facts.clone());
+    let election_inputs = channels.for_elections(targets.current.subscribe(), member.as_ref(), is_synced.clone());
     let elections = ElectionsHandle::start(tasks, &config, &facts, store, leases, &conditions, election_inputs);
-    let placement_setup = controller.placement.take();
-    let placement = placement_setup.map(|setup| setup.start(tasks, conditions.for_services.clone(), &elections));
-    retention::watch(&config, channels.for_retention(&conditions), facts.clone());
+    let setup = controller.placement.take();
+    let placement = setup.map(|setup| setup.start(tasks, conditions.for_services.clone(), is_synced, &elections));
 
     // Hooks, load balancers and the status only observe the components above.
     let hooks = hooks::start(tasks, &config, facts.subscribe(), announcer.clone());

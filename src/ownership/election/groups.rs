@@ -43,8 +43,9 @@ pub(crate) struct Subscriptions {
     /// The running configuration.
     pub(crate) config: publish::Receiver<Config>,
     pub(crate) announcer: publish::Receiver<AnnouncerState>,
-    pub(crate) peers: publish::Receiver<BTreeMap<PeerKey, PeerStatus>>,
-    /// Like `peers`, but a route wakes nobody.
+    /// Whether this node's routers have just the routes that it currently advertises.
+    pub(crate) is_synced: publish::Receiver<bool>,
+    /// The state of each BGP session. A route wakes nobody.
     pub(crate) sessions: publish::Receiver<BTreeMap<PeerKey, PeerStatus>>,
     /// Whether the node is drained.
     pub(crate) drained: publish::Receiver<bool>,

@@ -1,4 +1,4 @@
-//! Shows the simulated BGP session to the shipped `RouterSync`, as `watch_sync` and `retention::watch` do.
+//! Shows the simulated BGP session to the shipped `RouterSync`, as `stale_routes::watch` does.
 
 use super::health::HealthMonitor;
 use super::settings::Settings;

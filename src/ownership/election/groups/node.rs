@@ -80,7 +80,7 @@ impl NodeContext {
             store,
             fence: initial_fence(config),
             peering: watch_peering(config, inputs.sessions.clone()),
-            is_synced: stale_routes::watch_sync(config, inputs.peers.clone(), &inputs.liveness),
+            is_synced: inputs.is_synced,
             silent_sessions: watch_silent_sessions(inputs.sessions),
             stale_bound,
             announcer: inputs.announcer,
