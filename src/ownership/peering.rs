@@ -48,6 +48,7 @@ fn summarize_peering(default_local_as: u32, peers: &BTreeMap<PeerKey, PeerStatus
     for (key, status) in peers {
         let Some(router_as) = status.remote_as() else { continue };
         peering.router_as.insert(router_as);
+        peering.router_ids.extend(status.remote_id());
         if is_on_this_host(key, status) {
             peering.has_local_router = true;
         }

@@ -48,7 +48,7 @@ pub use metal::{MetalConfig, MetalDevice, MetalProject};
 pub(crate) use outages::outages;
 pub use outages::{Failure, Outage, OutageEstimate, ROUTER_SLACK, outage_table};
 #[cfg(feature = "daemon")]
-pub(crate) use outages::{advise_on_med, describe_outages};
+pub(crate) use outages::{advise_on_med, describe_outages, has_unelected_services};
 pub(crate) use password::password_rules;
 pub use password::{FilePassword, password_files};
 pub use peer::asn;

@@ -17,7 +17,7 @@ use std::fmt;
 use std::time::Duration;
 
 #[cfg(feature = "daemon")]
-pub(crate) use bgp::advise_on_med;
+pub(crate) use bgp::{advise_on_med, has_unelected_services};
 pub(super) use detection::{Detection, node_detection, router_detection};
 #[cfg(feature = "daemon")]
 pub(crate) use early::describe_outages;

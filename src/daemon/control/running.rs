@@ -8,7 +8,7 @@ use crate::base::publish;
 use crate::base::time::Instant;
 use crate::daemon::checks::agreement::drain_losses;
 use crate::daemon::status::document::{NodeStatus, Pool};
-use crate::daemon::status::failover::Failover;
+use crate::daemon::status::failover::{Failover, RouterDetection};
 use crate::daemon::status::features::{Hooks, Priority};
 use crate::daemon::status::history::EventLog;
 use crate::daemon::status::report::{Report, moment};
@@ -18,7 +18,7 @@ use crate::daemon::status::timestamps::Moment;
 use crate::host::net::FailureCount;
 use crate::ownership::drain::DrainControl;
 use crate::protocols::bgp::{PeerKey, SpeakerConfig, SpeakerHandle};
-use crate::settings::Config;
+use crate::settings::{Config, has_unelected_services};
 
 /// Implements the control requests of a running node.
 #[derive(Debug)]
@@ -93,14 +93,19 @@ impl RunningNode {
         })
     }
 
-    /// How the leases of this node fail over. `None` without an election.
+    /// How the leases and routes of this node fail over. `None` without an election and without BGP Services.
     fn failover(&self, snapshot: &Snapshot) -> Option<Failover> {
-        if !snapshot.elections.is_enabled {
+        let has_bgp_services = has_unelected_services(&self.config) && !snapshot.peers.is_empty();
+        if !snapshot.elections.is_enabled && !has_bgp_services {
             return None;
         }
         let evidence = self.sources.evidence.get();
         let has_heartbeats = self.config.heartbeat_interval.is_some();
-        Some(Failover::new(&snapshot.failover, &evidence, has_heartbeats))
+        let mut failover = Failover::new(&snapshot.failover, &evidence, has_heartbeats);
+        if has_bgp_services {
+            failover.bgp_services = RouterDetection::slowest(&snapshot.peers);
+        }
+        Some(failover)
     }
 
     /// The ConfigMap with the address pools, as `NAMESPACE/NAME`.

@@ -8,6 +8,8 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use crate::settings::ROUTER_SLACK;
+
 /// How other nodes detect that this one has failed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -17,6 +19,35 @@ pub enum Detection {
     /// By the expiry of a lease.
     #[default]
     LeaseTimer,
+}
+
+/// How routers notice that this node has failed, from the fastest way to the slowest.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case", tag = "mode")]
+pub(crate) enum RouterDetection {
+    Bfd,
+    HoldTimer {
+        /// The negotiated hold time.
+        hold_seconds: u64,
+    },
+    /// The peer runs on this node, so the timers of its own sessions apply.
+    RoutingDaemon,
+    /// The hold time is 0.
+    Never,
+}
+
+impl RouterDetection {
+    fn describe(self) -> String {
+        match self {
+            Self::Bfd => "by BFD".to_owned(),
+            Self::HoldTimer { hold_seconds } => {
+                let longest = hold_seconds.saturating_mul(ROUTER_SLACK.into());
+                format!("by the hold timer, in about {hold_seconds} s and at most {longest} s (BFD shortens that)")
+            }
+            Self::RoutingDaemon => "by the hold timer or BFD of the node's routing daemon".to_owned(),
+            Self::Never => "never, because the hold time is 0 (use BFD)".to_owned(),
+        }
+    }
 }
 
 /// Early takeover and holdover on this node.
@@ -41,11 +72,23 @@ pub struct Failover {
     pub(crate) address: Option<String>,
     /// The number of incidents since startup, by kind.
     pub(crate) counts: BTreeMap<String, u64>,
+    /// How the Services fail over that all nodes advertise. Neither leases nor heartbeats move them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) bgp_services: Option<RouterDetection>,
 }
 
 impl Failover {
-    /// One line for the text and the web page. `None` if the node holds no lease.
+    /// One line for the text and the web page. `None` if the node has nothing that fails over.
     pub(crate) fn describe(&self) -> Option<String> {
+        let Some(detection) = self.bgp_services else { return self.describe_leases() };
+        let services = format!("of BGP Services {}", detection.describe());
+        Some(match self.describe_leases() {
+            Some(leases) => format!("{services}; of leases {leases}"),
+            None => services,
+        })
+    }
+
+    fn describe_leases(&self) -> Option<String> {
         if self.leases == 0 {
             return None;
         }
@@ -68,10 +111,31 @@ impl Failover {
 /// Builds the object from the daemon's state.
 #[cfg(feature = "daemon")]
 mod summary {
-    use std::collections::BTreeSet;
+    use std::collections::{BTreeMap, BTreeSet};
 
-    use super::{Detection, Failover};
+    use super::{Detection, Failover, RouterDetection};
     use crate::ownership::liveness::{Evidence, Incident, Summary};
+    use crate::ownership::peering::is_on_this_host;
+    use crate::protocols::bgp::{PeerKey, PeerStatus};
+    use crate::wire::bfd::State;
+
+    impl RouterDetection {
+        /// That of the slowest established session.
+        pub(crate) fn slowest(peers: &BTreeMap<PeerKey, PeerStatus>) -> Option<Self> {
+            peers.iter().filter_map(|(key, peer)| Self::of(key, peer)).max()
+        }
+
+        fn of(key: &PeerKey, peer: &PeerStatus) -> Option<Self> {
+            let session = peer.session()?;
+            if is_on_this_host(key, peer) {
+                return Some(Self::RoutingDaemon);
+            }
+            if peer.bfd.as_ref().is_some_and(|bfd| bfd.view.state == State::Up) {
+                return Some(Self::Bfd);
+            }
+            Some(session.hold_time.map_or(Self::Never, |time| Self::HoldTimer { hold_seconds: time.as_secs() }))
+        }
+    }
 
     impl Failover {
         /// Summarizes all leases that this node holds. `heartbeats` is whether the configuration enables them.
@@ -98,6 +162,7 @@ mod summary {
                 heartbeats,
                 address: evidence.own.as_ref().map(|own| own.address.to_string()),
                 counts: counts.into(),
+                bgp_services: None,
             }
         }
     }
@@ -105,10 +170,17 @@ mod summary {
 
 #[cfg(all(test, feature = "daemon"))]
 mod tests {
+    use std::net::SocketAddr;
+    use std::time::Duration;
+
     use super::*;
+    use crate::base::time::Instant;
     use crate::daemon::status::document::NodeStatus;
     use crate::daemon::status::features::tests::example;
     use crate::ownership::liveness::{Evidence, Protection, Summary};
+    use crate::protocols::bgp::fsm::{Negotiated, StateName};
+    use crate::protocols::bgp::{PeerKey, PeerStatus};
+    use crate::wire::bgp::Session;
 
     /// The status of a node that has heartbeats enabled, and holds one lease for each of `protections`.
     fn failover_of(protections: &[&Protection]) -> Failover {
@@ -133,5 +205,37 @@ mod tests {
         let json = serde_json::to_string(&document).unwrap();
         assert!(json.contains(r#""failover":{"mode":"heartbeat","#), "{json}");
         assert_eq!(serde_json::from_str::<NodeStatus>(&json).unwrap(), document);
+    }
+
+    /// The detection with established sessions to these peers, each with its hold time.
+    fn slowest(sessions: &[([u8; 4], Option<u64>)]) -> Option<RouterDetection> {
+        let mut peers = BTreeMap::new();
+        for (address, hold_seconds) in sessions {
+            let mut peer = PeerStatus::unknown(Instant::from_boot(Duration::ZERO), false);
+            peer.state = StateName::Established;
+            peer.negotiated = Some(Negotiated {
+                hold_time: hold_seconds.map(Duration::from_secs),
+                keepalive: None,
+                families: [].into(),
+                extended_next_hop: false,
+                session: Session::default(),
+            });
+            peers.insert(PeerKey::from(SocketAddr::from((*address, 179))), peer);
+        }
+        RouterDetection::slowest(&peers)
+    }
+
+    #[test]
+    fn unelected_services_fail_over_as_slowly_as_the_slowest_router() {
+        assert_eq!(slowest(&[]), None);
+        assert_eq!(slowest(&[([10, 0, 0, 1], Some(9)), ([10, 0, 0, 2], None)]), Some(RouterDetection::Never));
+        assert_eq!(slowest(&[([127, 0, 0, 1], Some(9))]), Some(RouterDetection::RoutingDaemon));
+
+        let bgp_services = slowest(&[([10, 0, 0, 1], Some(9)), ([10, 0, 0, 2], Some(3))]);
+        let services = "of BGP Services by the hold timer, in about 9 s and at most 18 s (BFD shortens that)";
+        assert_eq!(Failover { bgp_services, ..failover_of(&[]) }.describe().unwrap(), services);
+        let monitored = Protection { successors: vec!["n2".to_owned()], ..Protection::default() };
+        let leader = Failover { bgp_services, ..failover_of(&[&monitored]) };
+        assert_eq!(leader.describe().unwrap(), format!("{services}; of leases by heartbeats; successors: n2"));
     }
 }

@@ -214,10 +214,11 @@ impl Participant {
             }
         }
 
-        let is_incomparable = |peering: &Peering| own_peering.needs_origin_fence(peering);
-        let rival = rivals.iter().find(|(_, rival)| rival.peering.as_ref().is_some_and(is_incomparable));
-        self.incomparable_node = rival.map(|(node, _)| node.clone());
-        let (node, _) = rival?;
+        let peerings = || rivals.iter().filter_map(|(node, rival)| Some((node, rival.peering.as_ref()?)));
+        let in_other_as = peerings().find(|(_, peering)| own_peering.needs_origin_fence(peering));
+        let behind_other_routers = peerings().find(|(_, peering)| own_peering.has_other_routers(peering));
+        self.incomparable_node = in_other_as.or(behind_other_routers).map(|(node, _)| node.clone());
+        let (node, _) = in_other_as?;
         if fence.require_origin() { Some(node) } else { None }
     }
 

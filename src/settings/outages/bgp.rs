@@ -104,9 +104,8 @@ fn describe_remedies(config: &Config, has_local_daemon: bool) -> Option<String> 
 /// `None` if the operator has chosen another fence or BFD, or if no route is elected.
 #[cfg(feature = "daemon")]
 pub(crate) fn advise_on_med(config: &Config, has_local_daemon: bool) -> Option<(String, String)> {
-    let elects_services = config.services.as_ref().is_some_and(|services| services.election != Election::None);
-    // MetalLB's advertisements elect a node only for ARP and NDP.
-    let has_elected_routes = config.election.is_some() || (elects_services && config.metallb_namespace.is_none());
+    let elects_services = config.services.is_some() && !has_unelected_services(config);
+    let has_elected_routes = config.election.is_some() || elects_services;
     let relies_on_med = config.bgp_fence == FenceMode::Med && config.origin_fence() == OriginFence::Off;
     if !has_elected_routes || !relies_on_med || has_bfd(config, has_local_daemon) {
         return None;
@@ -140,7 +139,38 @@ pub(super) fn describe_racks(config: &Config) -> Option<String> {
              {wait}{remedy}"
         ),
     };
-    Some(format!("With an AS per rack, or a routing daemon on the node, {outcome}.\n"))
+    Some(format!("Across racks, even if their leaves share an AS,\nor with a routing daemon on the node, {outcome}.\n"))
+}
+
+/// How long the slowest router keeps a failed node's route, if only MED can displace it. `None` with another fence.
+#[cfg(feature = "daemon")]
+pub(super) fn wait_across_racks(config: &Config) -> Option<Outage> {
+    let has_origin_fence = matches!(config.origin_fence(), OriginFence::On { .. });
+    if has_origin_fence || config.bgp.as_path_fence.is_some() {
+        return None;
+    }
+    routers(config).iter().map(Router::stale_route_time).max()
+}
+
+/// What a power loss costs the Services that every node advertises. `None` if there are none, or without peers.
+#[cfg(feature = "daemon")]
+pub(super) fn describe_unelected_services(config: &Config) -> Option<String> {
+    if !has_unelected_services(config) {
+        return None;
+    }
+    let has_local_daemon = config.bgp.peers.iter().any(|peer| peer.host.is_loopback());
+    let wait = describe_wait(config, has_local_daemon)?;
+    let remedy = if has_bfd(config, has_local_daemon) { "" } else { "; BFD shortens that" };
+    Some(format!(
+        "BGP Services have no election, so after a power loss the failed node's clients wait\n{wait}{remedy}.\n"
+    ))
+}
+
+/// Whether the routes of Services come from every eligible node. MetalLB's advertisements elect only for ARP and NDP.
+#[cfg(feature = "daemon")]
+pub(crate) fn has_unelected_services(config: &Config) -> bool {
+    let Some(services) = &config.services else { return false };
+    services.election == Election::None || config.metallb_namespace.is_some()
 }
 
 /// The estimates if every node advertises.

@@ -3,7 +3,7 @@
 //! In an early takeover, a successor replaces a leader whose heartbeats have stopped. In holdover, an owner keeps its
 //! VIPs although it cannot renew its lease.
 
-use super::bgp::{describe_racks, is_fenced};
+use super::bgp::{describe_racks, describe_unelected_services, is_fenced, wait_across_racks};
 use super::{Failure, Outage, OutageEstimate, ROUTER_SWITCH_TIME, TAKEOVER_TIME, governing_lease};
 use super::{outage_table, outages, seconds};
 use crate::base::time::PROMISE_INTERVALS;
@@ -16,9 +16,10 @@ pub(crate) fn describe_outages(config: &Config) -> String {
         return String::new();
     }
     let has_routers = !config.bgp.peers.is_empty();
+    let services = describe_unelected_services(config).unwrap_or_default();
     // Both mechanisms need an election.
     if governing_lease(config).is_none() {
-        return outage_table(&estimates, has_routers);
+        return outage_table(&estimates, has_routers) + &services;
     }
 
     let has_holdover = if config.has_control_plane() { config.preserves_vip } else { config.services_holdover };
@@ -30,13 +31,26 @@ pub(crate) fn describe_outages(config: &Config) -> String {
         }
 
         apply_early_takeover(config, estimate);
+        note_racks(config, estimate);
     }
 
     let table = outage_table(&estimates, has_routers && config.bgp_fence != FenceMode::None);
     let heartbeats = heartbeat_note(config);
     let unfenced_peer = unfenced_peer_note(config).unwrap_or_default();
     let racks = describe_racks(config).unwrap_or_default();
-    format!("{table}{racks}{heartbeats}{unfenced_peer}\n{}\n", store_outage_note(config))
+    format!("{table}{racks}{services}{heartbeats}{unfenced_peer}\n{}\n", store_outage_note(config))
+}
+
+/// Adds the time for a fabric to a failure that leaves a stale route. The configuration does not show the topology.
+fn note_racks(config: &Config, estimate: &mut OutageEstimate) {
+    let leaves_stale_route = match estimate.failure {
+        Failure::Frozen | Failure::CutOff | Failure::NoCarrier | Failure::UplinkSilent => true,
+        Failure::Stopped | Failure::Killed | Failure::ApiLost | Failure::ServerDead => false,
+    };
+    let Some(wait) = wait_across_racks(config) else { return };
+    if leaves_stale_route && wait > estimate.worst {
+        estimate.how += &format!("; {wait} across racks");
+    }
 }
 
 /// Lowers the estimate if early takeover is faster than the lease timer.
@@ -167,5 +181,34 @@ mod tests {
         assert_eq!(outage(&[]), format!("{start} kept (holdover) unless UDP port 7470 is blocked between the nodes."));
         assert_eq!(outage(&[("bgp", "false"), ("arp", "true")]), format!("{start} kept (holdover)."));
         assert_eq!(outage(&[("heartbeatInterval", "0")]), format!("{start} withdrawn."));
+    }
+
+    fn table(more: &[(&str, &str)]) -> String {
+        describe_outages(&config(&[&[("leaderElection", "true"), ("bgpHoldTimer", "9")], more].concat(), &[]))
+    }
+
+    #[test]
+    fn a_power_loss_has_the_time_across_racks_unless_a_fence_reaches_them() {
+        let cases = [
+            (&[][..], "; 18.1 s across racks"),
+            (&[("bgpPeerOptions", "*;bfd")], "; 1 s across racks"),
+            (&[("bgpFence", "origin")], "without heartbeats"),
+            (&[("bgpASPathFence", "3")], "without heartbeats"),
+        ];
+        for (flags, end) in cases {
+            let text = table(flags);
+            let row = text.lines().find(|line| line.contains("powered off")).unwrap();
+            assert!(row.ends_with(end), "{flags:?}: {row}");
+        }
+    }
+
+    #[test]
+    fn unelected_services_have_their_own_time_beside_an_elected_vip() {
+        let services = ("services", "true");
+        let wait = "clients wait\nup to 18.1 s (twice the hold time of 9 s); BFD shortens that.";
+        assert!(table(&[services]).contains(wait));
+        assert!(table(&[services, ("bgpPeerOptions", "*;bfd")]).contains("clients wait\nup to 1 s (BFD (3 x 0.3 s))."));
+        assert!(!table(&[services, ("servicesElection", "true")]).contains("BGP Services"));
+        assert!(!table(&[]).contains("BGP Services"));
     }
 }

@@ -97,7 +97,7 @@ impl Settings {
             return None;
         }
         let router_as = [self.topology.router_as(node)].into();
-        Some(Peering { local_as: self.topology.node_as(node), router_as, has_local_router: false })
+        Some(Peering { local_as: self.topology.node_as(node), router_as, ..Peering::default() })
     }
 
     pub(super) fn services(&self) -> &ServicesConfig {

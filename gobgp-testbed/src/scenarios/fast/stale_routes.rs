@@ -15,7 +15,7 @@ use super::setups::{self, SERVICE_ADDRESSES, with_origin_fence};
 use super::status::status_field;
 use crate::cluster::Cluster;
 use crate::events::event;
-use crate::fabric::{HostRouter, Layout, NodeAs, PathRank};
+use crate::fabric::{HostRouter, Layout, LeafAs, NodeAs, PathRank};
 use crate::json::Lookup as _;
 use crate::lab::VIP;
 use crate::nodes::Fault;
@@ -185,13 +185,7 @@ pub(super) fn ibgp_standbys(cluster: &mut Cluster) -> Result<()> {
 pub(super) fn default_fence(cluster: &mut Cluster) -> Result<()> {
     let mut racks = Racks::start(cluster, Layout { kind: RouterKind::Frr, ..ORDINARY }, |spec| spec)?;
     let mut leader = racks.wait_ready(cluster)?;
-    let advice = wait::until("advice in the status", TIMEOUT, || {
-        let advice = status_field(cluster.site.node(leader)?, "/advice/0")?;
-        ensure!(advice.text_at("/code") == "med_not_compared", "it has {advice}");
-        Ok(advice)
-    })?;
-    ensure!(advice.text_at("/cause").contains("up to 18.1 s"), "the advice is {advice}");
-    ensure!(advice.text_at("/remedy").contains("BFD or --bgpFence origin"), "the advice is {advice}");
+    expect_advice(cluster, leader)?;
 
     for restart in 1..=PLANNED_RESTARTS {
         let label = format!("restart {restart}, n{leader}");
@@ -210,6 +204,22 @@ pub(super) fn default_fence(cluster: &mut Cluster) -> Result<()> {
     // Each restart withdraws one route, whichever program runs.
     let flaps = frr::count_flaps(racks.fabric.spine.host(), PREFIX)?;
     ensure!((1..=u64::from(PLANNED_RESTARTS)).contains(&flaps), "the spine has counted {flaps} flaps");
+    racks.remove(cluster)?;
+
+    let racks = Racks::start(cluster, Layout { leaf_as: LeafAs::Shared, ..Layout::THREE_RACKS }, |spec| spec)?;
+    let leader = racks.wait_ready(cluster)?;
+    expect_advice(cluster, leader).context("leaves with one AS")
+}
+
+/// Checks that the status of `node` has the time that a power loss costs, and the remedies.
+fn expect_advice(cluster: &Cluster, node: u8) -> Result<()> {
+    let advice = wait::until("advice in the status", TIMEOUT, || {
+        let advice = status_field(cluster.site.node(node)?, "/advice/0")?;
+        ensure!(advice.text_at("/code") == "med_not_compared", "it has {advice}");
+        Ok(advice)
+    })?;
+    ensure!(advice.text_at("/cause").contains("up to 18.1 s"), "the advice is {advice}");
+    ensure!(advice.text_at("/remedy").contains("BFD or --bgpFence origin"), "the advice is {advice}");
     Ok(())
 }
 
