@@ -305,7 +305,7 @@ debian_mirror() {
 wrap_current_routers() {
     local program libraries
     libraries=$1/root/usr/lib/$(uname -m)-linux-gnu
-    for program in "$1"/root/usr/{lib/frr/{bgpd,bfdd,zebra,mgmtd},bin/vtysh,sbin/{birdc,bird}}; do
+    for program in "$1"/root/usr/{lib/frr/{bgpd,bfdd,zebra,mgmtd},sbin/bird}; do
         printf '#!/bin/bash\nexec %q --library-path %q %q "$@"\n' \
             "$libraries"/ld-linux-*.so.? "$libraries:$libraries/frr" "$program" >"$1/bin/${program##*/}"
         chmod +x "$1/bin/${program##*/}"

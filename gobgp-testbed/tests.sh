@@ -118,6 +118,7 @@ build_prerequisites() {
                 install_packages "$FULL_SUITE_PACKAGES"
                 build_programs
                 ;;
+            current-routers) provide_current_routers ;;
             machine) build_machine ;;
             metallb) build_metallb ;;
             release-*) build_release "${prerequisite#release-}" ;;

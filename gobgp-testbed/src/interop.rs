@@ -18,15 +18,23 @@ use anyhow::{Result, anyhow, ensure};
 use crate::events::event;
 use crate::host::Host;
 use crate::lab::{Lab, MIDDLE, Net};
-use crate::parts::router::{Router, RouterConfig, RouterKind};
+use crate::parts::router::{Generation, Router, RouterConfig, RouterKind};
 use crate::process::Process;
 use crate::site::check_tools;
 use crate::{clock, wait};
 use cell::{Cell, cells};
 use document::{CellResult, Report};
 
-/// The routers in the matrix.
-const KINDS: [RouterKind; 5] = RouterKind::WITH_EXABGP;
+/// The routers in the matrix, by the names that select them.
+const ROUTERS: [(&str, RouterKind, Generation); 7] = [
+    ("gobgpd", RouterKind::Gobgpd, Generation::Installed),
+    ("bird", RouterKind::Bird, Generation::Installed),
+    ("bird3", RouterKind::Bird, Generation::Current),
+    ("frr", RouterKind::Frr, Generation::Installed),
+    ("frr10", RouterKind::Frr, Generation::Current),
+    ("openbgpd", RouterKind::Openbgpd, Generation::Installed),
+    ("exabgp", RouterKind::Exabgp, Generation::Installed),
+];
 /// The host number of `near` and of `distant`, each on its own network.
 const VIPCAST_HOST: u8 = 99;
 /// The hold time that the router offers, in seconds.
@@ -53,29 +61,25 @@ const WITHDRAWAL_TIMEOUT: Duration = Duration::from_secs(5);
 /// If a program does not start or a session has an unexpected result.
 pub fn run(names: &[&str]) -> Result<()> {
     check_tools()?;
-    let mut selected_kinds = KINDS.to_vec();
+    let mut selected = ROUTERS.to_vec();
     if !names.is_empty() {
-        selected_kinds.retain(|kind| names.contains(&kind.to_string().as_str()));
+        selected.retain(|(name, ..)| names.contains(name));
     }
-    ensure!(
-        !selected_kinds.is_empty(),
-        "unknown routers {names:?}; expected one of {:?}",
-        KINDS.map(|kind| kind.to_string())
-    );
+    ensure!(!selected.is_empty(), "unknown routers {names:?}; expected one of {:?}", ROUTERS.map(|(name, ..)| name));
 
     let mut lab = Lab::build()?;
     let mut reports = Vec::new();
     let mut failure_count = 0;
-    for kind in selected_kinds {
-        println!("{kind}: {} sessions", cells().len());
-        let results = match test_router(&lab, kind) {
+    for (name, kind, generation) in selected {
+        println!("{name}: {} sessions", cells().len());
+        let results = match test_router(&lab, name, kind, generation) {
             Ok(results) => results,
             Err(error) => {
                 lab.run.keep_logs();
                 return Err(error);
             }
         };
-        let report = Report { kind, version: document::version(kind)?, table: document::table(&results) };
+        let report = Report { name, version: document::version(kind, generation)?, table: document::table(&results) };
         println!("{}\n\n{}", report.version, report.table);
         reports.push(report);
 
@@ -112,20 +116,20 @@ impl Trial {
 }
 
 /// Tests all session types of one router concurrently.
-fn test_router(lab: &Lab, kind: RouterKind) -> Result<Vec<(Cell, CellResult)>> {
+fn test_router(lab: &Lab, name: &str, kind: RouterKind, generation: Generation) -> Result<Vec<(Cell, CellResult)>> {
     // Dropping a host deletes it, so this one is kept although nothing runs on it.
     let _middle = lab.forwarding_host("middle", &[(Net::Data, MIDDLE), (Net::Far, MIDDLE)])?;
     let one_hop_host = lab.host("near", &[(Net::Data, VIPCAST_HOST)])?;
     let two_hop_host = lab.host("distant", &[(Net::Far, VIPCAST_HOST)])?;
     route_via_middle(&two_hop_host, Net::Far)?;
     route_via_middle(&one_hop_host, Net::Data)?;
-    let router_host = lab.host(&kind.to_string(), &[(Net::Data, kind.number())])?;
+    let router_host = lab.host(name, &[(Net::Data, kind.number())])?;
     route_via_middle(&router_host, Net::Data)?;
 
     let cells = cells();
     let neighbors = cells.iter().map(|cell| cell.neighbor(kind)).collect();
-    let router =
-        Router::start(kind, &router_host, RouterConfig { hold: ROUTER_HOLD, neighbors, ..RouterConfig::new(kind) })?;
+    let conf = RouterConfig { generation, hold: ROUTER_HOLD, neighbors, ..RouterConfig::new(kind) };
+    let router = Router::start(kind, &router_host, conf)?;
 
     let mut trials = Vec::new();
     for cell in cells {

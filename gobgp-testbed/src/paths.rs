@@ -64,6 +64,18 @@ pub fn cached(name: &str) -> Result<PathBuf> {
     require_existing(dir.join(name), "use gobgp-testbed/run, which builds it")
 }
 
+/// A daemon of Debian 13's FRR or BIRD 3.
+pub(crate) fn current_router(name: &str) -> Result<PathBuf> {
+    require_existing(cache_dir()?.join("routers/bin").join(name), "use gobgp-testbed/run, which fetches it")
+}
+
+/// The version of the package from which such a daemon comes.
+pub(crate) fn current_router_version(package: &str) -> Result<String> {
+    let file = cache_dir()?.join("routers/versions").join(package);
+    let version = std::fs::read_to_string(&file).with_context(|| format!("failed to read {}", file.display()))?;
+    Ok(version.trim().to_owned())
+}
+
 /// The earlier release of vipcast with this commit.
 pub(crate) fn release(commit: &str) -> Result<PathBuf> {
     require_existing(cache_dir()?.join(format!("bin/vipcast-{commit}")), "use gobgp-testbed/run, which builds it")

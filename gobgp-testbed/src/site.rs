@@ -13,7 +13,7 @@ use crate::clock;
 use crate::host::{Host, capture};
 use crate::lab::{Lab, NODE_AS, Net, VIP, node_host_number, node_ipv4};
 use crate::parts::node::{self, Node};
-use crate::parts::router::{DEFAULT_HOLD, Router, RouterConfig, RouterKind};
+use crate::parts::router::{DEFAULT_HOLD, Generation, Router, RouterConfig, RouterKind};
 use crate::parts::vipcast::{self, NO_ELECTION_SWITCH, VipcastSpec};
 use crate::process::Process;
 
@@ -29,6 +29,8 @@ pub struct Site {
     vipcasts: Vec<Rc<Process>>,
     /// The routers of the current scenario.
     routers: Vec<Rc<Router>>,
+    /// The versions of those routers. A reset keeps it.
+    pub(crate) generation: Generation,
     /// The default host of each kind of router. Later scenarios reuse it.
     router_hosts: BTreeMap<RouterKind, Host>,
     /// The hosts of [`Site::host`], by host number.
@@ -48,6 +50,7 @@ impl Site {
         Ok(Self {
             vipcasts: Vec::new(),
             routers: Vec::new(),
+            generation: Generation::Installed,
             router_hosts: BTreeMap::new(),
             additional_hosts: BTreeMap::new(),
             kubeadm_hosts: Vec::new(),
@@ -98,6 +101,7 @@ impl Site {
     /// # Errors
     /// If it does not start.
     pub fn router_on(&mut self, host: &Host, kind: RouterKind, conf: RouterConfig) -> Result<Rc<Router>> {
+        let conf = RouterConfig { generation: self.generation, ..conf };
         let router = Rc::new(Router::start(kind, host, conf)?);
         self.routers.push(Rc::clone(&router));
         Ok(router)

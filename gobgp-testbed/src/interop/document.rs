@@ -6,7 +6,7 @@ use std::path::Path;
 use anyhow::{Context, Result};
 
 use super::cell::{Cell, HOLD_TIMES, MISMATCHES, Md5};
-use crate::parts::router::RouterKind;
+use crate::parts::router::{Generation, RouterKind};
 use crate::paths;
 
 /// The result of one session.
@@ -44,7 +44,7 @@ impl CellResult {
 
 /// The results of one router.
 pub(super) struct Report {
-    pub kind: RouterKind,
+    pub name: &'static str,
     pub version: String,
     pub table: String,
 }
@@ -107,15 +107,20 @@ fn key_name(md5: Md5) -> &'static str {
 }
 
 /// The router's version, from its package or its own output.
-pub(super) fn version(kind: RouterKind) -> Result<String> {
+pub(super) fn version(kind: RouterKind, generation: Generation) -> Result<String> {
     let package = match kind {
         RouterKind::Gobgpd => return Ok(format!("GoBGP, {}", paths::gobgpd_version()?)),
+        RouterKind::Bird if generation == Generation::Current => "bird3",
         RouterKind::Bird => "bird2",
         RouterKind::Frr => "frr",
         RouterKind::Openbgpd => "openbgpd",
         RouterKind::Exabgp => "exabgp",
     };
-    Ok(format!("Debian's {package} {}", paths::debian_version(package)?))
+    let version = match generation {
+        Generation::Installed => paths::debian_version(package)?,
+        Generation::Current => paths::current_router_version(package)?,
+    };
+    Ok(format!("Debian's {package} {version}"))
 }
 
 const INTRODUCTION: &str = "\
@@ -136,7 +141,7 @@ fn page(reports: &[Report]) -> String {
     let mut text = INTRODUCTION.to_owned();
     for group in reports.chunk_by(|a, b| a.table == b.table) {
         let Some(first) = group.first() else { continue };
-        let names: Vec<String> = group.iter().map(|report| report.kind.to_string()).collect();
+        let names: Vec<&str> = group.iter().map(|report| report.name).collect();
         let versions: String = group.iter().map(|report| format!("- {}\n", report.version)).collect();
         let _ = write!(text, "\n## {}\n\n{versions}\n{}", names.join(", "), first.table);
     }
@@ -157,11 +162,11 @@ mod tests {
 
     #[test]
     fn only_routers_with_equal_results_share_a_table() {
-        let report = |kind, version: &str, table: &str| Report { kind, version: version.into(), table: table.into() };
+        let report = |name, version: &str, table: &str| Report { name, version: version.into(), table: table.into() };
         let reports = [
-            report(RouterKind::Gobgpd, "1", "| yes |\n"),
-            report(RouterKind::Bird, "2", "| yes |\n"),
-            report(RouterKind::Frr, "3", "| **FAILED** |\n"),
+            report("gobgpd", "1", "| yes |\n"),
+            report("bird", "2", "| yes |\n"),
+            report("frr", "3", "| **FAILED** |\n"),
         ];
         let sections = "\n## gobgpd, bird\n\n- 1\n- 2\n\n| yes |\n\n## frr\n\n- 3\n\n| **FAILED** |\n";
         assert_eq!(page(&reports), format!("{INTRODUCTION}{sections}"));

@@ -1,4 +1,4 @@
-//! Drives BIRD 2, which installs kernel routes so that clients can reach the VIP. Its CLI has no JSON output.
+//! Drives BIRD 2 or 3, which installs kernel routes so that clients can reach the VIP. Its CLI has no JSON output.
 
 mod config;
 mod output;
@@ -11,9 +11,9 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 
 use super::bfd;
-use super::router::{BgpPath, RouterConfig, Session};
+use super::router::{BgpPath, Generation, RouterConfig, Session};
 use crate::host::{Host, capture};
-use crate::paths::debian;
+use crate::paths::{current_router, debian};
 use crate::process::Process;
 
 /// The static protocol with the routes of [`RouterConfig::flood`].
@@ -28,26 +28,30 @@ fn control_socket(host: &Host) -> PathBuf {
 }
 
 pub(super) fn start(host: &Host, conf: &RouterConfig) -> Result<Process> {
-    spawn(host, &config::render(conf), &[])
+    spawn(host, conf.generation, &config::render(conf), &[])
 }
 
 /// Starts BIRD in recovery mode. It waits for its peers for at most `deferral`, and keeps the kernel's routes meanwhile.
 pub(super) fn recover(host: &Host, conf: &RouterConfig, deferral: Duration) -> Result<Process> {
     let text = format!("graceful restart wait {};\n{}", deferral.as_secs(), config::render(conf));
-    spawn(host, &text, &["-R"])
+    spawn(host, conf.generation, &text, &["-R"])
 }
 
-fn spawn(host: &Host, text: &str, extra_args: &[&str]) -> Result<Process> {
+fn spawn(host: &Host, generation: Generation, text: &str, extra_args: &[&str]) -> Result<Process> {
     let file = host.file("bird.conf");
     std::fs::write(&file, text)?;
     // A killed BIRD leaves its socket behind.
     let _ = std::fs::remove_file(control_socket(host));
-    host.spawn("bird", &debian("/usr/sbin/bird", "bird2")?, |command| {
+    let program = match generation {
+        Generation::Installed => debian("/usr/sbin/bird", "bird2")?,
+        Generation::Current => current_router("bird")?,
+    };
+    host.spawn("bird", &program, |command| {
         command.arg("-f").arg("-c").arg(file).arg("-s").arg(control_socket(host)).args(extra_args);
     })
 }
 
-/// Runs `birdc` and returns its output.
+/// Runs `birdc` and returns its output. That of BIRD 2 also works with BIRD 3.
 pub(crate) fn query(host: &Host, args: &[&str]) -> Result<String> {
     let mut command = Command::new(debian("/usr/sbin/birdc", "bird2")?);
     capture(command.arg("-s").arg(control_socket(host)).args(args))

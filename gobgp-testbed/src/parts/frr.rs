@@ -1,4 +1,4 @@
-//! Drives FRR's zebra, bfdd and bgpd, and parses their JSON output.
+//! Drives FRR's daemons, and parses their JSON output.
 
 mod config;
 
@@ -13,16 +13,20 @@ use serde_json::Value;
 
 use super::bfd;
 use super::communities;
-use super::router::{BgpPath, Family, Origin, RouterConfig, Session};
+use super::router::{BgpPath, Family, Generation, Origin, RouterConfig, Session};
 use super::vty;
 use crate::host::{Host, capture};
 use crate::json::Lookup as _;
-use crate::paths::debian;
+use crate::paths::{current_router, debian};
 use crate::process::Process;
 use crate::wait;
 
 /// Where Debian installs the daemons.
 const PROGRAMS: &str = "/usr/lib/frr";
+/// Runs a command with `$0` in place of FRR 10's fixed directories for sockets and state, which routers must not share.
+/// `ip netns exec` keeps the mounts private.
+const WITH_OWN_DIRECTORIES: &str =
+    r#"for fixed in /run/frr /var/lib/frr; do mkdir -p $fixed; mount --bind "$0" $fixed; done; exec "$@""#;
 /// How long a daemon may take to create its socket.
 const START_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -41,23 +45,17 @@ pub(super) fn start(host: &Host, conf: &RouterConfig) -> Result<Vec<Process>> {
     std::fs::write(dir.join("bfdd.conf"), config::bfdd(conf))?;
     std::fs::write(dir.join("bgpd.conf"), config::bgpd(conf))?;
 
-    // Wait for zebra, because a bgpd that cannot connect to it retries only after 10 s. The socket of an earlier
-    // daemon would end that wait too soon.
-    let socket = dir.join("zebra.sock");
-    let _ = std::fs::remove_file(&socket);
-    let zebra = spawn_daemon(host, "zebra", &[])?;
-    wait_for_socket(&zebra, &socket)?;
-    let mut processes = vec![zebra];
-
-    if conf.uses_bfd() {
-        let control = dir.join("bfdd.sock");
-        let vty = dir.join("bfdd.vty");
-        let _ = std::fs::remove_file(&vty);
-        let bfdd = spawn_daemon(host, "bfdd", &["--bfdctl", &control.to_string_lossy()])?;
-        wait_for_socket(&bfdd, &vty)?;
-        processes.push(bfdd);
+    let mut processes = Vec::new();
+    if conf.generation == Generation::Current {
+        // Without it, zebra logs errors in a tight loop.
+        processes.push(start_daemon(host, conf, "mgmtd", "mgmtd.vty")?);
     }
-    processes.push(spawn_daemon(host, "bgpd", &["-p", &conf.port.to_string()])?);
+    // A bgpd that cannot connect to zebra retries only after 10 s.
+    processes.push(start_daemon(host, conf, "zebra", "zebra.sock")?);
+    if conf.uses_bfd() {
+        processes.push(start_daemon(host, conf, "bfdd", "bfdd.vty")?);
+    }
+    processes.push(spawn_daemon(host, conf, "bgpd")?);
     Ok(processes)
 }
 
@@ -66,7 +64,7 @@ pub(super) fn recover(host: &Host, conf: &RouterConfig, deferral: Duration) -> R
     let seconds = deferral.as_secs();
     let text = format!("bgp update-delay {seconds} {seconds}\n{}", config::bgpd(conf));
     std::fs::write(directory(host).join("bgpd.conf"), text)?;
-    spawn_daemon(host, "bgpd", &["-p", &conf.port.to_string()])
+    spawn_daemon(host, conf, "bgpd")
 }
 
 /// The user or group ID of FRR's account, as `id` prints it with this flag.
@@ -75,24 +73,42 @@ pub(crate) fn frr_id(flag: &str) -> Result<u32> {
     Ok(output.trim().parse()?)
 }
 
-fn spawn_daemon(host: &Host, name: &str, extra_args: &[&str]) -> Result<Process> {
+fn spawn_daemon(host: &Host, conf: &RouterConfig, name: &str) -> Result<Process> {
     let dir = directory(host);
-    host.spawn(name, &debian(&format!("{PROGRAMS}/{name}"), "frr")?, |command| {
-        command.arg("-f").arg(dir.join(format!("{name}.conf")));
+    let (script, program) = match conf.generation {
+        Generation::Installed => (r#"exec "$@""#, debian(&format!("{PROGRAMS}/{name}"), "frr")?),
+        Generation::Current => (WITH_OWN_DIRECTORIES, current_router(name)?),
+    };
+    host.spawn(name, Path::new("/bin/sh"), |command| {
+        command.args(["-ec", script]).arg(&dir).arg(program);
+        if name != "mgmtd" {
+            command.arg("-f").arg(dir.join(format!("{name}.conf")));
+        }
         command.arg("-i").arg(dir.join(format!("{name}.pid")));
         command.arg("-z").arg(dir.join("zebra.sock"));
         // Port 0 turns the vty's TCP listener off, which leaves its Unix socket.
         command.arg("--vty_socket").arg(&dir).args(["-P", "0"]);
-        command.args(extra_args);
+        if name == "bgpd" {
+            command.args(["-p", &conf.port.to_string()]);
+        }
+        if name == "bfdd" && conf.generation == Generation::Installed {
+            command.arg("--bfdctl").arg(dir.join("bfdd.sock"));
+        }
     })
 }
 
-fn wait_for_socket(daemon: &Process, socket: &Path) -> Result<()> {
+/// Starts a daemon, and waits until it has created `socket`.
+fn start_daemon(host: &Host, conf: &RouterConfig, name: &str, socket: &str) -> Result<Process> {
+    let socket = directory(host).join(socket);
+    // The socket of an earlier daemon would end the wait too soon.
+    let _ = std::fs::remove_file(&socket);
+    let daemon = spawn_daemon(host, conf, name)?;
     wait::until("a daemon's socket", START_TIMEOUT, || {
         daemon.alive()?;
         ensure!(socket.exists(), "{} does not exist", socket.display());
         Ok(())
-    })
+    })?;
+    Ok(daemon)
 }
 
 pub(super) fn set_password(host: &Host, conf: &RouterConfig, neighbor: IpAddr, password: &str) -> Result<()> {

@@ -24,7 +24,7 @@ use crate::wait;
 
 pub(crate) use conf::{BGP_PORT, DEFAULT_HOLD, MAX_PATH_LENGTH};
 pub use conf::{Family, RouterConfig};
-pub use kind::RouterKind;
+pub use kind::{Generation, RouterKind};
 
 /// How long a router may take to load its configuration.
 const START_TIMEOUT: Duration = Duration::from_secs(20);

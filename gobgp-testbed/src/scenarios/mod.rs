@@ -19,6 +19,7 @@ mod connections;
 mod contenders;
 mod control;
 mod crashes;
+mod current_routers;
 mod decoders;
 mod dhcp;
 mod dns_names;
@@ -131,6 +132,7 @@ fn all() -> impl Iterator<Item = &'static Scenario> {
         .chain(health::HEALTH)
         .chain(decoders::DECODERS)
         .chain(fabric::FABRIC)
+        .chain(current_routers::CURRENT_ROUTERS)
         .chain(control::ALL)
         .chain(files::ALL)
         .chain(standby::STANDBY)

@@ -8,7 +8,7 @@ use std::path::Path;
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
-pub(super) use markdown::blocks;
+pub(super) use markdown::{blocks, first_block};
 
 use self::markdown::leading_arguments;
 use super::expect::{LO, VIP_ADDRESS, wait_leader_route};

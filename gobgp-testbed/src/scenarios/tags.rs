@@ -6,6 +6,7 @@ use std::str::FromStr;
 use anyhow::{Context, Error, Result};
 
 use crate::parts::release::Release;
+use crate::parts::router::Generation;
 
 /// When and how a scenario runs.
 #[derive(Debug, Clone, Copy)]
@@ -47,6 +48,19 @@ impl Tags {
     /// Such a scenario also runs alone. With less than a CPU, emulated programs time out although no sentinel stalls.
     pub(super) const fn needs_machine(self) -> Self {
         self.exclusive().needs(Prerequisite::Machine)
+    }
+
+    /// Every FRR and BIRD of such a scenario is of [`Generation::Current`].
+    pub(super) const fn needs_current_routers(self) -> Self {
+        self.needs(Prerequisite::CurrentRouters)
+    }
+
+    pub(super) fn generation(self) -> Generation {
+        if self.prerequisite == Some(Prerequisite::CurrentRouters) {
+            Generation::Current
+        } else {
+            Generation::Installed
+        }
     }
 
     pub(super) const fn needs_metallb(self) -> Self {
@@ -177,6 +191,8 @@ impl fmt::Display for Phase {
 pub(super) enum Prerequisite {
     /// The Debian packages and pinned Go programs that any scenario outside the gate may use.
     FullSuite,
+    /// Debian 13's FRR and BIRD 3.
+    CurrentRouters,
     /// QEMU and Debian's kernel.
     Machine,
     /// MetalLB's controller and speaker, with its CRDs and chart.
@@ -189,6 +205,7 @@ impl fmt::Display for Prerequisite {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::FullSuite => f.write_str("full-suite"),
+            Self::CurrentRouters => f.write_str("current-routers"),
             Self::Machine => f.write_str("machine"),
             Self::Metallb => f.write_str("metallb"),
             Self::Release(release) => write!(f, "release-{}", release.commit()),

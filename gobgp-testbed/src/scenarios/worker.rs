@@ -153,6 +153,7 @@ impl Environment {
                 let site = self.site().context(SetupFailed)?;
                 site.reset().context(SetupFailed)?;
                 site.remove_additional_hosts();
+                site.generation = scenario.tags.generation();
                 let dir = site.lab.run.dir().to_owned();
                 Stalls::during(&dir, || run(site))
             }
@@ -160,6 +161,7 @@ impl Environment {
                 let cluster = self.cluster().context(SetupFailed)?;
                 cluster.reset().context(SetupFailed)?;
                 cluster.site.remove_additional_hosts();
+                cluster.site.generation = scenario.tags.generation();
                 let dir = cluster.site.lab.run.dir().to_owned();
                 Stalls::during(&dir, || run(cluster))
             }

@@ -19,7 +19,8 @@ pub(super) fn parse_count(output: &str) -> Result<usize> {
 /// Parses the output of `show route all`.
 ///
 /// Each path has a heading, `<prefix> unicast [peer0 time] * (100) [AS65000i]`, followed by lines of
-/// `BGP.<attribute>: <value>`. Only the first heading has the prefix. Routes from other protocols are skipped.
+/// `BGP.<attribute>: <value>`, or `bgp_<attribute>` in BIRD 3. Only the first heading has the prefix.
+/// Routes from other protocols are skipped.
 pub(super) fn parse_paths(output: &str, prefix: &str) -> Result<Vec<BgpPath>> {
     let mut paths: Vec<BgpPath> = Vec::new();
     let mut is_best = false;
@@ -36,8 +37,9 @@ pub(super) fn parse_paths(output: &str, prefix: &str) -> Result<Vec<BgpPath>> {
 
         let Some((name, value)) = line.trim().split_once(':') else { continue };
         let value = value.trim();
+        let Some(name) = name.strip_prefix("BGP.").or(name.strip_prefix("bgp_")) else { continue };
         // The origin is the first attribute of every BGP route.
-        if name == "BGP.origin" {
+        if name == "origin" {
             let origin = Origin::from_name(value)?;
             paths.push(BgpPath { best: is_best, ..path_without_attributes(prefix, origin) });
         }
@@ -82,15 +84,15 @@ fn path_without_attributes(prefix: &str, origin: Origin) -> BgpPath {
 /// Sets one attribute of a path. Attributes that [`BgpPath`] does not have are ignored.
 fn apply_attribute(path: &mut BgpPath, name: &str, value: &str) -> Result<()> {
     match name {
-        "BGP.as_path" => path.as_path = value.split_whitespace().map(str::parse).collect::<Result<_, _>>()?,
+        "as_path" | "path" => path.as_path = value.split_whitespace().map(str::parse).collect::<Result<_, _>>()?,
         // BIRD prints the global address, then the link-local one. `::` means that one is absent.
-        "BGP.next_hop" => {
+        "next_hop" => {
             let next_hop = value.split_whitespace().find(|token| *token != "::");
             path.next_hop = next_hop.unwrap_or_default().parse()?;
         }
-        "BGP.med" => path.med = Some(value.parse()?),
-        "BGP.local_pref" => path.local_pref = Some(value.parse()?),
-        "BGP.community" | "BGP.ext_community" | "BGP.large_community" => {
+        "med" => path.med = Some(value.parse()?),
+        "local_pref" => path.local_pref = Some(value.parse()?),
+        "community" | "ext_community" | "large_community" => {
             path.communities.extend(communities::from_bird(value)?);
         }
         _ => {}

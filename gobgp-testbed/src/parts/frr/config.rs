@@ -3,7 +3,7 @@
 use std::fmt::Write;
 
 use crate::parts::bfd::Bfd;
-use crate::parts::router::{Family, MAX_PATH_LENGTH, Neighbor, RouterConfig};
+use crate::parts::router::{Family, Generation, MAX_PATH_LENGTH, Neighbor, RouterConfig};
 
 /// The number of paths for ECMP.
 const MAX_PATHS: u8 = 8;
@@ -11,7 +11,12 @@ const MAX_PATHS: u8 = 8;
 /// Renders `zebra.conf`, in which next hops may resolve through the default route.
 pub(super) fn zebra(conf: &RouterConfig) -> String {
     let no_batching = if conf.no_zebra_batching { "zebra work-queue 0\n" } else { "" };
-    format!("log stdout\nip nht resolve-via-default\nipv6 nht resolve-via-default\n{no_batching}")
+    let via_default = match conf.generation {
+        Generation::Installed => "ip nht resolve-via-default\nipv6 nht resolve-via-default\n",
+        // It is FRR 10's default.
+        Generation::Current => "",
+    };
+    format!("log stdout\n{via_default}{no_batching}")
 }
 
 /// Renders `bfdd.conf`. Each neighbor with BFD has its own profile, which is named after its index: `n0`, `n1` and so

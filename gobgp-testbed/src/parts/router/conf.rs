@@ -2,7 +2,7 @@
 
 use std::net::Ipv4Addr;
 
-use super::{Neighbor, RouterKind};
+use super::{Generation, Neighbor, RouterKind};
 use crate::lab::{Net, node_address, node_numbers};
 
 /// The well-known TCP port of BGP.
@@ -43,6 +43,8 @@ impl Family {
 /// A router's configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RouterConfig {
+    /// The version of the program. A site sets it for all its routers.
+    pub generation: Generation,
     /// The local AS number.
     pub asn: u32,
     /// The router ID.
@@ -80,6 +82,7 @@ impl RouterConfig {
     #[must_use]
     pub fn new(kind: RouterKind) -> Self {
         Self {
+            generation: Generation::Installed,
             asn: kind.asn(),
             router_id: Net::Data.v4(kind.number()),
             port: BGP_PORT,

@@ -5,12 +5,21 @@ use std::net::IpAddr;
 
 use crate::lab::{NODE_AS, Net};
 
+/// Which versions of FRR and BIRD run. The other routers have only one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Generation {
+    /// The host's packages: FRR 8.4 and BIRD 2 on Debian 12.
+    Installed,
+    /// Debian 13's FRR 10 and BIRD 3.
+    Current,
+}
+
 /// A router implementation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum RouterKind {
     /// GoBGP 4. It has the most detailed API, but does not forward traffic.
     Gobgpd,
-    /// BIRD 2, which forwards traffic.
+    /// BIRD, which forwards traffic.
     Bird,
     /// FRR, which forwards traffic.
     Frr,

@@ -10,7 +10,7 @@ fn find_section<'a>(text: &'a str, title: &str) -> Option<&'a str> {
 }
 
 /// Returns the first code block of a section of `text`, in any language.
-pub(super) fn first_block<'a>(text: &'a str, title: &str) -> Option<&'a str> {
+pub(in crate::scenarios) fn first_block<'a>(text: &'a str, title: &str) -> Option<&'a str> {
     let block = find_section(text, title)?.split("```").nth(1)?;
     let (_language, code) = block.split_once('\n')?;
     Some(code)
