@@ -26,6 +26,8 @@ const ROUTERS: [(&str, RouterKind); 4] = [
 ];
 /// The AS of every router in docs/routers.md.
 const ROUTERS_AS: u32 = 65001;
+/// An address of the BGP pool in the guide to MetalLB's objects.
+const POOL_ADDRESS: &str = "10.88.1.1";
 /// Addresses that the documented filters must reject.
 const FOREIGN_IPV4: &str = "10.99.0.1";
 const FOREIGN_IPV6: &str = "fd99::1";
@@ -34,7 +36,8 @@ const FOREIGN_IPV6: &str = "fd99::1";
 pub(super) fn configurations(site: &mut Site) -> Result<()> {
     let text = repository_file(PAGE)?;
     let mut routers = Vec::new();
-    let mut spec = site.spec(1, &[]).flag("address", format!("{VIP},{VIP6},{FOREIGN_IPV4},{FOREIGN_IPV6}"));
+    let mut spec =
+        site.spec(1, &[]).flag("address", format!("{VIP},{VIP6},{POOL_ADDRESS},{FOREIGN_IPV4},{FOREIGN_IPV6}"));
     for (title, kind) in ROUTERS {
         let block = first_block(&text, title).with_context(|| format!("{PAGE} has no configuration for {title}"))?;
         routers.push(site.router(kind, RouterConfig { text: Some(block.to_owned()), ..RouterConfig::new(kind) })?);
@@ -44,6 +47,7 @@ pub(super) fn configurations(site: &mut Site) -> Result<()> {
     let vipcast = site.vipcast(1, &spec)?;
     for router in &routers {
         router.wait_best(PREFIX, node_address(1), TIMEOUT)?;
+        router.wait_best(&format!("{POOL_ADDRESS}/32"), node_address(1), TIMEOUT)?;
         router.wait_best(PREFIX6, node_address6(1), TIMEOUT)?;
 
         // vipcast advertises the foreign addresses too, so only the filter keeps them out.
