@@ -16,9 +16,10 @@ use k8s_openapi::api::coordination::v1::Lease;
 use super::log::{self, StateLogger};
 use super::placer::{Placer, PlacerInputs, ServicesLease};
 use super::profile::ProfileInputs;
-use super::proxy::{self, Proxy};
 use super::setup::{Channels, PlacementSetup};
+use super::yielding;
 use crate::base::clock::{Timer, now};
+use crate::base::findings::Publisher;
 use crate::base::publish::{self, Receiver, Sender};
 use crate::base::tasks::Tasks;
 use crate::base::time::Instant;
@@ -46,13 +47,6 @@ impl PlacementSetup {
         is_synced: Receiver<bool>,
         elections_handle: &ElectionsHandle,
     ) -> ShutdownHandle {
-        // Without a health check, kube-proxy counts as healthy.
-        let initial_proxy = if self.proxy.is_some() { Proxy::Unknown } else { Proxy::Healthy };
-        let (proxy_tx, proxy) = publish::channel(initial_proxy);
-        if let Some(address) = self.proxy {
-            tasks.spawn("kube-proxy health check", proxy::monitor(address, proxy_tx));
-        }
-
         self.settings.instance.clone_from(&elections_handle.services.instance);
         let (handle, stage, shutdown_progress) = ShutdownHandle::new(self.settings.lease.duration);
         let driver = Driver {
@@ -64,7 +58,7 @@ impl PlacementSetup {
             idle_timeout: Sender::new(GONE_AFTER),
             condition,
             is_synced: if self.places_routes { is_synced } else { publish::constant(false) },
-            proxy,
+            findings: Publisher::new(&self.channels.findings),
             elections: elections_handle.elections.clone(),
             last_elections: elections_handle.elections.get(),
             census: elections_handle.services.census.clone(),
@@ -104,8 +98,7 @@ struct Driver {
     idle_timeout: Sender<Duration>,
     /// This node's health.
     condition: Receiver<Condition>,
-    /// The health of kube-proxy on this node.
-    proxy: Receiver<Proxy>,
+    findings: Publisher,
     elections: Receiver<Elections>,
     /// The elections as of the last step.
     last_elections: Arc<Elections>,
@@ -132,7 +125,8 @@ impl Driver {
             // A task whose inputs are always ready keeps its worker. Renewals need it for I/O and for the announcer.
             tokio::task::yield_now().await;
 
-            let Channels { reconciled, inventory, announcer, links, peers, connections, .. } = &mut self.setup.channels;
+            let Channels { reconciled, inventory, announcer, links, peers, connections, data_plane, .. } =
+                &mut self.setup.channels;
             // The next event may start a move, which needs the rules for open connections first.
             let watch = self.watch.as_mut().filter(|_| !connections.is_waiting());
             is_node_changed = tokio::select! {
@@ -163,7 +157,7 @@ impl Driver {
                 Ok(()) = inventory.changed() => true,
                 Ok(()) = links.changed() => true,
                 Ok(()) = self.condition.changed() => true,
-                Ok(()) = self.proxy.changed() => true,
+                Ok(()) = data_plane.changed() => true,
                 Ok(()) = self.setup.silent_sessions.changed() => true,
                 Ok(()) = self.setup.peering.changed() => true,
                 Ok(()) = self.census.changed() => true,
@@ -262,7 +256,7 @@ impl Driver {
             health: condition.health,
             sessions: condition.established_sessions.saturating_sub(*self.setup.silent_sessions.get()),
             peering: Option::clone(&self.setup.peering.get()),
-            proxy: *self.proxy.get(),
+            proxy: self.setup.channels.data_plane.get().state,
             node: &self.setup.settings.node,
             inventory,
             honors_exclude_label: self.setup.honors_exclude_label,
@@ -364,6 +358,7 @@ impl Driver {
     fn publish_output(&mut self) {
         self.logger.log_changes(&self.placer.agent);
         self.publish_leases();
+        self.publish_findings();
 
         let Channels { desired, placements, .. } = &self.setup.channels;
         let output = self.placer.output();
@@ -375,6 +370,14 @@ impl Driver {
         } else {
             desired.set(output.desired.clone());
         }
+    }
+
+    fn publish_findings(&mut self) {
+        let Some(profile) = self.placer.profile() else { return };
+        let node = &self.setup.settings.node;
+        let reports = self.placer.agent.roster().alive(now()).map(|(_, member)| &member.report);
+        let others = reports.filter(|report| report.node != *node).map(|report| &report.profile);
+        self.findings.set(yielding::check(node, profile, *self.setup.channels.data_plane.get(), others));
     }
 
     /// Publishes the leases whose elections this node takes part in.

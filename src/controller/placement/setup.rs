@@ -4,10 +4,11 @@
 //! rest of the controller, and started later with [`PlacementSetup::start`].
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
 use std::sync::Arc;
 
+use super::proxy::DataPlane;
 use super::settings::{PlacementSettings, placed_bgp};
+use crate::base::findings::Findings;
 use crate::base::observed::AnnouncerState;
 use crate::base::publish::{self, Receiver, Sender};
 use crate::base::vip::{Facts, ObjectName, Peering};
@@ -41,6 +42,8 @@ pub(crate) struct Channels {
     pub(crate) sessions: Receiver<BTreeMap<PeerKey, PeerStatus>>,
     pub(crate) liveness: Liveness,
     pub(crate) connections: connections::Handle,
+    pub(crate) data_plane: Receiver<DataPlane>,
+    pub(crate) findings: Sender<Findings>,
 }
 
 /// Placement before the elections and the health monitor have started.
@@ -55,8 +58,6 @@ pub(crate) struct PlacementSetup {
     /// The number of BGP sessions whose hold timer is about to expire.
     pub(super) silent_sessions: Receiver<usize>,
     pub(super) honors_exclude_label: bool,
-    /// The address of kube-proxy's health endpoint.
-    pub(super) proxy: Option<SocketAddr>,
     /// The prepend count of standby routes, if they are enabled.
     pub(super) standby: Option<u8>,
     /// Reads and writes the member Leases and the plan.
@@ -89,7 +90,6 @@ impl PlacementSetup {
             places_routes: bgp.is_some() && config.places_services(),
             silent_sessions: watch_silent_sessions(channels.sessions.clone()),
             honors_exclude_label: config.honors_exclude_label,
-            proxy: config.kube_proxy_health,
             standby,
             records: Records::new(lease, services),
             store,
