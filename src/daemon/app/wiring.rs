@@ -87,7 +87,7 @@ pub(super) async fn start_components(
     let others = OtherSources {
         member,
         has_services: config.services.is_some(),
-        balancers: balance::setup::start(tasks, &config, api, &channels.vips, &announcer),
+        balancers: balance::setup::start(tasks, &config, api, &channels.vips, &announcer, &channels.findings),
         hooks: hooks.as_ref().map(|hooks| hooks.progress.clone()),
         elastic_ips: elastic_ips.clone(),
         drains: drain_control.drains().subscribe(),
