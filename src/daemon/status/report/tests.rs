@@ -12,7 +12,7 @@ use crate::base::vip::{
     Claim, Condition, Facts, Grant, Interface, Leftovers, NodeHealth, Nodes, ObjectName, Owner, Preference, Route,
     Tenure, Via, Vip,
 };
-use crate::controller::{DesiredServices, ServiceRequest, ServiceVerdict};
+use crate::controller::{DesiredServices, ServiceRequest, ServiceVerdict, UnservedReason};
 use crate::daemon::status::document::{Announced, LastHolder, Role};
 use crate::daemon::status::events::{Event, EventKind, Events};
 use crate::ownership::drain::{DrainState, ManualDrain};
@@ -276,8 +276,7 @@ fn verdict(name: &str, created: i64) -> ServiceVerdict {
         interface: Interface::None,
         nodes: Nodes::All,
         served: Vec::new(),
-        unserved_reason: Some("reason".to_owned()),
-        is_reason_cluster_wide: false,
+        unserved_reason: Some(UnservedReason::NodeLocal("reason".to_owned())),
         awaits_cleanup: false,
         refusals: Vec::new(),
         is_status_wrong: false,

@@ -7,6 +7,7 @@ use rand::{RngExt as _, SeedableRng as _};
 
 use super::*;
 use crate::base::findings::Findings;
+use crate::base::message::Message;
 use crate::base::text::{MAX_CELL, MAX_MESSAGE};
 use crate::controller::event_queue::enqueue;
 use crate::daemon::control::protocol::MAX_RESPONSE_BYTES;
@@ -46,7 +47,7 @@ pub(crate) fn largest_status(seed: u64) -> NodeStatus {
             for object in [Kind::Address.named(address), Kind::Service.named(&name)] {
                 findings.insert(Finding::error(Code::new("test"), object, &cause, "fix it"));
             }
-            refusals.push(cause);
+            refusals.push(Message::plain(cause));
         }
         let created = random.random_range(0..1000);
         verdicts.push(ServiceVerdict {
