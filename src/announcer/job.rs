@@ -79,18 +79,13 @@ async fn await_kernel<B: Binder>(request: impl Future<Output = Outcomes<B::Error
     match with_timeout(KERNEL_TIMEOUT, request).await {
         Ok(Ok(outcomes)) => Ok(outcomes.into_iter().map(|outcome| outcome.map_err(bind_failure::<B>)).collect()),
         Ok(Err(error)) => Err(bind_failure::<B>(error)),
-        Err(timeout) => Err(BindFailure::local(timeout.to_string())),
+        Err(timeout) => Err(BindFailure::timeout(timeout.to_string())),
     }
 }
 
 fn bind_failure<B: Binder>(error: B::Error) -> BindFailure {
     let text = error.to_string();
     if B::is_everywhere(&error) { BindFailure::everywhere(text) } else { BindFailure::local(text) }
-}
-
-/// Whether a job has failed only because the kernel, or this process, was too slow.
-pub(crate) fn is_kernel_timeout(failure: &BindFailure) -> bool {
-    failure.text == KernelTimeout(KERNEL_TIMEOUT).to_string()
 }
 
 /// The kernel did not answer in time. The text follows "failed to ".

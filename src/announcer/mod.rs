@@ -27,7 +27,6 @@ pub(crate) use bgp::BgpBackend;
 pub use binder::Binder;
 pub(crate) use elastic_ip::{ApiFailure, Assignments, ElasticIpApi, ElasticIpBackend, ElasticIpSync};
 pub use elastic_ip::{ElasticIpStatus, ElasticIpStatuses};
-pub(crate) use job::is_kernel_timeout;
 pub(crate) use routing_table::{RouteInstaller, TableBackend};
 pub use schedule::Steps;
 pub(crate) use schedule::{BoundAddresses, plan_directives, steps};

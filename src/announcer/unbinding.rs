@@ -1,7 +1,6 @@
 //! Decides when a shutdown has unbound all that it can. Pure.
 
-use super::is_kernel_timeout;
-use crate::base::observed::AnnouncerState;
+use crate::base::observed::{AnnouncerState, BindCause};
 use crate::base::vip::{Facts, Leftovers, Vip};
 
 /// Whether the announcer has yet to remove a VIP. It repeats a request that has timed out, but a refusal is final.
@@ -9,7 +8,7 @@ pub(crate) fn is_unbinding(facts: &Facts, state: &AnnouncerState) -> bool {
     state.bound.iter().chain(&state.retained).any(|vip| {
         // An address of a previous run stays while its Service may not be listed yet.
         let may_be_claimed = facts.is_incomplete && facts.claims_of(*vip).next().is_none();
-        let is_refused = state.failures.get(vip).is_some_and(|failure| !is_kernel_timeout(failure));
+        let is_refused = state.failures.get(vip).is_some_and(|failure| failure.cause != BindCause::Timeout);
         !is_foreign(facts, *vip) && !may_be_claimed && !is_refused
     })
 }

@@ -44,26 +44,38 @@ impl AnnouncerState {
 
 /// A failure to bind or unbind an address.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct BindFailure {
+pub(crate) struct BindFailure {
     /// A fragment that fits after "failed to ".
-    pub text: String,
-    /// Whether every node would fail in the same way, as with an address conflict.
-    pub is_everywhere: bool,
+    pub(crate) text: String,
+    pub(crate) cause: BindCause,
+}
+
+/// What may end a [`BindFailure`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum BindCause {
+    /// It concerns this node alone, so a failover may.
+    Local,
+    /// Every node would fail in the same way, as with an address conflict.
+    Everywhere,
+    /// The kernel, or this process, was too slow, so a retry may.
+    Timeout,
 }
 
 impl BindFailure {
-    /// A failure of this node alone, which a failover may fix.
     pub(crate) fn local(text: impl Into<String>) -> Self {
-        Self { text: text.into(), is_everywhere: false }
+        Self { text: text.into(), cause: BindCause::Local }
     }
 
-    /// A failure that every node would have, such as an address conflict.
     pub(crate) fn everywhere(text: impl Into<String>) -> Self {
-        Self { text: text.into(), is_everywhere: true }
+        Self { text: text.into(), cause: BindCause::Everywhere }
+    }
+
+    pub(crate) fn timeout(text: impl Into<String>) -> Self {
+        Self { text: text.into(), cause: BindCause::Timeout }
     }
 
     pub(crate) fn is_everywhere(&self) -> bool {
-        self.is_everywhere
+        self.cause == BindCause::Everywhere
     }
 }
 

@@ -31,10 +31,9 @@ pub use self::backends::{ElasticIps, Installer, Lans, Mover, Table};
 pub use self::cloud::{Assignments, Cloud, Trouble};
 pub use self::medium::Medium;
 pub use self::orders::{Order, Orders, View, orders, steps};
-pub use self::state::{Audience, State, Told};
+pub use self::state::{Audience, Failure, State, Told};
 pub use super::bgp::backend::Bgp;
 pub use crate::announcer::{Binder, ElasticIpStatus as Moved, ElasticIpStatuses as Moves, Steps};
-pub use crate::base::observed::BindFailure as Failure;
 
 // The deprecated name of `Cloud`. Rust cannot mark a re-export as deprecated.
 #[doc(hidden)]

@@ -1,13 +1,13 @@
 //! The state that the announcer and its backends report.
 //!
 //! Preserves these parts of the released `vipcast::announce`. [`State`] converts to the daemon's `AnnouncerState`,
-//! [`Told`] to `BackendStatus`, and [`Audience`] to `Recipient`.
+//! [`Told`] to `BackendStatus`, [`Failure`] to `BindFailure`, and [`Audience`] to `Recipient`.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 
-use super::Failure;
 use crate::base::keyed::Map;
-use crate::base::observed::{AnnouncerState, BackendStatus, Recipient};
+use crate::base::observed::{AnnouncerState, BackendStatus, BindFailure, Recipient};
 use crate::base::time::Instant;
 use crate::base::vip::Vip;
 use crate::compat::convert::{Released, convert_fields};
@@ -70,6 +70,33 @@ impl Released for Told {
     }
 }
 
+/// A failure to bind or unbind an address.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Failure {
+    /// A fragment that fits after "failed to ".
+    pub text: String,
+    /// Whether every node would fail in the same way, as with an address conflict.
+    pub is_everywhere: bool,
+}
+
+impl fmt::Display for Failure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.text)
+    }
+}
+
+impl Released for Failure {
+    type Internal = BindFailure;
+
+    fn from_internal(internal: &BindFailure) -> Self {
+        Self { text: internal.text.clone(), is_everywhere: internal.is_everywhere() }
+    }
+
+    fn to_internal(&self) -> BindFailure {
+        if self.is_everywhere { BindFailure::everywhere(&self.text) } else { BindFailure::local(&self.text) }
+    }
+}
+
 /// The current state of this node's VIPs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct State {
@@ -87,7 +114,7 @@ impl Released for State {
     fn from_internal(internal: &AnnouncerState) -> Self {
         Self {
             bound: internal.bound.iter().copied().collect(),
-            failures: to_btree_map(&internal.failures),
+            failures: internal.failures.iter().map(|(vip, failure)| (*vip, Failure::from_internal(failure))).collect(),
             told: Told::from_internal(&internal.backend),
         }
     }
@@ -95,7 +122,7 @@ impl Released for State {
     fn to_internal(&self) -> AnnouncerState {
         AnnouncerState {
             bound: self.bound.iter().copied().collect(),
-            failures: to_keyed_map(&self.failures),
+            failures: self.failures.iter().map(|(vip, failure)| (*vip, failure.to_internal())).collect(),
             backend: self.told.to_internal(),
             ..AnnouncerState::default()
         }

@@ -217,7 +217,7 @@ mod tests {
         assert!(facts.get().is_leaving);
         assert!(!is_done_after(&|state| state.bound.extend([own, refused, foreign, unlisted])));
         assert!(!is_done_after(&|state| state.failures = [(refused, BindFailure::local("unbind"))].into()));
-        let timeout = BindFailure::local("complete a netlink request: timed out after 10 s");
+        let timeout = BindFailure::timeout("unbind");
         assert!(!is_done_after(&|state| _ = state.failures.insert(own, timeout.clone())));
         assert!(is_done_after(&|state| _ = state.bound.remove(&own)));
     }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use super::health::{NODE_UNHEALTHY, check_health};
 use crate::base::findings::{Code, Finding, Kind, Severity};
+use crate::base::observed::BindCause;
 use crate::base::time::Instant;
 use crate::base::vip::Nodes;
 use crate::daemon::hooks::Progress;
@@ -162,7 +163,12 @@ fn check_addresses(snapshot: &Snapshot) -> Vec<Finding> {
     let remedy = "check that the interface works, and that no other host has the address";
     let mut findings = Vec::new();
     for (vip, failure) in &snapshot.announcer.failures {
-        let (cause, remedy) = split_remedy(&failure.text, remedy);
+        let default = match failure.cause {
+            BindCause::Local => "check the interface, its IPv6 settings and the capability NET_ADMIN",
+            BindCause::Everywhere => "check that no other host has the address",
+            BindCause::Timeout => "check this node's load and the kernel's log",
+        };
+        let (cause, remedy) = split_remedy(&failure.text, default);
         findings.push(Finding::error(
             BIND_FAILED,
             Kind::Address.named(vip.address()),
