@@ -30,7 +30,7 @@ use crate::ownership::election::groups::{self, ElectionsHandle};
 use crate::ownership::health::monitor::{self, Conditions};
 use crate::ownership::liveness::{self, Liveness};
 use crate::ownership::paxos::Member;
-use crate::ownership::stale_routes::retention;
+use crate::ownership::stale_routes;
 use crate::protocols::bgp::{PeerKey, PeerStatus};
 use crate::settings::Config;
 
@@ -164,11 +164,12 @@ impl Channels {
         &self,
         config: publish::Receiver<Config>,
         member: Option<&Member>,
+        is_synced: publish::Receiver<bool>,
     ) -> groups::Subscriptions {
         groups::Subscriptions {
             config,
             announcer: self.announcer.clone(),
-            peers: self.peers.clone(),
+            is_synced,
             sessions: self.sessions.clone(),
             drained: self.drained.clone(),
             liveness: self.liveness.clone(),
@@ -176,8 +177,8 @@ impl Channels {
         }
     }
 
-    pub(super) fn for_retention(&self, conditions: &Conditions) -> retention::Subscriptions {
-        retention::Subscriptions {
+    pub(super) fn for_stale_routes(&self, conditions: &Conditions) -> stale_routes::Subscriptions {
+        stale_routes::Subscriptions {
             for_control_plane: conditions.for_control_plane.clone(),
             for_services: conditions.for_services.clone(),
             peers: self.peers.clone(),
