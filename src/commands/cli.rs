@@ -115,9 +115,11 @@ fn print(text: &str) -> ExitCode {
     }
 }
 
-/// The version output, in kube-vip's format.
+/// The version output, in kube-vip's format, followed by the date of the commit.
 fn version() -> String {
-    format!("vipcast Release Information\nVersion:  {}\nBuild:    {BUILD}\n", env!("CARGO_PKG_VERSION"))
+    let version = env!("CARGO_PKG_VERSION");
+    let date = option_env!("VIPCAST_COMMIT_DATE").filter(|date| !date.is_empty()).unwrap_or("unknown");
+    format!("vipcast Release Information\nVersion:  {version}\nBuild:    {BUILD}\nDate:     {date}\n")
 }
 
 /// Generates a manifest. Only YAML goes to stdout; messages go to stderr.

@@ -90,7 +90,7 @@ fn informational_commands_are_accepted() {
     assert_eq!(checked, Ok((None, vec![("bgp", "true".to_owned()), ("localAS", "1".to_owned())])));
     let version = version();
     let lines: Vec<_> = version.lines().map(|line| line.split("  ").next().unwrap_or_default()).collect();
-    assert_eq!(lines, ["vipcast Release Information", "Version:", "Build:"]);
+    assert_eq!(lines, ["vipcast Release Information", "Version:", "Build:", "Date:"]);
 }
 
 #[test]
