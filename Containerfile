@@ -1,27 +1,48 @@
 # A scratch image with one static binary, available as /vipcast and /kube-vip:
-#   podman build -t docker.io/library/vipcast:0.1.0 --build-arg VIPCAST_COMMIT=$(git rev-parse HEAD) .
-# Add `--output target/bin` to get the binary too.
-# Add `--target kube-vip` for the image that is published as VERSION-kube-vip.
-# To migrate a kube-vip manifest, change `image:`.
+#   docker build -f Containerfile --platform linux/amd64 -t docker.io/library/vipcast:0.1.0 .
+# podman takes the same arguments. See docs/install/image.md.
+# Add `--target kube-vip` for the image whose tag is VERSION-kube-vip.
 # `gobgp-testbed/run image` builds it with the host toolchain.
 ARG TOOLCHAIN=docker.io/library/rust:1.95-bookworm
-FROM ${TOOLCHAIN} AS build
+# The compiler runs on the builder's architecture, so nothing is emulated. podman 4.3 does not set the variable here.
+FROM --platform=${BUILDPLATFORM:-local} ${TOOLCHAIN} AS build
+ARG BUILDARCH
+ARG TARGETARCH
+ARG TARGETVARIANT
+# A Rust target to use instead of the platform's. The toolchain must support it.
+ARG TARGET
+# Selects the Rust target, and installs what a foreign one needs. glibc rather than musl, to match the tested target.
+RUN set -eu; \
+    if [ -n "${TARGET:-}" ] || [ "$TARGETARCH" = "$BUILDARCH" ]; then \
+        echo "${TARGET:-$(rustc -vV | sed -n 's/^host: //p')}" >/rust-target; \
+        exit; \
+    fi; \
+    platform=linux/$TARGETARCH${TARGETVARIANT:+/$TARGETVARIANT}; \
+    case $platform in \
+        linux/amd64*) target=x86_64-unknown-linux-gnu triplet=x86_64-linux-gnu debian=amd64 ;; \
+        linux/arm64*) target=aarch64-unknown-linux-gnu triplet=aarch64-linux-gnu debian=arm64 ;; \
+        linux/arm | linux/arm/v7) target=armv7-unknown-linux-gnueabihf triplet=arm-linux-gnueabihf debian=armhf ;; \
+        *) echo "--platform $platform is not supported; use linux/amd64, linux/arm64 or linux/arm/v7" >&2; exit 1 ;; \
+    esac; \
+    if ! command -v "$triplet-gcc"; then \
+        apt-get update; \
+        apt-get install -y --no-install-recommends "gcc-$(echo "$triplet" | tr _ -)" "libc6-dev-$debian-cross"; \
+    fi; \
+    [ -d "$(rustc --print target-libdir --target "$target")" ] || rustup target add "$target"; \
+    mkdir -p /.cargo; \
+    echo "target.$target.linker = '$triplet-gcc'" >/.cargo/config.toml; \
+    echo "$target" >/rust-target
 WORKDIR /src
-COPY Cargo.toml Cargo.lock ./
-COPY src src
-COPY benches benches
-COPY tests tests
-COPY gobgp-testbed gobgp-testbed
-# Embedded for `vipcast reference`.
-COPY docs/configuration.md docs/compatibility.md docs/troubleshooting.md docs/
-# glibc rather than musl, to match the tested target. An explicit target keeps the flags from applying to build scripts.
+# .dockerignore lists the files. They include the pages that `vipcast reference` embeds.
+COPY . .
+# For sources that are not a Git clone.
 ARG VIPCAST_COMMIT
+ARG VIPCAST_COMMIT_DATE
 # The repository that generated manifests name, such as ghcr.io/OWNER/vipcast.
 ARG VIPCAST_IMAGE
-# Set to cross-compile, if the toolchain supports the target.
-ARG TARGET
+# An explicit target keeps the flags from applying to build scripts.
 ENV RUSTFLAGS="-C target-feature=+crt-static"
-RUN target="${TARGET:-$(rustc -vV | sed -n 's/^host: //p')}" \
+RUN target=$(cat /rust-target) \
     && cargo rustc --locked --profile dist --package vipcast --bin vipcast --target "$target" -- \
         -C link-arg=-Wl,-z,pack-relative-relocs \
     && mkdir /image \

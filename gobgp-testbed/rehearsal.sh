@@ -1,7 +1,7 @@
 # shellcheck shell=bash
 # Rehearses a release without compiling it. Sourced by gobgp-testbed/run after release.sh.
 #
-# The Containerfile, buildah, helm, gh and the registry are the real ones. cargo and GitHub's API are stand-ins.
+# The Containerfile, buildah, helm, gh and the registry are the real ones. The compilers and GitHub's API are stand-ins.
 
 readonly REHEARSAL_PACKAGES="$PUBLISHERS
 docker-registry docker-registry
@@ -97,6 +97,7 @@ start_release_page() {
 # write_stand_in_cargo CARGO_HOME: the "binary" that it builds contains the name of its Rust target and the default
 # image. A source file that changes between two builds is an error, because cargo would compile again.
 write_stand_in_cargo() {
+    local host triplet
     mkdir -p "$1/bin"
     cat >"$1/bin/cargo" <<'CARGO'
 #!/bin/sh
@@ -106,7 +107,16 @@ echo "$2 $VIPCAST_IMAGE" >"target/$2/dist/vipcast"
 [ -e "target/$2/times" ] || stat -c %y src/main.rs >"target/$2/times"
 stat -c %y src/main.rs | cmp - "target/$2/times"
 CARGO
-    chmod +x "$1/bin/cargo"
+    # The Containerfile queries the compiler, and installs a linker that it does not find.
+    read -r _ _ host _ <<<"$(architecture "$(dpkg --print-architecture)")"
+    cat >"$1/bin/rustc" <<RUSTC
+#!/bin/sh
+if [ "\$1" = -vV ]; then echo "host: $host"; else echo /usr; fi
+RUSTC
+    while read -r _ _ _ triplet; do
+        [ -z "$triplet" ] || touch "$1/bin/$triplet-gcc"
+    done <<<"$ARCHITECTURES"
+    chmod +x "$1"/bin/*
 }
 
 # As in the CI container, the toolchain is not in the home directory.

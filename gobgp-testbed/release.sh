@@ -71,7 +71,7 @@ build_image_archive() {
     mkdir -p "$target/image"
     if [ "$1" != "$(dpkg --print-architecture)" ]; then
         install_packages "
-gcc-$triplet $triplet-gcc
+gcc-${triplet//_/-} $triplet-gcc
 libc6-dev-$1-cross /usr/$triplet/include/unistd.h
 qemu-user-static qemu-${triplet%%-*}-static"
         rustup target list --installed | grep -qx "$rust_target" || quiet "installing the Rust target $rust_target" \
@@ -96,7 +96,7 @@ image_tag() {
 # builder image. Cargo compiles only for the first, because its directory is a volume.
 build_image() {
     local architecture=$1 platform=$2 rust_target=$3 triplet=$4 toolchain volumes=() directory linker stage tag archive
-    local cargo_home=${CARGO_HOME:-$HOME/.cargo} rustup_home=${RUSTUP_HOME:-$HOME/.rustup}
+    local cargo_home=${CARGO_HOME:-$HOME/.cargo} rustup_home=${RUSTUP_HOME:-$HOME/.rustup} date
     toolchain=$(local_buildah from scratch)
     # Follow Debian's layout.
     directory=$(mktemp -d)
@@ -106,7 +106,7 @@ build_image() {
     rm -r "$directory"
     # Mount the toolchain at a fixed path, because the binary embeds source paths.
     linker=CARGO_TARGET_$(tr a-z- A-Z_ <<<"$rust_target")_LINKER
-    local_buildah config --arch "$(cut -d/ -f2 <<<"$platform")" --env "PATH=/root/.cargo/bin:${PATH//$HOME//root}" \
+    local_buildah config --env "PATH=/root/.cargo/bin:${PATH//$HOME//root}" \
         --env HOME=/root --env "$linker=$triplet-gcc" "$toolchain"
     local_buildah commit --rm "$toolchain" localhost/toolchain
     for directory in /usr /etc/alternatives /etc/ssl; do
@@ -115,17 +115,19 @@ build_image() {
     volumes+=(--volume "$cargo_home:/root/.cargo")
     # A toolchain that rustup did not install has no such directory.
     [ ! -d "$rustup_home" ] || volumes+=(--volume "$rustup_home:/root/.rustup")
+    # In a linked worktree, the build context has no repository to query.
+    date=$(TZ=UTC0 git log -1 --no-show-signature --format=%cd --date=format-local:%Y-%m-%dT%H:%M:%SZ)
     for stage in $IMAGE_TARGETS; do
         tag=$(image_tag "$stage")
         archive=$target/image/vipcast-$tag-$architecture.tar
         rm -f "$archive"
         # For reproducible images, leave out the build time and host name.
         local_buildah build --isolation chroot --network host --layers=false --timestamp 0 --identity-label=false \
-            --platform "$platform" --build-arg TOOLCHAIN=localhost/toolchain --build-arg "TARGET=$rust_target" \
+            --pull-never --platform "$platform" --build-arg TOOLCHAIN=localhost/toolchain --build-arg "VIPCAST_COMMIT_DATE=$date" \
             --build-arg "VIPCAST_COMMIT=$(git rev-parse HEAD)" --build-arg "VIPCAST_IMAGE=$default_repository" \
             "${volumes[@]}" --volume "$target:/src/target" --target "$stage" \
             --tag "localhost/vipcast:$tag" --output "$target/image/output" "$repo"
-        # The README takes the program from this option.
+        # Scripts take the program from this option.
         [ -s "$target/image/output/vipcast" ] || die "--output has not written the image's program"
         rm -r "$target/image/output"
         local_buildah push "localhost/vipcast:$tag" "oci-archive:$archive:vipcast:$tag"
@@ -331,9 +333,9 @@ check_packaging() {
     local copied missing root dpkg
     # Building an earlier release replaces the files in target/debug that Cargo does not name by their hash.
     "$cargo" build --locked "${everything[@]}" --lib --bins --tests
-    copied=$(sed -n 's/^COPY \([[:alpha:]].*\) .*/\1/p' Containerfile | tr ' \n' '||')
+    copied=$(sed -n 's/^!//p' .dockerignore | tr '\n' '|')
     missing=$(tr ' ' '\n' <"$target/debug/vipcast.d" | sed "1d; s,^$repo/,," | grep -vE "^(${copied%|})(/|$)") || true
-    [ -z "$missing" ] || die "the build needs $missing, which the Containerfile does not copy"
+    [ -z "$missing" ] || die "the build needs $missing, which .dockerignore does not list"
 
     # Install, upgrade and purge the package in a scratch root; any binary will do.
     root=$(mktemp -d)
