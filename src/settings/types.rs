@@ -118,6 +118,11 @@ pub(crate) struct Config {
 }
 
 impl Config {
+    /// The last UDP port to try for heartbeats. Several processes may run on one host, and each takes the next free one.
+    pub(crate) const fn last_heartbeat_port(first: u16) -> u16 {
+        first.saturating_add(7)
+    }
+
     /// The addresses of the control plane's virtual IPs.
     pub(crate) fn vip_addresses(&self) -> Vec<IpAddr> {
         self.vips.iter().map(|vip| vip.address()).collect()

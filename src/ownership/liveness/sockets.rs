@@ -13,9 +13,8 @@ use tokio::io::unix::AsyncFd;
 
 use super::contact::Key;
 use super::detector::Paths;
+use crate::settings::Config;
 
-/// The number of consecutive ports that are tried, because several processes may run on one host.
-const MAX_PORT_ATTEMPTS: u16 = 8;
 /// DSCP CS6, network control.
 const TRAFFIC_CLASS: u32 = 0xc0;
 
@@ -150,7 +149,7 @@ impl Sockets {
 
 /// Binds the first free port, starting at `first`.
 fn bind_free_port(ip: IpAddr, first: u16) -> io::Result<UdpSocket> {
-    let last = first.saturating_add(MAX_PORT_ATTEMPTS - 1);
+    let last = Config::last_heartbeat_port(first);
     for port in first..last {
         match UdpSocket::bind((ip, port)) {
             Err(error) if error.kind() == io::ErrorKind::AddrInUse => {}
