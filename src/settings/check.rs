@@ -130,9 +130,9 @@ fn validate(reader: &mut Reader<'_>, command: Command) -> Validated<Config> {
 fn assemble(reader: &mut Reader<'_>, command: Command) -> Validated<Config> {
     // The addresses, and how they are bound.
     let has_control_plane = enabled::has_control_plane(reader, command);
-    let ControlPlaneVips { vips, names } =
+    let ControlPlaneVips { vips, names, subnets } =
         if has_control_plane { vips::parse_control_plane_vips(reader) } else { ControlPlaneVips::NONE };
-    let prefix_lengths = local_modes::parse_prefix_lengths(reader);
+    let prefix_lengths = local_modes::parse_prefix_lengths(reader, &subnets);
     let interface = reader.interface(&INTERFACE);
     let api_port = reader.number(&PORT);
     let arp = local_modes::parse_arp(reader);

@@ -2,10 +2,12 @@
 
 use std::net::{IpAddr, SocketAddr};
 
+use ipnetwork::IpNetwork;
+
 use crate::base::vip::Vip;
 use crate::settings::before_colon;
 use crate::settings::peer::is_ipv6_group;
-use crate::settings::scalar::is_host_name;
+use crate::settings::scalar::{decimal, is_host_name};
 
 /// Why a text is not a VIP. The message follows the quoted value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -16,6 +18,10 @@ pub(crate) enum VipError {
     NotAnAddress,
     #[error("is a subnet; expected {address} or {address}/{host_prefix_length}")]
     Subnet { address: IpAddr, host_prefix_length: &'static str },
+    #[error("has an invalid prefix length; expected 1 to 32 for IPv4, or 33 to 128 for IPv6")]
+    PrefixLength,
+    #[error("is the {0} address of its subnet; expected the address of a host")]
+    NotAHost(&'static str),
     #[error("is {0}; expected a routable address")]
     NotRoutable(&'static str),
 }
@@ -25,10 +31,34 @@ pub(crate) fn parse_vip(entry: &str) -> Result<Vip, VipError> {
     require_routable(parse_host_address(entry)?)
 }
 
-/// Like [`parse_vip`], but also accepts an IPv4 link-local address, which Services cannot use.
+/// Like [`parse_vip`], but also accepts what Services cannot use: an IPv4 link-local address, and the prefix length of
+/// the address's subnet.
 pub(in crate::settings) fn parse_control_plane_vip(entry: &str) -> Result<Vip, VipError> {
-    let address = parse_host_address(entry)?;
+    let address = match parse_host_address(entry) {
+        Err(VipError::Subnet { .. }) => parse_address_in_subnet(entry)?.ip(),
+        result => result?,
+    };
     if is_ipv4_link_local(address) { Ok(Vip::new(address)) } else { require_routable(address) }
+}
+
+/// Parses `ADDRESS/LENGTH`, where the address is that of a host in the subnet.
+pub(super) fn parse_address_in_subnet(entry: &str) -> Result<IpNetwork, VipError> {
+    let (address, length) = entry.split_once('/').ok_or(VipError::PrefixLength)?;
+    let address: IpAddr = address.parse().map_err(|_| VipError::NotAnAddress)?;
+    let valid_lengths = if address.is_ipv4() { 1..=32_u8 } else { 33..=128 };
+    let length = decimal(length).and_then(|length| u8::try_from(length).ok());
+    let length = length.filter(|length| valid_lengths.contains(length)).ok_or(VipError::PrefixLength)?;
+    let subnet = IpNetwork::new(address, length).map_err(|_| VipError::PrefixLength)?;
+
+    // A subnet of one or two addresses reserves none (RFC 3021, RFC 6164).
+    let reserves_addresses = length + 1 < *valid_lengths.end();
+    if reserves_addresses && address == subnet.network() {
+        return Err(VipError::NotAHost("network"));
+    }
+    if reserves_addresses && address.is_ipv4() && address == subnet.broadcast() {
+        return Err(VipError::NotAHost("broadcast"));
+    }
+    Ok(subnet)
 }
 
 pub(super) const fn is_ipv4_link_local(address: IpAddr) -> bool {

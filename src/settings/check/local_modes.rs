@@ -4,17 +4,24 @@
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
+use ipnetwork::IpNetwork;
+
 use super::enabled;
 use super::reader::{Reader, Validated};
 use crate::settings::options::{
-    ARP_INTERVAL, ARP_TAKE, INTERFACE, MIN_ARP_INTERVAL_MILLIS, TABLE_CLEAN, TABLE_ID, TABLE_PROTOCOL, TABLE_TYPE,
-    VIP_SUBNET,
+    ARP_INTERVAL, ARP_TAKE, INTERFACE, MIN_ARP_INTERVAL_MILLIS, Spec, TABLE_CLEAN, TABLE_ID, TABLE_PROTOCOL,
+    TABLE_TYPE, VIP_SUBNET,
 };
 use crate::settings::scalar::{decimal, listed};
 use crate::settings::{ArpConfig, PrefixLengths, RouteKind, TableConfig};
 
 /// The interval used if the configured one is too short, as in kube-vip.
 const DEFAULT_ARP_INTERVAL_MILLIS: u64 = 3000;
+
+// The lengths of host prefixes, and the shortest one that cannot be meant for IPv4.
+const V4_HOST: u8 = 32;
+const V6_HOST: u8 = 128;
+const V6_SHORTEST: u8 = V4_HOST + 1;
 
 // Constants of `linux/rtnetlink.h`.
 const RT_TABLE_UNSPEC: u32 = 0;
@@ -74,13 +81,12 @@ pub(super) fn parse_table(reader: &mut Reader<'_>) -> Validated<Option<TableConf
     Ok(Some(TableConfig { id, protocol, kind, clean: clean? }))
 }
 
-/// The prefix lengths for binding. The first value up to 32 applies to IPv4, and the first larger one to IPv6.
-pub(super) fn parse_prefix_lengths(reader: &mut Reader<'_>) -> Validated<PrefixLengths> {
-    // The lengths of host prefixes, and the shortest one that cannot be meant for IPv4.
-    const V4_HOST: u8 = 32;
-    const V6_HOST: u8 = 128;
-    const V6_SHORTEST: u8 = V4_HOST + 1;
-
+/// The prefix lengths for binding, from `--vipSubnet` and the `subnets` of the VIPs. The option's first value up to 32
+/// applies to IPv4, and the first larger one to IPv6.
+pub(super) fn parse_prefix_lengths(
+    reader: &mut Reader<'_>,
+    subnets: &[(&'static Spec, IpNetwork)],
+) -> Validated<PrefixLengths> {
     let mut v4 = None;
     let mut v6 = None;
     for mask in listed(reader.text(&VIP_SUBNET).unwrap_or_default()) {
@@ -107,8 +113,39 @@ pub(super) fn parse_prefix_lengths(reader: &mut Reader<'_>) -> Validated<PrefixL
         }
     }
 
-    let host_routes = PrefixLengths::default();
-    Ok(PrefixLengths { v4: v4.unwrap_or(host_routes.v4), v6: v6.unwrap_or(host_routes.v6) })
+    let (v4_subnets, v6_subnets): (Vec<_>, Vec<_>) = subnets.iter().copied().partition(|(_, subnet)| subnet.is_ipv4());
+    let v4 = agreed_length(reader, v4, &v4_subnets, V4_HOST);
+    let v6 = agreed_length(reader, v6, &v6_subnets, V6_HOST);
+    Ok(PrefixLengths { v4: v4?, v6: v6? })
+}
+
+/// The prefix length of one address family, on which `--vipSubnet` and the VIPs of that family must agree.
+fn agreed_length(
+    reader: &mut Reader<'_>,
+    from_option: Option<u8>,
+    subnets: &[(&'static Spec, IpNetwork)],
+    host_length: u8,
+) -> Validated<u8> {
+    // Released configurations may combine `ADDRESS/32` with any `--vipSubnet`.
+    let Some(&(spec, first)) = subnets.iter().find(|(_, subnet)| subnet.prefix() != host_length) else {
+        return Ok(from_option.unwrap_or(host_length));
+    };
+    if !enabled::has_arp(reader) {
+        reader
+            .warn(spec, format!("\"{first}\": the prefix length applies only with ARP; the route is a /{host_length}"));
+        return Ok(host_length);
+    }
+
+    if let Some(length) = from_option.filter(|length| *length != first.prefix()) {
+        let option = reader.name(&VIP_SUBNET);
+        return reader
+            .reject(spec, format!("\"{first}\" contradicts {option}, which is {length}; remove one of the lengths"));
+    }
+    if let Some((_, other)) = subnets.iter().find(|(_, other)| other.prefix() != first.prefix()) {
+        let remedy = "use one prefix length for each address family, or none";
+        return reader.reject(spec, format!("\"{first}\" contradicts \"{other}\"; {remedy}"));
+    }
+    Ok(first.prefix())
 }
 
 /// The prefix length of a dotted IPv4 netmask, or `None` for any other text.

@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
+use super::addresses::parse_address_in_subnet;
 use super::effects::SettingGroup;
 use super::reader::{Invalid, Reader, Validated};
 use super::selectors::{ItemsBySelector, Selector, parse_items, require_matches};
@@ -114,10 +115,13 @@ pub(super) fn check_community_size(
     Ok(())
 }
 
-/// Parses `*` or an address, which may have the prefix length of a host route, as in `--address`.
+/// Parses `*` or an address, which may have a prefix length, as in `--address`.
 fn parse_vip_selector(text: &str) -> Option<Selector<Vip>> {
     if text == WILDCARD {
         return Some(Selector::All);
+    }
+    if let Ok(subnet) = parse_address_in_subnet(text) {
+        return Some(Selector::Host(Vip::new(subnet.ip())));
     }
     let bare = text.strip_suffix("/32").or(text.strip_suffix("/128")).unwrap_or(text);
     let address: IpAddr = bare.parse().ok()?;

@@ -6,7 +6,11 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use super::addresses::{is_ipv4_link_local, is_vip_host_name, parse_control_plane_vip, quote_redacted};
+use ipnetwork::IpNetwork;
+
+use super::addresses::{
+    is_ipv4_link_local, is_vip_host_name, parse_address_in_subnet, parse_control_plane_vip, quote_redacted,
+};
 use super::reader::{Invalid, Reader, Validated};
 use crate::base::vip::Vip;
 use crate::settings::options::{ADDRESS, DDNS, DHCP_MODE, DNS_MODE, Spec, VIP};
@@ -19,12 +23,14 @@ pub(super) struct ControlPlaneVips {
     pub vips: Validated<Vec<Vip>>,
     /// `None` if no VIP is a host name.
     pub names: Option<NamesConfig>,
+    /// The VIPs that are written as `ADDRESS/LENGTH`, each with the option that lists it.
+    pub subnets: Vec<(&'static Spec, IpNetwork)>,
 }
 
 impl ControlPlaneVips {
     /// For a process that serves only Services.
-    pub(super) const NONE: Self = Self { vips: Ok(Vec::new()), names: None };
-    const INVALID: Self = Self { vips: Err(Invalid), names: None };
+    pub(super) const NONE: Self = Self { vips: Ok(Vec::new()), names: None, subnets: Vec::new() };
+    const INVALID: Self = Self { vips: Err(Invalid), names: None, subnets: Vec::new() };
 }
 
 pub(super) fn parse_control_plane_vips(reader: &mut Reader<'_>) -> ControlPlaneVips {
@@ -51,7 +57,8 @@ pub(super) fn parse_control_plane_vips(reader: &mut Reader<'_>) -> ControlPlaneV
 
     let Ok(mode) = mode else { return ControlPlaneVips::INVALID };
     let names = if names.is_empty() { None } else { Some(NamesConfig { names, mode, by_dhcp }) };
-    ControlPlaneVips { vips, names }
+    let subnets = addresses.iter().filter_map(|entry| parse_address_in_subnet(entry).ok());
+    ControlPlaneVips { vips, names, subnets: subnets.map(|subnet| (spec, subnet)).collect() }
 }
 
 fn normalize_name(name: &str, by_dhcp: bool) -> String {

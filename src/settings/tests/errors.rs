@@ -6,7 +6,7 @@ use super::*;
 fn all_errors_are_reported_at_once() {
     let flags = [
         ("arp", "true"),
-        ("address", "10.88.0.40/24"),
+        ("address", "10.88.0.0/24"),
         ("interface", "eth/0"),
         ("port", "65536"),
         ("leaderElection", "yes"),
@@ -22,7 +22,7 @@ fn all_errors_are_reported_at_once() {
     assert_eq!(
         errors(&flags, &[("vip_leaseduration", "x"), ("vip_loglevel", "info")]),
         [
-            "--address (address): \"10.88.0.40/24\" is a subnet; expected 10.88.0.40 or 10.88.0.40/32",
+            "--address (address): \"10.88.0.0/24\" is the network address of its subnet; expected the address of a host",
             "--interface (vip_interface): \"eth/0\" is not a valid interface name; expected 1 to 127 bytes without \
              \"/\", \":\" or white space",
             "--port (port): \"65536\" is not a port; expected 1 to 65535",
@@ -100,8 +100,8 @@ const INVALID: &[Case] = &[
     ),
     (&[("address", " , ")], "--address (address): is empty; set at least one IPv4 or IPv6 address"),
     (
-        &[("address", "2001:db8::4/64")],
-        "--address (address): \"2001:db8::4/64\" is a subnet; expected 2001:db8::4 or 2001:db8::4/128",
+        &[("address", "2001:db8::4/24")],
+        "--address (address): \"2001:db8::4/24\" has an invalid prefix length; expected 1 to 32 for IPv4, or 33 to 128 for IPv6",
     ),
     (
         &[("address", "0.0.0.0")],

@@ -32,6 +32,55 @@ fn arp_mode_uses_the_configured_prefix_lengths() {
 }
 
 #[test]
+fn a_vip_can_be_written_with_its_subnet() {
+    for (written, option, addresses, v4, v6) in [
+        ("192.0.2.5/24", "", "192.0.2.5", 24, 128),
+        ("192.0.2.5/24", "24", "192.0.2.5", 24, 128),
+        ("192.0.2.5/24", "auto", "192.0.2.5", 24, 128),
+        ("192.0.2.5/24,fd00::5", "64", "192.0.2.5,fd00::5", 24, 64),
+        ("fd00::5/64, 192.0.2.255/23", "", "fd00::5,192.0.2.255", 23, 64),
+        ("192.0.2.4/31", "", "192.0.2.4", 31, 128),
+        ("192.0.2.5/32", "24", "192.0.2.5", 24, 128),
+    ] {
+        let actual = config(&with(&[("address", written), ("vipSubnet", option)]), &[]);
+        assert_eq!(actual.vips, config(&with(&[("address", addresses)]), &[]).vips, "{written}");
+        assert_eq!(actual.prefix_lengths, PrefixLengths { v4, v6 }, "{written}");
+    }
+}
+
+#[test]
+fn a_wrong_or_contradicted_subnet_is_refused() {
+    let invalid = "has an invalid prefix length; expected 1 to 32 for IPv4, or 33 to 128 for IPv6";
+    for (written, option, reason) in [
+        ("192.0.2.5/24", "32", "contradicts --vipSubnet (vip_subnet), which is 32; remove one of the lengths"),
+        (
+            "192.0.2.5/24,192.0.2.6/25",
+            "",
+            "contradicts \"192.0.2.6/25\"; use one prefix length for each address family, or none",
+        ),
+        ("192.0.2.255/24", "", "is the broadcast address of its subnet; expected the address of a host"),
+        ("fd00::/64", "", "is the network address of its subnet; expected the address of a host"),
+        ("127.0.0.5/8", "", "is a loopback address; expected a routable address"),
+        ("192.0.2.5/0", "", invalid),
+        ("192.0.2.5/33", "", invalid),
+        ("192.0.2.5/", "", invalid),
+    ] {
+        let first = written.split(',').next().unwrap();
+        let expected = format!("--address (address): {first:?} {reason}");
+        assert_eq!(errors(&with(&[("address", written), ("vipSubnet", option)]), &[]), [expected]);
+    }
+}
+
+#[test]
+fn bgp_advertises_a_vip_without_its_subnet() {
+    let flags = [("address", "192.0.2.5/24"), ("vipOptions", "192.0.2.5/24;community=65000:1")];
+    let expected = "--address (address): \"192.0.2.5/24\": the prefix length applies only with ARP; the route is a /32";
+    assert_eq!(warnings(&flags, &[]), [expected]);
+    let config = config(&flags, &[]);
+    assert_eq!((config.prefix_lengths, config.vip_attributes.len()), (PrefixLengths::default(), 1));
+}
+
+#[test]
 fn questionable_arp_settings_are_reported() {
     let variables = [("vip_arpRate", "100")];
     let output = ["vip_arpRate: 100 is less than 500; 3000 is used, as in kube-vip"];
