@@ -50,7 +50,7 @@ pub(crate) use dump::{altnames, interface_addresses};
 pub use error::Error;
 pub(crate) use error::FailureCount;
 pub use firewall::{Allowed, Firewall};
-pub(crate) use firewall::{Keeper, Pings, Ruleset};
+pub(crate) use firewall::{Keeper, LoopLinks, Pings, Ruleset};
 pub(crate) use fwmark::MarkMask;
 pub(crate) use identity::source_towards;
 pub use identity::{Identity, router_id};
@@ -64,7 +64,7 @@ pub(crate) use pacer::Pacer;
 pub use removals::removals;
 pub use routes::Table;
 pub use routing::gateways;
-pub(crate) use routing::{BEYOND_THE_GATEWAY, uplinks};
+pub(crate) use routing::{BEYOND_THE_GATEWAY, links_towards, uplinks};
 pub(crate) use step::StepError;
 
 /// Drives a netlink socket on a blocking thread until its handles are dropped. A request can block for seconds on the

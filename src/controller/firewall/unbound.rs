@@ -19,7 +19,8 @@ use crate::base::publish;
 use crate::base::vip::{Claim, Interface, Nodes, Owner, Role, Vip};
 use crate::controller::DesiredServices;
 use crate::controller::host::GATEWAY_POLL_INTERVAL;
-use crate::host::net::{Keeper, Link, Links, Pings, Ruleset, is_routable, uplinks};
+use crate::host::net::{Keeper, Link, Links, LoopLinks, Pings, Ruleset, is_routable, links_towards, uplinks};
+use crate::protocols::bgp::{PeerHost, PeerKey, PeerStatus};
 
 /// The least time between two updates, so that a burst of changes takes few transactions.
 const UPDATE_INTERVAL: Duration = Duration::from_millis(500);
@@ -34,6 +35,7 @@ pub(in crate::controller) struct UnboundTask {
     pub(in crate::controller) announcer: publish::Receiver<AnnouncerState>,
     pub(in crate::controller) links: publish::Receiver<Links>,
     pub(in crate::controller) control_plane: publish::Receiver<Vec<IpAddr>>,
+    pub(in crate::controller) peers: publish::Receiver<BTreeMap<PeerKey, PeerStatus>>,
     pub(in crate::controller) findings: publish::Sender<Findings>,
 }
 
@@ -50,7 +52,8 @@ impl UnboundTask {
                 links: self.links.get_and_update(),
                 control_plane: self.control_plane.get(),
             });
-            let rules = unbound.loop_guard().await;
+            let peers = self.peers.get_and_update();
+            let rules = unbound.loop_guard(&peers).await;
             guard.set(rules);
             if self.answers_ping {
                 ping.set(unbound.ping_redirect());
@@ -61,6 +64,7 @@ impl UnboundTask {
                 result = self.desired.changed() => result,
                 result = self.announcer.changed() => result,
                 result = self.links.changed() => result,
+                Ok(()) = self.peers.changed() => Ok(()),
                 // A routing daemon can change the default route.
                 () = sleep_until(now() + GATEWAY_POLL_INTERVAL), if !unbound.guarded.is_empty() => Ok(()),
             };
@@ -157,19 +161,39 @@ impl Unbound {
         }
     }
 
-    async fn loop_guard(&self) -> Option<Ruleset> {
+    async fn loop_guard(&self, peers: &BTreeMap<PeerKey, PeerStatus>) -> Option<Ruleset> {
         if self.guarded.is_empty() {
             return None;
         }
-        let indexes = uplinks().await;
-        let links = indexes.iter().filter_map(|index| self.inputs.links.get(index));
-        let uplinks = links.map(|link| link.name.clone()).collect();
+        let uplinks = loop_links(&self.inputs.links, peers).await;
         Some(Ruleset::LoopGuard { addresses: self.guarded.clone(), uplinks })
     }
 
     fn ping_redirect(&self) -> Option<Ruleset> {
         if self.addresses.is_empty() { None } else { Some(Ruleset::Ping(self.pings.clone())) }
     }
+}
+
+/// Packets leave by a default route. They can also arrive from a BGP peer on another interface.
+async fn loop_links(links: &Links, peers: &BTreeMap<PeerKey, PeerStatus>) -> LoopLinks {
+    let outputs = uplinks().await;
+    let mut inputs = outputs.clone();
+    let mut addresses = Vec::new();
+    for peer in peers.keys() {
+        match &peer.host {
+            PeerHost::Address(address) => addresses.push(*address),
+            PeerHost::Interface(name) => {
+                inputs.extend(links.iter().find(|(_, link)| link.is_named(name)).map(|(index, _)| *index));
+            }
+        }
+    }
+    let peer_links = links_towards(&addresses).await;
+    inputs.extend(peer_links);
+    LoopLinks { inputs: link_names(links, &inputs), outputs: link_names(links, &outputs) }
+}
+
+fn link_names(links: &Links, indexes: &BTreeSet<u32>) -> Vec<String> {
+    indexes.iter().filter_map(|index| links.get(index)).map(|link| link.name.clone()).collect()
 }
 
 /// Whether this node may advertise the address of a claim without binding it.

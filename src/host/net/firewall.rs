@@ -29,7 +29,7 @@ use socket2::{Domain, Protocol, Socket, Type};
 
 pub(crate) use self::keeper::Keeper;
 pub(crate) use self::ruleset::Ruleset;
-pub(crate) use self::unbound::Pings;
+pub(crate) use self::unbound::{LoopLinks, Pings};
 
 /// Runs after DNAT, so that route lookups see the same addresses as `rp_filter` and the reply do.
 const AFTER_DNAT: i32 = libc::NF_IP_PRI_NAT_DST + 10;

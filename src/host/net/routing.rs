@@ -49,11 +49,28 @@ pub(crate) async fn uplinks() -> BTreeSet<u32> {
     let Ok(handle) = open_handle() else { return indexes };
     for destinations in [UNROUTED_V4.map(IpAddr::V4), UNROUTED_V6.map(IpAddr::V6)] {
         let Some(route) = find_default_route(&handle, destinations).await else { continue };
-        for attribute in &route.attributes {
-            match attribute {
-                RouteAttribute::MultiPath(hops) => indexes.extend(hops.iter().map(|hop| hop.interface_index)),
-                other => indexes.extend(link_of(other)),
-            }
+        indexes.extend(links_of(&route));
+    }
+    indexes
+}
+
+/// The interfaces of all next hops of the routes to `destinations`.
+pub(crate) async fn links_towards(destinations: &[IpAddr]) -> BTreeSet<u32> {
+    let mut indexes = BTreeSet::new();
+    let Ok(handle) = open_handle() else { return indexes };
+    for destination in destinations {
+        let Some(route) = find_route(&handle, *destination).await else { continue };
+        indexes.extend(links_of(&route));
+    }
+    indexes
+}
+
+fn links_of(route: &RouteMessage) -> Vec<u32> {
+    let mut indexes = Vec::new();
+    for attribute in &route.attributes {
+        match attribute {
+            RouteAttribute::MultiPath(hops) => indexes.extend(hops.iter().map(|hop| hop.interface_index)),
+            other => indexes.extend(link_of(other)),
         }
     }
     indexes
@@ -68,17 +85,21 @@ async fn find_uplink(handle: &Handle, destinations: [IpAddr; 2]) -> Option<u32> 
 /// The second destination is tried if a more specific route covers the first.
 async fn find_default_route(handle: &Handle, destinations: [IpAddr; 2]) -> Option<RouteMessage> {
     for destination in destinations {
-        let mut request = route_lookup(destination);
-        // The reply is then the matching entry with its prefix length, instead of a host route.
-        request.header.flags = RouteFlags::FibMatch;
-        // An error means that there is no route.
-        if let Ok(Some(route)) = handle.route().get(request).execute().try_next().await
+        if let Some(route) = find_route(handle, destination).await
             && route.header.destination_prefix_length == DEFAULT_ROUTE_PREFIX_LENGTH
         {
             return Some(route);
         }
     }
     None
+}
+
+async fn find_route(handle: &Handle, destination: IpAddr) -> Option<RouteMessage> {
+    let mut request = route_lookup(destination);
+    // The reply is then the matching entry with its prefix length, instead of a host route.
+    request.header.flags = RouteFlags::FibMatch;
+    // An error means that there is no route.
+    handle.route().get(request).execute().try_next().await.ok().flatten()
 }
 
 /// The request behind `ip route get`.

@@ -37,13 +37,7 @@ pub(super) fn check(cluster: &mut Cluster) -> Result<()> {
     Probe::start(client, address, PING_INTERVAL)?.wait_reply(NODE, Duration::ZERO, TIMEOUT)?;
     ensure!(!node.ip("route show table local")?.contains(WEB_IP), "the address is bound");
 
-    let socket = client.in_namespace(|| Ok(UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?))?;
-    wait::until("a packet for a closed port to end on the node", TIMEOUT, || {
-        let _counters = count_packets(&node)?;
-        socket.send_to(&[], (address, DISCARD_PORT))?;
-        expect_dropped(&node, 1)
-    })?;
-
+    wait_loop_ended(client, &node, address)?;
     expect_pod_may_call(cluster, &node, address)?;
     expect_sets_edited(cluster, &node)?;
 
@@ -59,6 +53,8 @@ pub(super) fn check(cluster: &mut Cluster) -> Result<()> {
     service.patch(&json!({"spec": {"loadBalancerSourceRanges": ["192.0.2.0/24", "10.0.0.0/8"]}}))?;
     Probe::start(client, address, PING_INTERVAL)?.wait_reply(NODE, Duration::ZERO, TIMEOUT)?;
 
+    expect_other_default_route_guarded(client, &node, address)?;
+
     vipcast.terminate(TIMEOUT)?;
     cluster.site.vipcast(NODE, &spec.drop_capability("net_admin"))?;
     wait::until("both tables to be reported", TIMEOUT, || {
@@ -70,6 +66,25 @@ pub(super) fn check(cluster: &mut Cluster) -> Result<()> {
         Ok(())
     })?;
     service.delete()
+}
+
+fn wait_loop_ended(client: &Host, node: &Host, address: IpAddr) -> Result<()> {
+    let socket = client.in_namespace(|| Ok(UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?))?;
+    wait::until("a packet for a closed port to end on the node", TIMEOUT, || {
+        let _counters = count_packets(node)?;
+        socket.send_to(&[], (address, DISCARD_PORT))?;
+        expect_dropped(node, 1)
+    })
+}
+
+/// Packets arrive from the BGP peer, and would leave on another interface.
+fn expect_other_default_route_guarded(client: &Host, node: &Host, address: IpAddr) -> Result<()> {
+    let _link = NetworkChange::ip(node, "link add exit0 up type veth peer name exit1", "link del exit0")?;
+    node.ip("route prepend default dev exit0")?;
+    node.ip("-6 route add default dev exit0 metric 1")?;
+    // The change of carrier makes vipcast read the routes again.
+    node.ip("link set exit1 up")?;
+    wait_loop_ended(client, node, address)
 }
 
 /// A pod's packet leaves for the router, which may prefer another host. This router returns it, and it ends there.

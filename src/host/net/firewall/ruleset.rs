@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use super::batch::Batch;
-use super::unbound::{self, Pings};
+use super::unbound::{self, LoopLinks, Pings};
 use super::{Allowed, rules};
 use crate::base::keyed::Set;
 
@@ -20,7 +20,7 @@ pub(crate) enum Ruleset {
     /// some CNI plugins route a Service's traffic into their own.
     LoopGuard {
         addresses: Set<IpAddr>,
-        uplinks: Vec<String>,
+        uplinks: LoopLinks,
     },
     Ping(Pings),
     /// Redirects TCP connections for port `from` of `addresses` to the local port `to`.

@@ -121,10 +121,15 @@ fn redirect_covers_both_families_and_local_clients() {
     assert_eq!(bytecode(&decode(|batch| rules::redirect(batch, &addresses, 6443, 40000))), expected);
 }
 
+fn uplinks(inputs: &[&str], outputs: &[&str]) -> LoopLinks {
+    let [inputs, outputs] = [inputs, outputs].map(|names| names.iter().map(ToString::to_string).collect::<Vec<_>>());
+    LoopLinks { inputs, outputs }
+}
+
 #[test]
 fn the_loop_guard_covers_both_families_between_any_two_uplinks() {
     let addresses = ["10.0.0.1", "fd00::1"].map(|address| address.parse().unwrap()).into();
-    let rules = Ruleset::LoopGuard { addresses, uplinks: vec!["eth0".to_owned(), "eth1".to_owned()] };
+    let rules = Ruleset::LoopGuard { addresses, uplinks: uplinks(&["eth0", "eth1"], &["eth0", "eth1"]) };
     let messages = decode(|batch| rules.add_to(batch));
     let v4 = "loop-guard: meta 8 15; cmp 8 0 2; payload 8 1 16 4; lookup addresses4 8";
     let v6 = "loop-guard: meta 8 15; cmp 8 0 10; payload 8 1 24 16; lookup addresses6 8";
@@ -159,8 +164,10 @@ fn numbered(numbers: std::ops::Range<u32>) -> Set<IpAddr> {
 
 #[test]
 fn a_change_among_5000_guarded_addresses_sends_only_its_elements() {
-    let guard =
-        |numbers, uplink: &str| Ruleset::LoopGuard { addresses: numbered(numbers), uplinks: vec![uplink.to_owned()] };
+    let guard = |numbers, uplink: &str| Ruleset::LoopGuard {
+        addresses: numbered(numbers),
+        uplinks: uplinks(&[uplink], &["eth0"]),
+    };
     let old = guard(0..5000, "eth0");
     let expected = ["delete addresses4 [10, 0, 0, 0]", "add addresses4 [10, 0, 19, 136]"];
     assert_eq!(edit(&old, &guard(1..5001, "eth0")).unwrap(), expected);

@@ -19,6 +19,15 @@ const LOOP_GUARD: &str = "loop-guard";
 /// The sets of the loop guard.
 const ADDRESSES: &str = "addresses";
 
+/// The names of the interfaces that a looping packet passes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct LoopLinks {
+    /// Those on which routers deliver packets.
+    pub(crate) inputs: Vec<String>,
+    /// Those of the default routes.
+    pub(crate) outputs: Vec<String>,
+}
+
 /// Translates echo requests to an address of the node, so that its kernel answers them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Pings {
@@ -74,13 +83,13 @@ pub(super) fn edit_loop_guard(batch: &mut Batch, old: &Set<IpAddr>, new: &Set<Ip
     }
 }
 
-pub(super) fn add_loop_guard(batch: &mut Batch, addresses: &Set<IpAddr>, uplinks: &[String]) {
+pub(super) fn add_loop_guard(batch: &mut Batch, addresses: &Set<IpAddr>, uplinks: &LoopLinks) {
     batch.add_chain(LOOP_GUARD, ChainType::Filter, Forward, libc::NF_IP_PRI_FILTER);
     for family in IpVersion::ALL {
         let set = &family_set_name(ADDRESSES, family);
         add_addresses(batch, set, family, addresses.iter(), None);
-        for input in uplinks {
-            for output in uplinks {
+        for input in &uplinks.inputs {
+            for output in &uplinks.outputs {
                 // With an index, a saved ruleset could be loaded only while the interface exists.
                 let rule = [
                     family.matches(),
