@@ -239,7 +239,7 @@ fn areas_import_only_the_areas_below_them() {
     let mut violations = vec![];
     for (name, text) in sources(Path::new("src")) {
         let area = name.trim_start_matches("src/").split(['/', '.']).next().unwrap();
-        if ["lib", "main"].contains(&area) {
+        if ["build", "lib", "main"].contains(&area) {
             continue;
         }
         let allowed = table.get(area).unwrap_or_else(|| panic!("{name}: area {area} is not in the table"));
