@@ -75,12 +75,17 @@ fn apply_early_takeover(config: &Config, estimate: &mut OutageEstimate) {
 fn heartbeat_note(config: &Config) -> String {
     match config.heartbeat_interval {
         Some(_) => format!(
-            "Early takeover needs a writable lease store and UDP port {} open between the nodes; `vipcast status`\n\
-             shows whether it is active.",
-            config.heartbeat_port
+            "Early takeover needs a writable lease store and {} open between the nodes;\n\
+             `vipcast status` shows whether it is active.",
+            heartbeat_ports(config)
         ),
         None => "Heartbeats are off, so failover waits for the lease timer.".to_owned(),
     }
+}
+
+/// All ports that heartbeats may use. Which one a process gets depends on the others on its node.
+fn heartbeat_ports(config: &Config) -> String {
+    format!("UDP ports {} to {}", config.heartbeat_port, Config::last_heartbeat_port(config.heartbeat_port))
 }
 
 /// Names the first peer at which early takeover has no effect.
@@ -117,7 +122,7 @@ fn store_outage_note(config: &Config) -> String {
         let are_kept = config.services_holdover && (!config.has_routes() || is_confirmable);
         let mut text = format!("elected Services are {}", describe_holdover(are_kept));
         if are_kept && config.has_routes() {
-            text += &format!(" unless UDP port {} is blocked between the nodes", config.heartbeat_port);
+            text += &format!(" unless {} are blocked between the nodes", heartbeat_ports(config));
         }
         outcomes.push(text);
     }
@@ -178,7 +183,10 @@ mod tests {
         };
         let start =
             "If the lease store is down for all nodes, the control-plane VIP is withdrawn, and elected Services are";
-        assert_eq!(outage(&[]), format!("{start} kept (holdover) unless UDP port 7470 is blocked between the nodes."));
+        assert_eq!(
+            outage(&[]),
+            format!("{start} kept (holdover) unless UDP ports 7470 to 7477 are blocked between the nodes.")
+        );
         assert_eq!(outage(&[("bgp", "false"), ("arp", "true")]), format!("{start} kept (holdover)."));
         assert_eq!(outage(&[("heartbeatInterval", "0")]), format!("{start} withdrawn."));
     }
