@@ -40,6 +40,10 @@ pub(crate) enum Impairment {
 pub(crate) enum HealthCause {
     /// Nothing accepts the connections of the health check.
     CheckRefused,
+    /// The health check gets no answer in time.
+    CheckUnanswered,
+    /// The health check cannot pass as it is configured.
+    CheckInvalid,
     /// The health check fails in any other way.
     CheckFailed,
     /// The node cannot bind or advertise some of its VIPs, or recently could not.

@@ -48,7 +48,8 @@ pub(super) fn check_health(config: &Config, snapshot: &Snapshot, peers: &[Findin
             let remedy = "ignore this on a replica if the check tests for the primary; otherwise repair the server";
             Finding { severity: Severity::Advice, ..error(text, remedy) }
         }
-        Some(HealthCause::CheckFailed) => error(
+        Some(HealthCause::CheckInvalid) => error(text, "correct the settings of the health check"),
+        Some(HealthCause::CheckFailed | HealthCause::CheckUnanswered) => error(
             text,
             "repair the server, or correct --controlPlaneHealthCheckAddress or --controlPlaneHealthCheckCommand",
         ),
@@ -139,7 +140,7 @@ mod tests {
 
     #[test]
     fn a_replica_gets_advice_only_while_a_healthy_node_leads() {
-        use HealthCause::{CheckFailed, CheckRefused};
+        use HealthCause::{CheckFailed, CheckInvalid, CheckRefused, CheckUnanswered};
         use NodeHealth::{Healthy, Unhealthy};
 
         let command = ("controlPlaneHealthCheckCommand", "/usr/local/bin/is-primary");
@@ -148,6 +149,8 @@ mod tests {
             (command, CheckFailed, Some("n2"), Healthy, Severity::Advice),
             (command, CheckFailed, Some("n2"), Unhealthy, Severity::Error),
             (command, CheckFailed, Some("n3"), Healthy, Severity::Error),
+            (command, CheckUnanswered, Some("n2"), Healthy, Severity::Error),
+            (url("https://127.0.0.1:8008/primary"), CheckInvalid, Some("n2"), Healthy, Severity::Error),
             (command, CheckFailed, None, Healthy, Severity::Error),
             (url("http://127.0.0.1:8008/primary"), CheckFailed, Some("n2"), Healthy, Severity::Advice),
             (url("http://127.0.0.1:8008/primary"), CheckRefused, Some("n2"), Healthy, Severity::Error),

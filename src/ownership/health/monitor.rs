@@ -16,7 +16,7 @@ use crate::base::provider::{ProviderStatus, ProviderStatuses};
 use crate::base::publish;
 use crate::base::tasks::Tasks;
 use crate::base::time::Instant;
-use crate::base::vip::{Condition, Facts, Interface, NodeHealth, Owner};
+use crate::base::vip::{Condition, Facts, HealthCause, Interface, NodeHealth, Owner};
 use crate::host::net::Links;
 use crate::integrations::kube::context::Kubernetes;
 use crate::integrations::kube::{Endpoints, Vips};
@@ -47,6 +47,18 @@ pub(crate) struct Subscriptions {
     pub(crate) liveness: Liveness,
 }
 
+/// How the health check has last failed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct LastFailure {
+    /// See [`Observation::has_timed_out`].
+    has_timed_out: bool,
+    cause: HealthCause,
+}
+
+impl LastFailure {
+    const INITIAL: Self = Self { has_timed_out: false, cause: HealthCause::CheckFailed };
+}
+
 /// The VIPs that a condition applies to.
 struct MonitorScope {
     /// Selects the claims for those VIPs.
@@ -57,8 +69,7 @@ struct MonitorScope {
     path: PathTracker,
     /// Whether another node may take over.
     is_elected: bool,
-    /// See [`Observation::has_timed_out`].
-    has_timed_out: publish::Receiver<bool>,
+    last_failure: publish::Receiver<LastFailure>,
     /// Whether changes are logged.
     logs_changes: bool,
 }
@@ -84,8 +95,8 @@ pub(crate) fn watch(
     interface: &str,
 ) -> Conditions {
     let api = kubernetes.map(|kubernetes| kubernetes.api.clone());
-    let (timed_out_tx, has_timed_out) = publish::channel(false);
-    let health = spawn_health_check(tasks, config, api, inputs.vips.clone(), timed_out_tx);
+    let (failure_tx, last_failure) = publish::channel(LastFailure::INITIAL);
+    let health = spawn_health_check(tasks, config, api, inputs.vips.clone(), failure_tx);
     let for_services = match &config.services {
         Some(services) => watch_for_services(tasks, config, services, services_listed, &inputs, interface),
         None => publish::constant(Condition::default()),
@@ -98,7 +109,7 @@ pub(crate) fn watch(
         path: required_path(config, interface),
         // Without an election no other node can take over.
         is_elected: config.election.is_some(),
-        has_timed_out,
+        last_failure,
         logs_changes: has_control_plane,
     };
     let for_control_plane = spawn_monitor(tasks, health.clone(), &inputs, scope);
@@ -132,7 +143,7 @@ fn watch_for_services(
         selects_provider: |statuses| &statuses.services,
         path,
         is_elected: true,
-        has_timed_out: publish::constant(false),
+        last_failure: publish::constant(LastFailure::INITIAL),
         logs_changes,
     };
     spawn_monitor(tasks, health, inputs, scope)
@@ -176,7 +187,7 @@ fn spawn_health_check(
     config: &Config,
     api: Option<Endpoints>,
     vips: Vips,
-    has_timed_out: publish::Sender<bool>,
+    last_failure: publish::Sender<LastFailure>,
 ) -> publish::Receiver<Health> {
     let (tx, health) = publish::channel(Health::OFF);
     let Some(check) = config.health.clone() else {
@@ -195,7 +206,7 @@ fn spawn_health_check(
     let is_custom = !matches!(check.target, HealthTarget::Own { .. });
     let publish = move |gate: &TimedGate| {
         // The health goes last, because it wakes the monitor.
-        has_timed_out.set(gate.has_timed_out() && !is_custom);
+        last_failure.set(LastFailure { has_timed_out: gate.has_timed_out() && !is_custom, cause: gate.cause() });
         tx.send(gate.health().clone());
     };
     tasks.spawn("health check", probe(policy, Timeout::of(&check), check_with_vips, other_answer, publish, subject));
@@ -206,7 +217,7 @@ fn spawn_health_check(
 struct Monitor {
     /// The state of the health check, or of the initial list of Services.
     health: publish::Receiver<Health>,
-    has_timed_out: publish::Receiver<bool>,
+    last_failure: publish::Receiver<LastFailure>,
     inputs: Subscriptions,
     /// Whether the links and BGP sessions that advertise the VIPs work.
     path: PathTracker,
@@ -229,7 +240,7 @@ impl Monitor {
         let coverage = if scope.is_elected { Some(CoverageTracker::new(scope.selects_owner)) } else { None };
         Self {
             health,
-            has_timed_out: scope.has_timed_out,
+            last_failure: scope.last_failure,
             inputs,
             path: scope.path,
             selects_provider: scope.selects_provider,
@@ -284,7 +295,8 @@ impl Monitor {
         let provider = (self.selects_provider)(&provider_statuses);
         let observation = Observation {
             health: &health,
-            has_timed_out: *self.has_timed_out.get(),
+            has_timed_out: self.last_failure.get().has_timed_out,
+            check_cause: self.last_failure.get().cause,
             path: self.path.state(),
             provider,
             outage,

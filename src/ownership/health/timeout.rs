@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use super::gate::{CheckPolicy, CheckResult, Gate, Health, HealthState};
 use crate::base::time::{Instant, LONE_SILENCE_LIMIT};
+use crate::base::vip::HealthCause;
 use crate::settings::HealthConfig;
 
 /// After this long without an answer, the other servers are queried. Any earlier, that would add to the load of a
@@ -78,11 +79,19 @@ pub(crate) struct TimedGate {
     /// would otherwise take longer to reach the threshold than prompt ones.
     pass_by: Option<Instant>,
     has_timed_out: bool,
+    cause: HealthCause,
 }
 
 impl TimedGate {
     pub(crate) const fn new(policy: CheckPolicy, timeout: Timeout, now: Instant) -> Self {
-        Self { gate: Gate::new(policy, now), policy, timeout, pass_by: None, has_timed_out: false }
+        Self {
+            gate: Gate::new(policy, now),
+            policy,
+            timeout,
+            pass_by: None,
+            has_timed_out: false,
+            cause: HealthCause::CheckFailed,
+        }
     }
 
     pub(crate) const fn health(&self) -> &Health {
@@ -92,6 +101,11 @@ impl TimedGate {
     /// Whether the last failure was a timeout. A slow error counts, because the server has then waited for etcd.
     pub(crate) const fn has_timed_out(&self) -> bool {
         self.has_timed_out
+    }
+
+    /// The cause of the last failure.
+    pub(crate) const fn cause(&self) -> HealthCause {
+        self.cause
     }
 
     pub(crate) const fn next_check(&self) -> Instant {
@@ -117,6 +131,7 @@ impl TimedGate {
             };
             self.gate.record_silence(now, text);
             self.has_timed_out = true;
+            self.cause = HealthCause::CheckUnanswered;
             check.compare_at = None;
         }
         if now < check.cancel_at {
@@ -132,6 +147,13 @@ impl TimedGate {
         if !has_passed {
             self.has_timed_out = is_slow && matches!(result, CheckResult::Failed(_));
         }
+        self.cause = match result {
+            CheckResult::Good => self.cause,
+            CheckResult::Refused(_) => HealthCause::CheckRefused,
+            CheckResult::Fault(_) => HealthCause::CheckInvalid,
+            CheckResult::Failed(_) if now >= check.cancel_at => HealthCause::CheckUnanswered,
+            CheckResult::Failed(_) => HealthCause::CheckFailed,
+        };
         self.gate.record(check.started_at, now, result, random);
 
         if has_passed || self.health().state != HealthState::Good {

@@ -30,6 +30,8 @@ pub(crate) struct Observation<'a> {
     pub(crate) health: &'a Health,
     /// Whether the last failure was a timeout of the local API server. That of a custom check does not count.
     pub(crate) has_timed_out: bool,
+    /// The cause of that failure, of which `health` knows only a refusal.
+    pub(crate) check_cause: HealthCause,
     pub(crate) path: &'a PathState,
     /// Whether the provider of Elastic IPs lets the node serve.
     pub(crate) provider: &'a ProviderStatus,
@@ -135,6 +137,8 @@ impl ConditionTracker {
         let mut current = with_provider_access(without_provider, &observation.provider.access);
         if current.cause == Some(HealthCause::Addresses) {
             current.cause = Some(self.serving_cause);
+        } else if current.cause == Some(HealthCause::CheckFailed) {
+            current.cause = Some(observation.check_cause);
         }
         current.established_sessions = observation.path.established_sessions;
         current.impairment = self.impairment(now, current.health, &observation);
@@ -222,6 +226,7 @@ mod tests {
             let observation = Observation {
                 health: &Health::OFF,
                 has_timed_out: false,
+                check_cause: HealthCause::CheckFailed,
                 path: &PathState::default(),
                 provider: &ProviderStatus { access, assignments },
                 outage: None,
@@ -280,6 +285,7 @@ mod tests {
             let observation = Observation {
                 health: &Health::OFF,
                 has_timed_out: false,
+                check_cause: HealthCause::CheckFailed,
                 path: &PathState { sessions: Some(sessions), ..PathState::default() },
                 provider: &ProviderStatus::default(),
                 outage,

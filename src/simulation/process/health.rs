@@ -113,6 +113,7 @@ impl HealthMonitor {
         let observe = |health, coverage| Observation {
             health,
             has_timed_out,
+            check_cause: self.gate.cause(),
             path: &path,
             provider,
             outage,

@@ -111,3 +111,19 @@ fn only_silence_and_slow_errors_are_timeouts() {
         }
     }
 }
+
+#[test]
+fn a_negative_answer_differs_from_a_timeout_and_from_an_invalid_check() {
+    let start = Instant::from_boot(Duration::ZERO);
+    let policy = CheckPolicy { period: Duration::from_secs(1), fall: 1, rise: 1 };
+    for (seconds, result, expected) in [
+        (2, CheckResult::Failed(String::new()), HealthCause::CheckFailed),
+        (3, CheckResult::Failed(String::new()), HealthCause::CheckUnanswered),
+        (0, CheckResult::Fault(String::new()), HealthCause::CheckInvalid),
+    ] {
+        let mut gate = TimedGate::new(policy, Timeout::Fixed(Duration::from_secs(3)), start);
+        let check = gate.start(start);
+        gate.finish(start + Duration::from_secs(seconds), check, result, 0);
+        assert_eq!(gate.cause(), expected);
+    }
+}
