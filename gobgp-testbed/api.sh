@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# The Rust API of the releases; see docs/compatibility-policy.md.
+# The Rust API of the releases; see docs/operate/upgrading.md.
 # Sourced by gobgp-testbed/run, which defines die, quiet, $repo, $cargo and $target.
 
 # Latest first, because the later release wins where two disagree.

@@ -110,7 +110,7 @@ fn manifest(image: &str) -> String {
 
 #[test]
 fn the_migration_guide_replaces_every_form_of_the_image() {
-    let guide = include_str!("../docs/migrating-from-kube-vip.md");
+    let guide = include_str!("../docs/install/from-kube-vip.md");
     let (_, rest) = guide.split_once("sed -i '").unwrap();
     let (script, _) = rest.split_once('\'').unwrap();
     let file = Path::new(env!("CARGO_TARGET_TMPDIR")).join("kube-vip.yaml");

@@ -1,5 +1,5 @@
 //! Checks the sources against the documents: the areas and the pure core of docs/architecture.md, and the log keys of
-//! docs/monitoring.md.
+//! docs/reference/metrics.md.
 
 #![expect(clippy::unwrap_used, reason = "a test may panic, and says where")]
 
@@ -320,7 +320,7 @@ fn fields(call: &str) -> impl Iterator<Item = &str> {
 
 #[test]
 fn every_log_key_is_documented() {
-    let documents = include_str!("../docs/monitoring.md");
+    let documents = include_str!("../docs/reference/metrics.md");
     let (_, documented) = documents.split_once("## Logs").unwrap();
     let mut wrong = BTreeSet::new();
     for (name, text) in sources(Path::new("src")) {

@@ -1,4 +1,4 @@
-# Prometheus alert rules; see docs/monitoring.md. They expect a job named vipcast that scrapes every node,
+# Prometheus alert rules; see docs/operate/monitoring.md. They expect a job named vipcast that scrapes every node,
 # and a cluster label if Prometheus monitors several clusters.
 groups:
   - name: vipcast

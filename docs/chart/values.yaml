@@ -4,7 +4,7 @@ addressRange: ""
 # Name the objects vipcast-services, so that they can run beside any control-plane VIP. Set it only when you install.
 servicesOnly: false
 
-# How long the open TCP connections of Services outlast a planned move. 0 resets them; see docs/connections.md.
+# How long the open TCP connections of Services outlast a planned move. 0 resets them; see docs/configure/services.md#open-connections.
 keepConnectionsSeconds: 0
 
 # vipcast configuration; see docs/configuration.md. The pods reload a change, or are replaced if it needs a restart.
@@ -18,7 +18,7 @@ config:
 staticPodVIP: ""
 
 metallb:
-  # Serve Services from the MetalLB objects in this namespace; see docs/metallb.md. The chart does not install their CRDs.
+  # Serve Services from the MetalLB objects in this namespace; see docs/configure/pools.md#metallbs-objects. The chart does not install their CRDs.
   namespace: ""
 
 # A string with the whole reference works too. The tag defaults to the chart's appVersion.

@@ -1,5 +1,5 @@
 #!/bin/sh
-# Decides whether MetalLB or vipcast acts on MetalLB's objects; see docs/migrating-from-metallb.md. Needs kubectl and jq.
+# Decides whether MetalLB or vipcast acts on MetalLB's objects; see docs/install/from-metallb.md. Needs kubectl and jq.
 # It adds requirements to the objects' node selectors. Only vipcast sees the label vipcast.io/speaker on the nodes.
 set -eu
 

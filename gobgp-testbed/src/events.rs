@@ -262,7 +262,7 @@ mod tests {
         let root = Path::new(env!("CARGO_MANIFEST_DIR"));
         let testbed = sources(&root.join("src"));
         let vipcast = sources(&root.join("../src"));
-        let manual = include_str!("../../docs/monitoring.md");
+        let manual = include_str!("../../docs/reference/metrics.md");
 
         let mut events = literals(&testbed, "event", ')');
         let mut keys = &literals(&testbed, ".field", ',') | &literals(&testbed, ".field_has", ',');

@@ -1,4 +1,4 @@
-//! Tests every router with every session type and writes the matrix to `docs/interop.md`.
+//! Tests every router with every session type and writes the matrix to `docs/configure/routers.md`.
 //!
 //! A *cell* of the matrix is one combination of session settings, and has its own vipcast process.
 //! All sessions of one router run concurrently, each with its own source address and VIPs:

@@ -22,12 +22,12 @@ Tests:
                                 --repeat runs each N times, without retries
   prerequisites [ARGUMENT...]   List what gobgp-testbed/run must build for `test` with these arguments
   list                          List the scenarios with their tiers and areas
-  interop [NAME...]             Test every router with every session type; a full run writes docs/interop.md
+  interop [NAME...]             Test every router with every session type; a full run updates docs/configure/routers.md
   soak MINUTES [--mode arp|bgp] [--seed N]
                                 Inject random faults, and check ownership and the cause of every move
   churn COUNT                   Open COUNT connections with malformed messages and report vipcast's resource use
 
-Benchmarks (reports go to target/bench/; published results are in docs/benchmarks.md):
+Benchmarks (reports go to target/bench/; published results are in docs/reference/benchmarks.md):
   bench [PART...]               Print the medians of several runs (parts: start, table, idle, services, egress)
   bench scale [PART...] [--size N] [--peer NAME] [--failovers N]
                                 Measure the cost of Services by number and by nodes (parts: local, nodes, ecmp, arp, bgp)
@@ -40,7 +40,7 @@ Benchmarks (reports go to target/bench/; published results are in docs/benchmark
                                 Compare availability on a slow cluster with kube-vip's (50 minutes)
   bench connections             Count the connections that survive planned moves, beside MetalLB and kube-vip (3 minutes)
   bench balancer                Compare the load balancer with HAProxy (4 minutes)
-  bench chart                   Draw docs/failover.svg from the tables in docs/benchmarks.md
+  bench chart                   Draw docs/failover.svg from the tables in docs/reference/benchmarks.md
   bench bfd                     Measure BFD detection time and overhead (2 minutes)
   bench bfd-soak                Run BFD under CPU load, with and without real-time scheduling (10 minutes)
   handover [COUNT]              Measure COUNT handovers (default 20) per cause (SIGTERM, drain, unhealthy leader)

@@ -134,11 +134,10 @@ mod tests {
     #[test]
     fn the_manual_lists_exactly_the_annotations_of_the_table() {
         let of_metallb: BTreeSet<_> = keys_of(Kind::MetalLb).collect();
-        assert_eq!(documented(include_str!("../../docs/metallb.md")), of_metallb);
+        assert_eq!(documented(include_str!("../../docs/configure/pools.md")), of_metallb);
 
         let others: BTreeSet<_> = TABLE.iter().map(|(key, _)| *key).filter(|key| !of_metallb.contains(key)).collect();
-        let mut listed = documented(include_str!("../../docs/services.md"));
-        listed.extend(documented(include_str!("../../docs/egress.md")));
+        let listed = documented(include_str!("../../docs/reference/annotations.md"));
         assert_eq!(listed, others);
         assert_eq!(of_metallb.len() + others.len(), TABLE.len(), "a key is declared twice");
     }

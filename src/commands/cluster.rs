@@ -1,4 +1,4 @@
-//! `vipcast status --cluster`: one view of all VIPs, nodes and address pools. See docs/cluster-status.md.
+//! `vipcast status --cluster`: one view of all VIPs, nodes and address pools. See docs/operate/operations.md.
 //!
 //! ```text
 //! API: Leases, pods ─► discovery ─► each node's /status, directly or through the API server ─┐

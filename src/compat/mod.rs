@@ -1,7 +1,7 @@
 //! The released Rust API. Each module here keeps the paths of the released module of that name working.
 //!
 //! An item is re-exported if its shape still fits, and wrapped in a thin conversion if it does not. Only `lib.rs`
-//! imports this module, and nothing here is a second implementation. See docs/compatibility-policy.md.
+//! imports this module, and nothing here is a second implementation. See docs/operate/upgrading.md.
 
 #![cfg_attr(
     feature = "daemon",

@@ -211,10 +211,10 @@ mod tests {
         services.remove(&name("good"));
         metrics.record_reconciliation(&desired, &services.reconcile(&host()).desired);
         assert_eq!(samples(), expected.into_iter().filter(|line| !line.contains(good)).collect::<Vec<_>>());
-        let documents = include_str!("../../docs/monitoring.md");
+        let documents = include_str!("../../docs/reference/metrics.md");
         for family in registry.gather() {
             let row = format!("| `{}` | {} |\n", family.name(), family.help());
-            assert!(documents.contains(&row), "docs/monitoring.md lacks {row}");
+            assert!(documents.contains(&row), "docs/reference/metrics.md lacks {row}");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Runs a command or an HTTP call when this node gains or loses a VIP. See docs/hooks.md.
+//! Runs a command or an HTTP call when this node gains or loses a VIP. See docs/configure/hooks.md.
 //!
 //! `owned` derives the VIPs that this node owns, `schedule` decides which hook is due, and `runner` executes it through
 //! [`command`] or `request`. No other component waits for a hook, except the last step of a shutdown, so a slow or

@@ -77,7 +77,7 @@ impl Node {
         let (max_drift_ppm, max_offset_micros) = match (topology.schedule, topology.store) {
             // The bounds of a round assume clocks that NTP keeps in step.
             (Schedule::Round, _) => (500, 100_000),
-            // docs/without-kubernetes.md: the skew between members must stay below the lease duration.
+            // docs/install/without-kubernetes.md: the skew between members must stay below the lease duration.
             (_, LeaseStore::Members) => (10_000, 900_000),
             _ => (10_000, 30_000_000),
         };

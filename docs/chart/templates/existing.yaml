@@ -62,6 +62,6 @@
 {{- end }}
 {{- end }}
 {{- if and $nodes (not $hasWorker) }}
-{{- fail "servicesOnly with BGP runs only on workers, and this cluster has none; set nodeSelector if the control-plane VIP does not use BGP, or see \"Combined DaemonSet\" in docs/services.md" }}
+{{- fail "servicesOnly with BGP runs only on workers, and this cluster has none; set nodeSelector if the control-plane VIP does not use BGP, or see docs/configure/services.md#bgp-on-control-plane-nodes" }}
 {{- end }}
 {{- end }}

@@ -1,4 +1,5 @@
-//! Draws the README's failover chart from the tables in `docs/benchmarks.md`, so that both show the same figures.
+//! Draws the README's failover chart from the tables in `docs/reference/benchmarks.md`, so that both show the same
+//! figures.
 
 use std::fmt::Write as _;
 use std::fs;
@@ -8,7 +9,7 @@ use anyhow::{Context, Result};
 
 use crate::parts::readme::repository_file;
 
-const PAGE: &str = "docs/benchmarks.md";
+const PAGE: &str = "docs/reference/benchmarks.md";
 const CHART: &str = "docs/failover.svg";
 
 /// The failures as the page names them. Each gets a panel.
@@ -240,6 +241,6 @@ mod tests {
         assert_eq!(median_outage(TABLES, Mode::Bgp, "kube-vip", "Power loss"), None);
         assert_eq!(median_outage(TABLES, Mode::Arp, "MetalLB", "Power loss"), None);
         let error = render(TABLES).unwrap_err();
-        assert_eq!(error.to_string(), "docs/benchmarks.md has no ARP figure for vipcast: Process killed");
+        assert_eq!(error.to_string(), "docs/reference/benchmarks.md has no ARP figure for vipcast: Process killed");
     }
 }

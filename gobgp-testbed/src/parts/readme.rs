@@ -1,4 +1,5 @@
-//! The install commands of README.md and docs/bgp.md, selected by their flags and adapted to the testbed's network.
+//! The install commands of README.md and docs/configure/bgp.md, selected by their flags and adapted to the testbed's
+//! network.
 
 use std::fs;
 use std::net::IpAddr;
@@ -36,7 +37,7 @@ pub fn repository_file(name: &str) -> Result<String> {
 /// # Errors
 /// If a page cannot be read.
 pub fn install_pages() -> Result<String> {
-    Ok(repository_file("README.md")? + &repository_file("docs/bgp.md")?)
+    Ok(repository_file("README.md")? + &repository_file("docs/configure/bgp.md")?)
 }
 
 /// The first `vipcast manifest` command that has all these arguments, with `vip` as the control-plane VIP.

@@ -74,7 +74,7 @@ pub(super) const BOOTSTRAP: &[Scenario] = &[
     },
     Scenario {
         name: "56-kubeadm",
-        description: "docs/getting-started.md on three kubeadm nodes, two of which join with the static pod of \
+        description: "docs/install/control-plane.md on three kubeadm nodes, two of which join with the static pod of \
              the Cluster API example, followed by power loss on the leader",
         // `kubeadm join` does not retry every request that times out.
         tags: Tags::full(Area::Install).exclusive(),
@@ -82,15 +82,15 @@ pub(super) const BOOTSTRAP: &[Scenario] = &[
     },
     Scenario {
         name: "56-kubeadm-members",
-        description: "docs/without-kubernetes.md on three nodes: member election, then kubeadm init and join through \
-             the load balancer on port 8443",
+        description: "docs/install/without-kubernetes.md on three nodes: member election, then kubeadm init and join \
+                      through the load balancer on port 8443",
         tags: Tags::full(Area::Install).exclusive(),
         run: Run::Site(members::as_documented),
     },
     Scenario {
         name: "56-haproxy",
-        description: "docs/without-kubernetes.md on three HAProxy hosts: the VIP leaves a host whose HAProxy dies, and \
-             does not return with it",
+        description: "docs/install/without-kubernetes.md on three HAProxy hosts: the VIP leaves a host whose HAProxy \
+                      dies, and does not return with it",
         tags: Tags::full(Area::Install),
         run: Run::Site(haproxy::as_documented),
     },

@@ -36,8 +36,8 @@ pub(super) const COEXISTENCE: &[Scenario] = &[
     },
     Scenario {
         name: "07-local-daemon",
-        description: "docs/routers.md: a BIRD on the node receives both VIPs over 127.0.0.1 or ::1 and passes them to \
-             the router",
+        description: "docs/configure/routers.md: a BIRD on the node receives both VIPs over 127.0.0.1 or ::1 and \
+                      passes them to the router",
         tags: Tags::full(Area::Bgp),
         run: Run::Site(local_daemon::over_loopback),
     },

@@ -112,7 +112,7 @@ fn repeat(cluster: &mut Cluster, name: &str) -> Result<()> {
 fn without_ipv6(cluster: &mut Cluster) -> Result<()> {
     let host = cluster.site.host("ipv4-only", ROUTER_HOST)?;
     host.sysctl(&["net.ipv6.conf.all.disable_ipv6=1"])?;
-    let page = repository_file("docs/routers.md")?;
+    let page = repository_file("docs/configure/routers.md")?;
     let text = first_block(&page, "FRR").context("the manual has no configuration for FRR")?;
     let conf = RouterConfig { text: Some(text.to_owned()), ..RouterConfig::new(RouterKind::Frr) };
     let frr = cluster.site.router_on(&host, RouterKind::Frr, conf)?;

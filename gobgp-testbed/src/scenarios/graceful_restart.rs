@@ -32,7 +32,7 @@ pub(super) const GRACEFUL_RESTART: Scenario = Scenario {
 
 /// The only node that runs vipcast.
 const NODE: u8 = 1;
-/// The routers' AS in docs/routers.md.
+/// The routers' AS in docs/configure/routers.md.
 const ROUTERS_AS: u32 = 65001;
 /// The address of a Service that is deleted while vipcast is down.
 const DELETED_ADDRESS: &str = "10.88.0.41";
@@ -140,7 +140,7 @@ fn start_probes(clients: [&Host; 2], vips: [IpAddr; 2]) -> Result<Vec<Probe>> {
 impl<'a> Fixture<'a> {
     /// Starts both routers with their documented configurations, which use dynamic neighbors.
     fn new(cluster: &'a mut Cluster) -> Result<Self> {
-        let page = repository_file("docs/routers.md")?;
+        let page = repository_file("docs/configure/routers.md")?;
         let mut spec = services::spec(cluster, NODE, &[])?.switch("bgpAttachIPToInterface");
         for kind in [RouterKind::Bird, RouterKind::Frr] {
             spec = spec.plain_peer(kind.address(), ROUTERS_AS);

@@ -27,14 +27,14 @@ use crate::{paths, wait};
 pub(super) const DOCUMENTED: &[Scenario] = &[
     Scenario {
         name: "10-documented",
-        description: "the configurations in docs/routers.md accept both VIPs and reject other prefixes",
+        description: "the configurations in docs/configure/routers.md accept both VIPs and reject other prefixes",
         tags: Tags::gate(Area::Bgp),
         run: Run::Site(routers::configurations),
     },
     Scenario {
         name: "10-beside-calico",
-        description: "docs/routers.md: vipcast peers with a router that already has a session with the node's BIRD, as \
-             with Calico",
+        description: "docs/configure/routers.md: vipcast peers with a router that already has a session with the \
+                      node's BIRD, as with Calico",
         tags: Tags::full(Area::Bgp),
         run: Run::Cluster(routers::beside_calico),
     },
@@ -103,7 +103,7 @@ fn dry_run(api: &Api, yaml: &str) -> Result<Vec<Value>> {
     Ok(documents)
 }
 
-/// Runs docs/examples/k3s.sh with the variables from docs/getting-started.md and returns its output.
+/// Runs docs/examples/k3s.sh with the variables from docs/install/control-plane.md and returns its output.
 fn k3s_manifest(host: &Host) -> Result<String> {
     let program = paths::vipcast()?;
     let directory = program.parent().context("the program has no parent directory")?.display();

@@ -77,7 +77,7 @@ impl Tags {
     }
 }
 
-/// The part of vipcast that a scenario guards. `docs/CONTRIBUTING.md` maps the source directories to these.
+/// The part of vipcast that a scenario guards. `docs/design/CONTRIBUTING.md` maps the source directories to these.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Area {
     Addresses,

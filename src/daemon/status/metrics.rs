@@ -1,7 +1,7 @@
 //! Renders the status as Prometheus metrics. The `kube_vip` metrics keep existing dashboards working.
 //!
-//! Nothing is kept between scrapes: each one fills a new registry from the status document. docs/monitoring.md lists
-//! the metrics.
+//! Nothing is kept between scrapes: each one fills a new registry from the status document. docs/reference/metrics.md
+//! lists the metrics.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -531,7 +531,10 @@ mod tests {
         ];
         assert!(samples.iter().all(|sample| text.contains(sample)), "{text}");
         for (name, help) in text.lines().filter_map(|line| line.strip_prefix("# HELP vipcast_")?.split_once(' ')) {
-            assert!(include_str!("../../../docs/monitoring.md").contains(&format!("{name}` | {help} |")), "{name}");
+            assert!(
+                include_str!("../../../docs/reference/metrics.md").contains(&format!("{name}` | {help} |")),
+                "{name}"
+            );
         }
     }
 
@@ -558,11 +561,11 @@ mod tests {
         assert_eq!(own.join("\n") + "\n", include_str!("example.prom"));
 
         // Each metric has a row with its help text in the documentation.
-        let documentation = include_str!("../../../docs/monitoring.md");
+        let documentation = include_str!("../../../docs/reference/metrics.md");
         let rows = own.iter().filter_map(|line| line.strip_prefix("# HELP ")?.split_once(' '));
         let missing =
             rows.map(|(name, help)| format!("| `{name}` | {help} |\n")).filter(|row| !documentation.contains(row));
-        assert_eq!(missing.collect::<String>(), "", "in docs/monitoring.md");
+        assert_eq!(missing.collect::<String>(), "", "in docs/reference/metrics.md");
         assert!(process.iter().any(|line| line.starts_with("process_resident_memory_bytes ")), "{process:#?}");
     }
 

@@ -17,7 +17,7 @@ const MIN_DWELL: Duration = Duration::from_millis(9800);
 /// A node reports failing binds after this time, and retries them once per retry period.
 const BIND_GRACE: Duration = Duration::from_secs(2);
 
-/// docs/failover.md: a shorter pause or loss of frames justifies no move.
+/// docs/concepts/failover.md: a shorter pause or loss of frames justifies no move.
 const MIN_PATH_FAULT: Duration = Duration::from_millis(300);
 /// docs/design/testing.md: a shorter API partition justifies no move.
 const MIN_API_PARTITION: Duration = Duration::from_millis(1400);
@@ -277,7 +277,7 @@ impl Rules<'_> {
             return Deadline::Extended { regular: since, extended, exception: Exception::HandoverGap };
         }
 
-        // docs/failover.md: routers that restart gracefully interrupt nothing.
+        // docs/concepts/failover.md: routers that restart gracefully interrupt nothing.
         if self.faults.iter().all(|fault| matches!(fault.kind, FaultKind::GracefulRestart { .. })) {
             return Deadline::Strict(since);
         }
@@ -317,7 +317,7 @@ impl Rules<'_> {
         }
     }
 
-    /// docs/failover.md gives a bound for each single fault.
+    /// docs/concepts/failover.md gives a bound for each single fault.
     fn deadline_for_one_fault(&self, since: Duration, owner: usize, fault: &Fault) -> Duration {
         let request_time = self.api_latency() * ONE_FAULT_REQUESTS;
         let early_takeover = since + EARLY_TAKEOVER + request_time;
@@ -355,7 +355,7 @@ impl Rules<'_> {
         }
     }
 
-    /// docs/arp.md: during an API outage, an owner keeps its addresses through a carrier loss.
+    /// docs/concepts/overview.md: during an API outage, an owner keeps its addresses through a carrier loss.
     fn is_flap_in_holdover(&self, first: &Fault, second: &Fault) -> bool {
         let is_flap = matches!(second.kind, FaultKind::CarrierLoss(_)) && second.duration < MAX_FLAP;
         self.is_arp() && !self.is_control_plane() && first.kind == FaultKind::ApiStall && is_flap

@@ -9,9 +9,10 @@ use crate::parts::kubeadm::POD_TIMEOUT;
 use crate::parts::node::Node;
 use crate::wait;
 
-pub(super) const HELM: &str = "docs/helm.md";
-pub(super) const UPGRADE: &str = "docs/upgrading.md";
-pub(super) const UNINSTALL: &str = "docs/uninstalling.md";
+pub(super) const CONTROL_PLANE: &str = "docs/install/control-plane.md";
+pub(super) const HELM: &str = "docs/install/helm.md";
+pub(super) const UPGRADE: &str = "docs/operate/upgrading.md#upgrading";
+pub(super) const UNINSTALL: &str = "docs/operate/upgrading.md#uninstalling";
 /// How the names of the control plane's pods start. The manifests keep kube-vip's names.
 pub(super) const CONTROL_PLANE_PODS: &str = "kube-vip";
 /// How the names of the pods start that serve only Services.

@@ -1,4 +1,4 @@
-//! Runs the HAProxy recipe of docs/without-kubernetes.md on three full nodes.
+//! Runs the HAProxy recipe of docs/install/without-kubernetes.md on three full nodes.
 
 use std::fs;
 use std::path::Path;

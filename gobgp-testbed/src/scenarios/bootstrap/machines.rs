@@ -19,7 +19,7 @@ use crate::scenarios::{TIMEOUT, readme};
 use crate::site::Site;
 use crate::{clock, lan, wait};
 
-const PAGE: &str = "docs/getting-started.md";
+const PAGE: &str = "docs/install/control-plane.md";
 /// How many control-plane nodes the guides set up.
 pub(super) const CONTROL_PLANE_SIZE: u8 = 3;
 pub(super) const PING_INTERVAL: Duration = Duration::from_millis(10);
@@ -30,7 +30,7 @@ const INTERFACE: &str = "ens192";
 /// wait if etcd loses its leader with the node.
 const FAILOVER_BOUND: Duration = Duration::from_millis(5500);
 
-/// Sets up three control-plane nodes with the commands of docs/getting-started.md, and powers the leader off.
+/// Sets up three control-plane nodes with the commands of docs/install/control-plane.md, and powers the leader off.
 pub(super) fn as_documented(site: &mut Site) -> Result<()> {
     // BIRD's host is the default gateway of the nodes and the client. BIRD itself is not needed.
     site.router_host(RouterKind::Bird)?;

@@ -1,4 +1,4 @@
-//! Runs docs/without-kubernetes.md on full nodes: member election, then kubeadm through the load balancer.
+//! Runs docs/install/without-kubernetes.md on full nodes: member election, then kubeadm through the load balancer.
 //!
 //! In a member election, a fixed list of vipcast processes elects the leader among themselves, without Kubernetes.
 
@@ -18,7 +18,7 @@ use crate::scenarios::TIMEOUT;
 use crate::site::Site;
 use crate::{lan, wait};
 
-pub(super) const PAGE: &str = "docs/without-kubernetes.md";
+pub(super) const PAGE: &str = "docs/install/without-kubernetes.md";
 /// The addresses of the members in the guide.
 const DOCUMENTED_MEMBERS: [&str; 3] = ["192.168.0.70", "192.168.0.71", "192.168.0.72"];
 /// The port of the guide's load balancer.

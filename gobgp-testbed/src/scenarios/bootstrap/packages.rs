@@ -78,8 +78,8 @@ fn expect_crash_reason(machine: &Node) -> Result<()> {
 
 /// Does the guides' manual steps: sets the VIP, and adds it to the API server's certificate.
 fn configure_vip(machine: &Node) -> Result<()> {
-    let [edit_names, renew_certificate] = &blocks(HELM, "API server certificate", "sh")?[..] else {
-        bail!("unexpected code blocks in {HELM}")
+    let [edit_names, renew_certificate] = &blocks(guides::CONTROL_PLANE, "API server certificate", "sh")?[..] else {
+        bail!("unexpected code blocks in {}", guides::CONTROL_PLANE)
     };
 
     guides::prepare(machine)?;
@@ -132,7 +132,7 @@ fn add_services_beside_k3s_daemon_set(site: &Site, machine: &Node, probe: &Probe
     let error = takeover.err().context("the chart replaced the DaemonSet of the control-plane VIP")?;
     ensure!(error.to_string().contains("set servicesOnly=true"), "unexpected error: {error}");
 
-    for (page, section) in [("docs/getting-started.md", "Generated Services"), (HELM, "Helm")] {
+    for (page, section) in [(guides::CONTROL_PLANE, "Generated Services"), (HELM, "Helm")] {
         guides::follow(machine, page, "Services")?;
         wait_for_kubernetes(machine, "-n kube-system rollout status daemonset vipcast-services")?;
         expose_documented_service(site, machine)?;
@@ -145,10 +145,11 @@ fn add_services_beside_k3s_daemon_set(site: &Site, machine: &Node, probe: &Probe
     Ok(())
 }
 
-/// The Service of docs/services.md gets the pool's first address, and answers there. It is deleted afterwards.
+/// The Service of docs/configure/services.md gets the pool's first address, and answers there. It is deleted
+/// afterwards.
 fn expose_documented_service(site: &Site, machine: &Node) -> Result<()> {
-    let services = blocks("docs/services.md", "# ", "yaml")?;
-    machine.write("web.yaml", services.first().context("no Service in docs/services.md")?)?;
+    let services = blocks("docs/configure/services.md", "# ", "yaml")?;
+    machine.write("web.yaml", services.first().context("no Service in docs/configure/services.md")?)?;
     let address = IpAddr::from(Net::Data.v4(FIRST_POOL_HOST));
     let probe = Probe::start(&site.lab.client, address, PING_INTERVAL)?;
 

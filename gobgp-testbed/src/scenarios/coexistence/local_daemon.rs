@@ -17,7 +17,7 @@ use crate::scenarios::readme::blocks;
 use crate::site::{PREFIX, Site};
 use crate::wait;
 
-/// The daemon's AS in docs/routers.md.
+/// The daemon's AS in docs/configure/routers.md.
 const DAEMON_AS: u32 = 65001;
 
 /// The two ends of the session between vipcast and the daemon.
@@ -36,8 +36,8 @@ const OVER_IPV6: Loopback = Loopback { peer: IpAddr::V6(Ipv6Addr::LOCALHOST), so
 /// BIRD with the documented configuration, over IPv4 and over IPv6. Each session carries both families. BIRD has
 /// default routes from the router, and direct routes to the bound VIPs.
 pub(super) fn over_loopback(site: &mut Site) -> Result<()> {
-    let config_blocks = blocks("docs/routers.md", "A routing daemon on the node", "bird")?;
-    let example = config_blocks.first().context("docs/routers.md has no configuration for a local BIRD")?;
+    let config_blocks = blocks("docs/configure/routers.md", "A routing daemon on the node", "bird")?;
+    let example = config_blocks.first().context("docs/configure/routers.md has no configuration for a local BIRD")?;
 
     // The router peers with the daemon, not with vipcast.
     let mut conf = RouterConfig::new(RouterKind::Frr);

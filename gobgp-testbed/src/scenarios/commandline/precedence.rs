@@ -87,9 +87,9 @@ fn check_log(output: &str) -> Result<()> {
     Ok(())
 }
 
-/// Every line has the standard fields, and only fields that `docs/monitoring.md` lists.
+/// Every line has the standard fields, and only fields that `docs/reference/metrics.md` lists.
 fn expect_documented_fields(lines: &[Value]) -> Result<()> {
-    let guide = include_str!("../../../../docs/monitoring.md");
+    let guide = include_str!("../../../../docs/reference/metrics.md");
     let (_, log_section) = guide.split_once("## Logs").context("no section on logs")?;
     for line in lines {
         let fields = ["timestamp", "level", "target", "message"].map(|field| line.get(field).and_then(Value::as_str));
@@ -97,7 +97,10 @@ fn expect_documented_fields(lines: &[Value]) -> Result<()> {
 
         let mut names = line.as_object().into_iter().flat_map(|fields| fields.keys());
         let unlisted_field = names.find(|name| !log_section.contains(&format!("`{name}`")));
-        ensure!(unlisted_field.is_none(), "docs/monitoring.md does not have {unlisted_field:?}, which is in {line}");
+        ensure!(
+            unlisted_field.is_none(),
+            "docs/reference/metrics.md does not have {unlisted_field:?}, which is in {line}"
+        );
     }
     Ok(())
 }

@@ -24,7 +24,7 @@ const BGP_SERVICE: Ipv4Addr = Ipv4Addr::new(10, 88, 0, 50);
 pub(super) fn compare(cluster: &mut Cluster) -> Result<()> {
     let replaced = record(cluster, &paths::cached("kube-vip")?).context("kube-vip")?;
     let vipcast = record(cluster, &paths::vipcast()?).context("vipcast")?;
-    guide::expect_listed("docs/migrating-from-kube-vip.md", &replaced, &vipcast)
+    guide::expect_listed("docs/install/from-kube-vip.md", &replaced, &vipcast)
 }
 
 /// The footprint of a program with BGP and with ARP.

@@ -22,7 +22,7 @@ pub(super) fn compare(cluster: &mut Cluster) -> Result<()> {
     let replaced = record_metallb(cluster).context("MetalLB")?;
     cluster.reset()?;
     let vipcast = record_vipcast(cluster).context("vipcast")?;
-    guide::expect_listed("docs/migrating-from-metallb.md", &replaced, &vipcast)
+    guide::expect_listed("docs/install/from-metallb.md", &replaced, &vipcast)
 }
 
 fn record_metallb(cluster: &mut Cluster) -> Result<Footprint> {

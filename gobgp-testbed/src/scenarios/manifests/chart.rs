@@ -153,7 +153,7 @@ fn check_permissions(host: &Host, chart: &Path) -> Result<()> {
 
 /// The chart and `--addressRange` accept the same ranges.
 fn check_ranges(host: &Host, chart: &Path) -> Result<()> {
-    // The commas are escaped as in docs/helm.md.
+    // The commas are escaped as in docs/install/helm.md.
     let render_range = |range: &str| render(host, chart, &format!("addressRange={}", range.replace(',', "\\,")));
     let generate = |range: &str| run(host, &["manifest", "services", "--addressRange", range]);
 

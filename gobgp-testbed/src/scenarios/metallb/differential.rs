@@ -219,7 +219,8 @@ impl Recorder<'_> {
     }
 }
 
-/// The live Services that MetalLB has renumbered or cleared, but whose addresses vipcast keeps; see docs/metallb.md.
+/// The live Services that MetalLB has renumbered or cleared, but whose addresses vipcast keeps; see
+/// docs/configure/pools.md.
 fn kept_by_vipcast(edit: &Edit, before: &Snapshot, after: &Snapshot) -> BTreeSet<String> {
     let mut renumbered = after.renumbered_since(before);
     match edit.intent {

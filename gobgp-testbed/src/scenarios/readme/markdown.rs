@@ -16,9 +16,19 @@ pub(in crate::scenarios) fn first_block<'a>(text: &'a str, title: &str) -> Optio
     Some(code)
 }
 
+/// Reads a page. `PATH#TITLE` reads only the section with that one-word title, as if it were a page of its own.
+fn read(page: &str) -> Result<String> {
+    let Some((path, anchor)) = page.split_once('#') else { return repository_file(page) };
+    let text = repository_file(path)?;
+    let title_line = format!("{anchor}\n");
+    let section = text.split("\n## ").find(|section| section.to_lowercase().starts_with(&title_line));
+    let section = section.with_context(|| format!("{page} does not exist"))?;
+    Ok(section.replace("\n### ", "\n## "))
+}
+
 /// Returns the code blocks in `language` from one section of the file `page`.
 pub(in crate::scenarios) fn blocks(page: &str, section: &str, language: &str) -> Result<Vec<String>> {
-    let text = repository_file(page)?;
+    let text = read(page)?;
     let opening = format!("```{language}\n");
     let section = find_section(&text, section).context("no such section")?;
     let blocks = section.split(&opening).skip(1).filter_map(|rest| rest.split("```").next());

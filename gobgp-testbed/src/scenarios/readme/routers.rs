@@ -1,4 +1,4 @@
-//! Runs the router configurations and the Calico guide of docs/routers.md.
+//! Runs the router configurations and the Calico guide of docs/configure/routers.md.
 
 use std::net::Ipv4Addr;
 
@@ -15,16 +15,16 @@ use crate::scenarios::expect::{PREFIX6, peer_name};
 use crate::scenarios::manifests::{first_document, kubelet, run};
 use crate::site::{PREFIX, Site};
 
-const PAGE: &str = "docs/routers.md";
+const PAGE: &str = "docs/configure/routers.md";
 
-/// The routers that docs/routers.md lists as tested, by the prefix of their section titles.
+/// The routers that docs/configure/routers.md lists as tested, by the prefix of their section titles.
 const ROUTERS: [(&str, RouterKind); 4] = [
     ("FRR", RouterKind::Frr),
     ("BIRD 2", RouterKind::Bird),
     ("OpenBGPD", RouterKind::Openbgpd),
     ("GoBGP", RouterKind::Gobgpd),
 ];
-/// The AS of every router in docs/routers.md.
+/// The AS of every router in docs/configure/routers.md.
 const ROUTERS_AS: u32 = 65001;
 /// An address of the BGP pool in the guide to MetalLB's objects.
 const POOL_ADDRESS: &str = "10.88.1.1";

@@ -1,4 +1,4 @@
-//! Services that request what is not theirs. docs/security.md has the table of what they can and cannot do.
+//! Services that request what is not theirs. docs/concepts/security.md has the table of what they can and cannot do.
 
 use std::net::IpAddr;
 

@@ -79,7 +79,7 @@ pub(super) fn manifest(
 
     if options.avoids_control_plane() {
         let note = "note: with BGP these pods run only on workers, because a router accepts one session per node; \
-                    without workers, see \"Combined DaemonSet\" in docs/services.md";
+                    without workers, see docs/configure/services.md#bgp-on-control-plane-nodes";
         notes.push(note.to_owned());
     }
     Ok(Manifest { yaml: documents.join("---\n"), notes })

@@ -1,4 +1,4 @@
-//! Tests the table of docs/security.md: what the author of a Service can and cannot do.
+//! Tests the table of docs/concepts/security.md: what the author of a Service can and cannot do.
 
 use super::assignments::{assigned, pool};
 use super::*;

@@ -1,4 +1,4 @@
-//! The shell blocks of docs/migrating-from-metallb.md, and a workstation on which they run unchanged.
+//! The shell blocks of docs/install/from-metallb.md, and a workstation on which they run unchanged.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -11,7 +11,7 @@ use crate::cluster::Cluster;
 use crate::host::{Host, capture};
 use crate::paths;
 
-const TEXT: &str = include_str!("../../../../../docs/migrating-from-metallb.md");
+const TEXT: &str = include_str!("../../../../../docs/install/from-metallb.md");
 const SCRIPT: &str = include_str!("../../../../../docs/examples/metallb-handover.sh");
 
 /// The guide, and which of its blocks have run.
