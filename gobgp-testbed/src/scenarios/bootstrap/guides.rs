@@ -1,4 +1,4 @@
-//! Runs the commands of the guides for Helm, upgrades and uninstalling on a kubeadm node.
+//! Runs the commands of the guides for Helm, monitoring, upgrades and uninstalling on a kubeadm node.
 
 use std::path::Path;
 
@@ -13,6 +13,7 @@ pub(super) const CONTROL_PLANE: &str = "docs/install/control-plane.md";
 pub(super) const HELM: &str = "docs/install/helm.md";
 pub(super) const UPGRADE: &str = "docs/operate/upgrading.md#upgrading";
 pub(super) const UNINSTALL: &str = "docs/operate/upgrading.md#uninstalling";
+const MONITORING: &str = "docs/operate/monitoring.md";
 /// How the names of the control plane's pods start. The manifests keep kube-vip's names.
 pub(super) const CONTROL_PLANE_PODS: &str = "kube-vip";
 /// How the names of the pods start that serve only Services.
@@ -21,6 +22,14 @@ pub(super) const SERVICES_PODS: &str = "vipcast-services";
 const CURRENT_IMAGE: &str = "docker.io/library/vipcast:0.1.0";
 /// The image to upgrade to. The guides write `NEW` for the next version, which happens to be a valid tag.
 const NEW_IMAGE: &str = "docker.io/library/vipcast:NEW";
+/// Debian builds Prometheus without this mechanism, so a file of targets takes its place.
+const POD_DISCOVERY: &str = "kubernetes_sd_configs: [{role: pod, namespaces: {names: [kube-system]}}]";
+/// A jq filter that gives a list of pods the labels of that mechanism.
+const POD_TARGETS: &str = r#"[.items[] | select(.status.podIP) | {targets: [.status.podIP], labels: {
+    __meta_kubernetes_pod_container_name: .spec.containers[0].name,
+    __meta_kubernetes_pod_label_app_kubernetes_io_name: (.metadata.labels["app.kubernetes.io/name"] // ""),
+    __meta_kubernetes_pod_ip: .status.podIP,
+    __meta_kubernetes_pod_node_name: .spec.nodeName}}]"#;
 
 /// Gives the node the repository's `docs/` and the image to upgrade to.
 pub(super) fn prepare(node: &Node) -> Result<()> {
@@ -52,6 +61,26 @@ pub(super) fn upgrade(node: &Node, section: &str, workload: &str) -> Result<()> 
         let vipcast_pods: Vec<&str> = pods.lines().filter(|line| line.starts_with(workload)).collect();
         let is_upgraded = matches!(vipcast_pods[..], [pod] if pod.ends_with(&format!(" {NEW_IMAGE} true")));
         ensure!(is_upgraded, "the pods are {vipcast_pods:?}");
+        Ok(())
+    })
+}
+
+/// The Prometheus job of the monitoring guide must find exactly these ports, and each must serve vipcast's metrics.
+pub(super) fn expect_scrape_targets(node: &Node, expected_ports: &[&str]) -> Result<()> {
+    let configs = blocks(MONITORING, "Prometheus", "yaml")?;
+    let config = configs.first().with_context(|| format!("{MONITORING} has no Prometheus job"))?;
+    let config = config.replace(POD_DISCOVERY, "file_sd_configs: [{files: [pods.json]}]");
+    node.write("prometheus.yaml", &config)?;
+    wait::until("Prometheus to discover the pods", POD_TIMEOUT, || {
+        node.run(&format!("kubectl -n kube-system get pods -o json | jq '{POD_TARGETS}' >pods.json"))?;
+        node.run("promtool check service-discovery --timeout=3s prometheus.yaml vipcast >targets.json")?;
+        let addresses = node.run("jq -r '.[].labels.__address__ // empty' targets.json | sort")?;
+        let ports: Vec<&str> = addresses.lines().filter_map(|address| address.rsplit(':').next()).collect();
+        ensure!(ports == expected_ports, "the targets are {addresses}");
+        for address in addresses.lines() {
+            let metrics = node.run(&format!("curl -fsS http://{address}/metrics"))?;
+            ensure!(metrics.contains("kube_vip_build_info"), "{address} serves {metrics}");
+        }
         Ok(())
     })
 }

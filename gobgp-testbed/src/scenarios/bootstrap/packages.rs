@@ -136,6 +136,7 @@ fn add_services_beside_k3s_daemon_set(site: &Site, machine: &Node, probe: &Probe
         guides::follow(machine, page, "Services")?;
         wait_for_kubernetes(machine, "-n kube-system rollout status daemonset vipcast-services")?;
         expose_documented_service(site, machine)?;
+        guides::expect_scrape_targets(machine, &["2112", "2113"])?;
         guides::upgrade(machine, section, SERVICES_PODS)?;
         guides::follow(machine, UNINSTALL, section)?;
 
