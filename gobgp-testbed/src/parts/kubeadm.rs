@@ -61,7 +61,11 @@ impl Kubeadm {
     /// Starts both nodes and imports their images.
     fn boot(site: &mut Site) -> Result<Self> {
         paths::debian(CNI_PLUGINS, "containernetworking-plugins")?;
-        let firewall = repository_file("docs/examples/firewall.nft")?;
+        let mut firewall = repository_file("docs/examples/firewall.nft")?;
+        // The cluster keeps the open connections of a Service, so it needs that feature's rules.
+        for rule in ["udp dport 7481", "iifname \"vipcast-relay\""] {
+            firewall = firewall.replace(&format!("# {rule}"), rule);
+        }
         let hosts = [site.node(CONTROL_PLANE)?.clone(), site.node(WORKER)?.clone()];
         let control_plane = Self::boot_node(site, CONTROL_PLANE, &firewall)?;
         let worker = Self::boot_node(site, WORKER, &firewall)?;
