@@ -49,15 +49,20 @@ fn group_section(group: Group) -> Section {
 /// The page `docs/compatibility.md`.
 #[must_use]
 pub fn compatibility() -> String {
-    let mut sections =
-        vec![compatibility_section("Supported options", |spec| spec.is_supported() && !spec.is_extension())];
+    let mut sections = vec![supported_section()];
     sections.extend(Mode::ALL.map(unsupported_mode_section));
     sections.extend([
         compatibility_section("Built-in behaviour", |spec| matches!(spec.class, support::BuiltIn(_))),
         compatibility_section("Ignored options", |spec| matches!(spec.class, support::Ignored(_))),
-        compatibility_section("vipcast extensions", Spec::is_extension),
     ]);
     replace_tables(include_str!("../../docs/compatibility.md"), &sections)
+}
+
+/// The options of kube-vip that vipcast supports. `docs/configuration.md` has their purpose.
+fn supported_section() -> Section {
+    let specs = OPTIONS.iter().copied().filter(|spec| spec.is_supported() && !spec.is_extension());
+    let rows = specs.map(|spec| format!("| {} | {} |\n", names_and_versions(spec), spec.differs));
+    Section::new("## Supported options".to_owned(), &["flag", "variable", "kube-vip", "in vipcast"], rows)
 }
 
 fn unsupported_mode_section(mode: Mode) -> Section {
@@ -152,6 +157,11 @@ fn format_as_code(items: &[impl AsRef<str>]) -> String {
 
 /// An option's row in the compatibility table.
 fn compatibility_row(spec: &Spec) -> String {
+    format!("| {} | {} | {} |\n", names_and_versions(spec), spec.help, support_status(spec))
+}
+
+/// The cells with an option's flags, its variables, and the versions of kube-vip that have it.
+fn names_and_versions(spec: &Spec) -> String {
     let flags = if spec.is_flag { format_as_code(&all_flags(spec)) } else { String::new() };
     let versions = match spec.life {
         support::Extension => "–".to_owned(),
@@ -160,12 +170,7 @@ fn compatibility_row(spec: &Spec) -> String {
         support::InKubeVipSince(first) => format!("since {first}"),
         support::InKubeVipBetween(first, last) => format!("{first} to {last}"),
     };
-    format!(
-        "| {flags} | {} | {versions} | {} | {} |\n",
-        format_as_code(spec.variables),
-        spec.help,
-        support_status(spec)
-    )
+    format!("{flags} | {} | {versions}", format_as_code(spec.variables))
 }
 
 /// The option's support status and differences from kube-vip.
