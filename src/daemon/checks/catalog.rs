@@ -151,7 +151,7 @@ const SECTIONS: &[(&str, &[Row])] = &[
             "Advice: within the last hour, this node has lost a lease because the lease store did not answer in time.",
             "Use the timers for [slow disks](concepts/failover.md#slow-disks)."],
         ["no_other_candidate",
-            "Advice: the cluster has several API servers, but the leader has been the only candidate for 20 s. No node can take over.",
+            "Advice: at least two other nodes run an API server, but the leader has been the only candidate for 20 s. No node can take over.",
             "Install the manifest on every control-plane node, unless the others still run kube-vip."],
         ["duplicate_node",
             "Another process holds the lease under this node's name.",
