@@ -158,7 +158,7 @@ run_release() {
     [ $# -eq 0 ] || image=$(image_name "$1")
     [ -z "$(git status --porcelain)" ] || die "the working tree has uncommitted changes; commit them before a release"
     is_tagged || say "warning: HEAD is not tagged v$version"
-    grep -q "^## $version\b" docs/CHANGELOG.md || die "docs/CHANGELOG.md has no entry for $version"
+    grep -q "^## $version\b" docs/reference/CHANGELOG.md || die "docs/reference/CHANGELOG.md has no entry for $version"
     default_repository=${image%:*}
     run_image amd64 arm64 armhf
     lock
@@ -277,8 +277,8 @@ release_notes() {
     printf -- '- Image for scripts that generate manifests with passwords: `%s-kube-vip@%s`\n' "$1" "$3"
     printf -- '- Chart: `oci://%s/charts/vipcast`, version %s\n' "${1%:*}" "$version"
     printf -- '- Verify the files below with `sha256sum --check --ignore-missing SHA256SUMS`.\n'
-    awk -v version="$version" '$1 == "##" { is_wanted = $2 == version; next } is_wanted' docs/CHANGELOG.md |
-        sed -E "s,\]\(([a-zA-Z/-]+\.md),](https://${GH_HOST:-github.com}/$GH_REPO/blob/v$version/docs/\1,g"
+    awk -v version="$version" '$1 == "##" { is_wanted = $2 == version; next } is_wanted' docs/reference/CHANGELOG.md |
+        sed -E "s,\]\(([a-zA-Z./-]+\.md),](https://${GH_HOST:-github.com}/$GH_REPO/blob/v$version/docs/reference/\1,g"
 }
 
 # write_release_page DIRECTORY NOTES_FILE: the page stays a draft until it has all files.
@@ -307,7 +307,7 @@ build_deb() {
     install -m 600 docs/examples/vipcast.default "$root/etc/default/vipcast"
     echo /etc/default/vipcast >"$root/DEBIAN/conffiles"
     man_page | gzip -9n >"$share/man/man8/vipcast.8.gz"
-    gzip -9nc docs/CHANGELOG.md >"$share/doc/vipcast/changelog.gz"
+    gzip -9nc docs/reference/CHANGELOG.md >"$share/doc/vipcast/changelog.gz"
     cp LICENSE "$share/doc/vipcast/copyright"
     "$VIPCAST_BIN" completion bash >"$share/bash-completion/completions/vipcast"
     "$VIPCAST_BIN" completion zsh >"$share/zsh/vendor-completions/_vipcast"
@@ -384,7 +384,7 @@ man_page() {
         # Indented to preserve formatting.
         "$VIPCAST_BIN" --help | sed -n '/^Commands:/,/^$/s/^  /      /p'
         printf '\n**vipcast** COMMAND **--help** has the options of each.\n\n'
-        sed '/^The tables come from/d' docs/configuration.md
+        cat docs/configuration.md
     } | lowdown -s -tman --out-no-smarty -M title=VIPCAST -M section=8
 }
 
