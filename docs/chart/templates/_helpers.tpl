@@ -164,13 +164,16 @@
 {{- $_ := unset $part "bgp" }}
 {{- end }}
 {{- end }}
-{{- /* Elastic IPs, DNS names, DHCP and separate leases are set up at startup. */}}
+{{- /* Elastic IPs, DNS names, DHCP, separate leases and prefix lengths are set up at startup. */}}
 {{- if and .vips (not $config.provider) (not (regexMatch `"lease":|"(0\.0\.0\.0|::)"` (toJson .vips))) }}
 {{- $names := list }}
 {{- range kindIs "slice" .vips | ternary .vips (list .vips) }}
 {{- if and (kindIs "string" .) (not (regexMatch `^[0-9./]+$|:` (toString .))) }}
 {{- $names = append $names . }}
 {{- end }}
+{{- end }}
+{{- range without (regexFindAll `/[0-9]+"` (toJson .vips) -1) `/32"` `/128"` | uniq | sortAlpha }}
+{{- $names = append $names . }}
 {{- end }}
 {{- $_ := set $part "vips" $names }}
 {{- end }}

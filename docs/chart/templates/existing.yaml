@@ -42,7 +42,7 @@
 {{- end }}
 {{- end }}
 {{- range $address := regexSplit "," (get $variables "address") -1 | compact }}
-{{- if and $config.vips (not (contains (trim $address | quote) (toJson $config.vips))) }}
+{{- if and $config.vips (not (contains (trim $address | splitList "/" | first | quote) (regexReplaceAll `/[0-9]+"` (toJson $config.vips) `"`))) }}
 {{- fail (printf "the DaemonSet %s serves %s; add it to config.vips" $name $address) }}
 {{- end }}
 {{- end }}

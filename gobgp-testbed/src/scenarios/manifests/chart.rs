@@ -231,6 +231,8 @@ fn check_restarts(host: &Host, chart: &Path) -> Result<()> {
         ("config.overrides[0].nodes=n1,config.overrides[0].bgp.routerID=10.0.0.1", false),
         ("config.overrides[0].nodes=n1,config.overrides[0].apiPort=443", true),
         ("config.vips={api.example}", true),
+        ("config.vips={192.0.2.75/24}", true),
+        ("config.vips={192.0.2.75/32,fd00::1/128}", false),
         ("config.bgp.localAS=65001", true),
         ("config.log.format=json", true),
         ("config.services.spread=true", true),
