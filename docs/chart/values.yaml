@@ -1,4 +1,6 @@
 # The addresses for Services: a range such as 192.168.0.200-192.168.0.220, a CIDR, or a list of them.
+# Warning: if a DaemonSet serves the control-plane VIP, as on k3s, RKE2 or Talos, also set servicesOnly. Otherwise
+# Argo CD and `helm template | kubectl apply` replace that DaemonSet, and the VIP goes down.
 addressRange: ""
 
 # Name the objects vipcast-services, so that they can run beside any control-plane VIP. Set it only when you install.

@@ -1,4 +1,4 @@
-# Edit config.yaml and run `kubectl apply -k DIRECTORY`, or use this directory as a base.
+# Edit config.yaml and run `kubectl create --save-config -k DIRECTORY`, or use this directory as a base.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 namespace: kube-system

@@ -124,8 +124,8 @@ fn describe_attribute(code: u8, value: &[u8], sender: IpAddr) -> String {
         (ORIGIN, [origin], _) => format!("ORIGIN {origin}"),
         (AS_PATH, ..) => format!("AS_PATH {value:02x?}"),
         (NEXT_HOP, _, Some(address)) if sender == Ipv4Addr::from(address) => "NEXT_HOP of the node".to_owned(),
-        (MED, _, Some(0..=9)) => "MED below 10".to_owned(),
-        (LOCAL_PREF, _, Some(101..=109)) => "LOCAL_PREF 101 to 109".to_owned(),
+        (MED, _, Some(0..=8)) => "MED 8 or less".to_owned(),
+        (LOCAL_PREF, _, Some(101..=108)) => "LOCAL_PREF 101 to 108".to_owned(),
         (MED, _, Some(med)) => format!("MED {med}"),
         (LOCAL_PREF, _, Some(preference)) => format!("LOCAL_PREF {preference}"),
         _ => format!("attribute {code} {value:02x?}"),
@@ -154,7 +154,7 @@ mod tests {
 
     #[test]
     fn only_a_small_med_is_described_by_its_range() {
-        for (med, expected) in [(9_u32, "MED below 10"), (10, "MED 10")] {
+        for (med, expected) in [(8_u32, "MED 8 or less"), (9, "MED 9")] {
             let bytes = update(&[], &attribute(0x80, 4, &med.to_be_bytes()), &[32, 10, 88, 0, 40]);
             assert_eq!(values(node_address(1), bytes).unwrap(), ["/32", expected]);
         }
