@@ -3,6 +3,7 @@
 # service if it is running. enable and restart then start it from the unit's ExecStart, EnvironmentFile and RuntimeDirectory.
 set -eu
 command=$1
+[ "$command" != daemon-reload ] || exit 0
 # The service is the last argument.
 for service; do :; done
 unit=/etc/systemd/system/$service.service
@@ -38,7 +39,7 @@ pid=$!
 echo "$pid" >"$pid_file"
 
 # systemd would wait for the readiness notification of a Type=notify service. Wait for the control socket instead.
-until [ -n "$(find "$runtime_directory" -type s)" ]; do
+until [ -S "${control_socket:-}" ] || [ -n "$(find "$runtime_directory" -type s)" ]; do
     kill -0 "$pid" || exit 1
     sleep 0.05
 done

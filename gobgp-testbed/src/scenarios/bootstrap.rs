@@ -1,12 +1,15 @@
 //! Scenario 56: kubeadm bootstrap. The static pod starts before the API server and RBAC exist, while kubeadm already
 //! connects through the VIP.
 
+mod certificate;
 mod custom_paths;
 mod egress;
 mod guides;
 mod haproxy;
+mod keepalived;
 mod machines;
 mod members;
+mod migration;
 mod ordinary;
 mod packages;
 mod rbac;
@@ -93,6 +96,13 @@ pub(super) const BOOTSTRAP: &[Scenario] = &[
                       dies, and does not return with it",
         tags: Tags::full(Area::Install),
         run: Run::Site(haproxy::as_documented),
+    },
+    Scenario {
+        name: "56-keepalived",
+        description: "two members and a witness replace a keepalived pair; the witness stays drained after a reboot, \
+             and takes the VIP only if no other member is healthy",
+        tags: Tags::full(Area::Install),
+        run: Run::Site(keepalived::as_documented),
     },
     Scenario {
         name: "56-kubeadm-static-members",

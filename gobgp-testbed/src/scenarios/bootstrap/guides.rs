@@ -85,6 +85,15 @@ pub(super) fn expect_scrape_targets(node: &Node, expected_ports: &[&str]) -> Res
     })
 }
 
+/// Checks the first node's static pod as the upgrade guide does.
+pub(super) fn check_build(node: &Node) -> Result<()> {
+    let commands = blocks(UPGRADE, "Checking the build", "sh")?.concat();
+    let output = node.run(&commands.replace("NODE", "n1"))?;
+    let version = node.run("vipcast version")?;
+    ensure!(output.starts_with(&version), "the output does not start with the build: {output}");
+    Ok(())
+}
+
 /// Removes the Leases as documented, and checks that no object of vipcast remains.
 pub(super) fn remove_leases(node: &Node) -> Result<()> {
     follow(node, UNINSTALL, "Leases")?;

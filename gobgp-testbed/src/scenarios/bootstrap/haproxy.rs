@@ -23,7 +23,7 @@ const SECTION: &str = "HAProxy";
 const DOCUMENTED_SERVERS: [&str; 2] = ["192.168.0.80", "192.168.0.81"];
 const SERVER_PORT: u16 = 8080;
 /// The guide's restarts move the VIP, so the dwell time may delay the next handover.
-const HANDOVER_TIMEOUT: Duration = Duration::from_secs(90);
+pub(super) const HANDOVER_TIMEOUT: Duration = Duration::from_secs(90);
 /// How long the VIP must stay after the first leader has recovered.
 const OBSERVATION: Duration = Duration::from_secs(3);
 

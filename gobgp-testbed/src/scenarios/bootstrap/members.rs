@@ -67,7 +67,7 @@ pub(super) fn adapt_members(config: &str) -> String {
 }
 
 /// The start of the `localPeer` line in a member's configuration.
-fn local_peer(number: u8) -> String {
+pub(super) fn local_peer(number: u8) -> String {
     format!("localPeer: {{id: server{number}, address: {}", node_ipv4(number))
 }
 

@@ -108,6 +108,7 @@ fn move_to_helm(site: &Site, cluster: &Kubeadm, service: IpAddr) -> Result<()> {
     // The chart's pod on the control-plane node has its own socket and port.
     let status = cluster.control_plane.run("vipcast status --json")?;
     ensure!(status.contains("\"other_processes\""), "the node has only one process: {status}");
+    guides::check_build(&cluster.control_plane)?;
     cluster.control_plane.run(&format!("curl -fsS http://127.0.0.1:{SERVICES_STATUS_PORT}/readyz"))?;
     let url = format!("http://{service}/hostname");
     wait::until("the Service to answer", TIMEOUT, || site.lab.client.exec("curl", &["-fsS", "--max-time", "5", &url]))?;

@@ -5,9 +5,10 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 
-use super::FIRST_NODE;
 use super::guides::{self, CONTROL_PLANE_PODS, HELM, SERVICES_PODS, UNINSTALL};
 use super::machines::{PING_INTERVAL, blocks, probe_vip, start_machines};
+use super::{FIRST_NODE, certificate, migration};
+use crate::json::Lookup as _;
 use crate::lab::Net;
 use crate::parts::apiserver;
 use crate::parts::kubeadm::POD_TIMEOUT;
@@ -17,6 +18,7 @@ use crate::parts::readme::FIRST_POOL_HOST;
 use crate::parts::router::RouterKind;
 use crate::scenarios::TIMEOUT;
 use crate::scenarios::expect::print_timing;
+use crate::scenarios::manifests::first_document;
 use crate::site::Site;
 use crate::{clock, lan, wait};
 
@@ -24,6 +26,16 @@ use crate::{clock, lan, wait};
 const CERTIFICATE_RELOAD: Duration = Duration::from_secs(70);
 /// Waits until vipcast's DaemonSet has a ready pod.
 const ROLLOUT: &str = "-n kube-system rollout status daemonset kube-vip-ds";
+const SERVICES_ROLLOUT: &str = "-n kube-system rollout status daemonset vipcast-services";
+/// Shell functions with which the node and its containerd stand in for a workstation and its container engine.
+const WORKSTATION: &str = r#"ssh() { shift; "$@"; }
+    docker() {
+        case "$1 $2" in
+            save*) ctr -n k8s.io images export - "$2" ;;
+            "run --rm") image=$3; shift 3; ctr -n k8s.io run --rm --cgroup= "$image" generator /kube-vip "$@" ;;
+            *) return 1 ;;
+        esac
+    }"#;
 /// The backend of the documented Service.
 const POD: &str = "{apiVersion: v1, kind: Pod, metadata: {name: web, labels: {app: web}}, spec: {hostNetwork: true, \
                    containers: [{name: web, image: registry.k8s.io/pause, imagePullPolicy: Never}]}}";
@@ -37,11 +49,13 @@ struct Package {
     tool: &'static str,
     /// The section of the Helm guide that installs it.
     install_section: &'static str,
+    /// Whether that section also creates the pool `kubevip`.
+    has_pool: bool,
 }
 
 const PACKAGES: [Package; 2] = [
-    Package { tool: "Helm", install_section: "Control-plane VIP" },
-    Package { tool: "kustomize", install_section: "kustomize" },
+    Package { tool: "Helm", install_section: "Control-plane VIP", has_pool: false },
+    Package { tool: "kustomize", install_section: "kustomize", has_pool: true },
 ];
 
 /// Installs, upgrades and uninstalls vipcast on a running cluster: with Helm, with kustomize, and from generated
@@ -52,7 +66,9 @@ pub(super) fn run(site: &mut Site) -> Result<()> {
     let machines = start_machines(site, 1)?;
     let [machine] = &machines[..] else { bail!("there is no machine") };
     machine.run(&format!("kubeadm init {PREFLIGHT}"))?;
-    configure_vip(machine)?;
+    guides::prepare(machine)?;
+    machine.write("docs/kustomize/config.yaml", &blocks(HELM, "kustomize", "yaml")?.concat())?;
+    certificate::add_vip(machine)?;
 
     let probe = probe_vip(site)?;
     for package in &PACKAGES {
@@ -60,10 +76,43 @@ pub(super) fn run(site: &mut Site) -> Result<()> {
     }
 
     add_services_beside_k3s_daemon_set(site, machine, &probe)?;
+    follow_quick_start(site, machine)?;
+    sync_as_argo_cd(site, machine)?;
+    migration::daemon_set(machine, "vip.yaml")?;
     guides::upgrade(machine, "Generated DaemonSet", CONTROL_PLANE_PODS)?;
     expect_crash_reason(machine)?;
     guides::follow(machine, UNINSTALL, "Generated DaemonSet")?;
-    guides::remove_leases(machine)
+    guides::remove_leases(machine)?;
+    migration::static_pod(machine)
+}
+
+/// Runs the README's commands that follow the build. They load the image, and run the generator from it.
+fn follow_quick_start(site: &Site, machine: &Node) -> Result<()> {
+    let steps = blocks("README.md", "Quick start", "sh")?;
+    let install = steps.iter().find(|step| step.contains("docker run")).context("the README has no docker run")?;
+    machine.run(&format!("{WORKSTATION}\n{install}"))?;
+    wait_for_kubernetes(machine, SERVICES_ROLLOUT)?;
+    expose_documented_service(site, machine)?;
+    guides::follow(machine, UNINSTALL, "Generated Services").map(drop)
+}
+
+/// Renders the guide's Application without access to the cluster, and applies it. The objects of the k3s guide must
+/// stay as they are, and a second rendering must be in sync.
+fn sync_as_argo_cd(site: &Site, machine: &Node) -> Result<()> {
+    let application = first_document(&blocks(HELM, "GitOps", "yaml")?.concat())?;
+    let values = application.pointer("/spec/source/helm/valuesObject").context("the Application has no values")?;
+    machine.write("values.json", &values.to_string())?;
+    let name = application.text_at("/metadata/name");
+    let chart = application.text_at("/spec/source/path");
+    let namespace = application.text_at("/spec/destination/namespace");
+    let render = format!("helm template {name} {chart} --namespace {namespace} --values values.json >synced.yaml");
+
+    machine.run(&format!("{render}; kubectl apply -f synced.yaml"))?;
+    wait_for_kubernetes(machine, SERVICES_ROLLOUT)?;
+    expose_documented_service(site, machine)?;
+    machine.run(&format!("{render}; kubectl diff -f synced.yaml -f vip.yaml"))?;
+    wait_for_kubernetes(machine, "-n kube-system delete daemonset vipcast-services --cascade=foreground")?;
+    machine.run("kubectl delete --ignore-not-found -f synced.yaml; kubectl diff -f vip.yaml").map(drop)
 }
 
 /// Breaks the DaemonSet's configuration. `kubectl describe` must then show vipcast's error.
@@ -76,28 +125,30 @@ fn expect_crash_reason(machine: &Node) -> Result<()> {
     })
 }
 
-/// Does the guides' manual steps: sets the VIP, and adds it to the API server's certificate.
-fn configure_vip(machine: &Node) -> Result<()> {
-    let [edit_names, renew_certificate] = &blocks(guides::CONTROL_PLANE, "API server certificate", "sh")?[..] else {
-        bail!("unexpected code blocks in {}", guides::CONTROL_PLANE)
-    };
-
-    guides::prepare(machine)?;
-    machine.run(&format!("echo 'vips: [{}]' >>docs/kustomize/config.yaml", lan::vip()))?;
-
-    // The guide opens an editor. This shell function makes the change in its place.
-    let editor = format!("editor() {{ sed -i 's/^apiServer:.*/apiServer: {{certSANs: [{}]}}/' \"$1\"; }}", lan::vip());
-    machine.run(&format!("{editor}\n{edit_names}\n{renew_certificate}")).map(drop)
+/// Makes the node ready, and starts the backend of the documented Service.
+fn start_backend(machine: &Node) -> Result<()> {
+    machine.run(INSTALL_CNI_CONFIG)?;
+    wait_for_kubernetes(machine, "wait --for=condition=Ready node --all")?;
+    // As on k3s, workloads run on the control-plane node.
+    machine.run("kubectl taint node --all node-role.kubernetes.io/control-plane-")?;
+    machine.run(&format!("echo '{POD}' | kubectl apply -f -"))?;
+    wait_for_kubernetes(machine, "wait --for=condition=Ready pod/web")
 }
 
 /// The VIP must answer once the package is installed, and must be unbound once it is uninstalled.
 fn install_upgrade_and_uninstall(site: &Site, machine: &Node, probe: &Probe, package: &Package) -> Result<()> {
-    let Package { tool, install_section } = package;
+    let Package { tool, install_section, has_pool } = package;
     let started = clock::now();
     guides::follow(machine, HELM, install_section)?;
     wait_for_kubernetes(machine, ROLLOUT)?;
     let first_reply = probe.wait_reply(FIRST_NODE, started, TIMEOUT)?;
     print_timing(&format!("installation with {tool}"), first_reply.saturating_sub(started));
+
+    if *has_pool {
+        start_backend(machine)?;
+        expose_documented_service(site, machine)?;
+        machine.run("kubectl -n kube-system delete configmap kubevip")?;
+    }
 
     guides::upgrade(machine, tool, CONTROL_PLANE_PODS)?;
     let url = format!("https://{}:{}/readyz", lan::vip(), apiserver::PORT);
@@ -120,12 +171,6 @@ fn wait_for_kubernetes(machine: &Node, arguments: &str) -> Result<()> {
 fn add_services_beside_k3s_daemon_set(site: &Site, machine: &Node, probe: &Probe) -> Result<()> {
     let variables = format!("vipAddress={} vipInterface={}", lan::vip(), Net::Data.device());
     machine.run(&format!("{variables} sh docs/examples/k3s.sh >vip.yaml; kubectl apply -f vip.yaml"))?;
-    machine.run(INSTALL_CNI_CONFIG)?;
-    wait_for_kubernetes(machine, "wait --for=condition=Ready node --all")?;
-    // As on k3s, workloads run on the control-plane node.
-    machine.run("kubectl taint node --all node-role.kubernetes.io/control-plane-")?;
-    machine.run(&format!("echo '{POD}' | kubectl apply -f -"))?;
-    wait_for_kubernetes(machine, "wait --for=condition=Ready pod/web")?;
     wait_for_kubernetes(machine, ROLLOUT)?;
 
     let takeover = machine.run("helm install vipcast docs/chart -n kube-system --take-ownership");
@@ -134,7 +179,7 @@ fn add_services_beside_k3s_daemon_set(site: &Site, machine: &Node, probe: &Probe
 
     for (page, section) in [(guides::CONTROL_PLANE, "Generated Services"), (HELM, "Helm")] {
         guides::follow(machine, page, "Services")?;
-        wait_for_kubernetes(machine, "-n kube-system rollout status daemonset vipcast-services")?;
+        wait_for_kubernetes(machine, SERVICES_ROLLOUT)?;
         expose_documented_service(site, machine)?;
         guides::expect_scrape_targets(machine, &["2112", "2113"])?;
         guides::upgrade(machine, section, SERVICES_PODS)?;
