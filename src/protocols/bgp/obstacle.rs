@@ -86,6 +86,12 @@ impl Obstacle {
         }
     }
 
+    /// Whether this explains the `later` failure. A router turns connections away after a shutdown or a failed OPEN.
+    pub(super) const fn explains(self, later: Self) -> bool {
+        let lasts = matches!(self, Self::Received(error::CEASE_ADMINISTRATIVE_SHUTDOWN | (2, _)) | Self::Sent((2, _)));
+        lasts && matches!(later, Self::Refused | Self::Closed)
+    }
+
     const fn is_unanswered(self) -> bool {
         matches!(self, Self::Unreachable | Self::Refused | Self::TimedOut | Self::BfdDown)
     }

@@ -136,13 +136,18 @@ impl Reporter {
             status.negotiated = negotiated;
             if to == StateName::Established {
                 status.established_count += 1;
+                status.obstacle = None;
             }
             if from == StateName::Established && state != StateName::Established {
                 status.last_down = Some(StatusMessage { at: now, text: text.clone() });
             }
             if is_failure {
                 status.last_error = Some(text);
-                status.obstacle = obstacle;
+                let is_explained =
+                    status.obstacle.zip(obstacle).is_some_and(|(earlier, later)| earlier.explains(later));
+                if !is_explained {
+                    status.obstacle = obstacle;
+                }
             }
         });
     }

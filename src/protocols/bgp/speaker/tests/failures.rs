@@ -359,6 +359,7 @@ fn the_status_has_the_cause_of_a_rejected_open() {
         (open(Ipv4Addr::UNSPECIFIED, 90), Obstacle::Sent((2, 3)), None),
         (open(Ipv4Addr::new(10, 0, 0, 254), 2), Obstacle::Sent((2, 6)), None),
         (Outgoing::Notification(Notification::plain((6, 0))), Obstacle::Received((6, 0)), None),
+        (Outgoing::Notification(Notification::plain((6, 2))), Obstacle::Received((6, 2)), None),
     ] {
         let listener = listen();
         let peer = PeerSettings { asn: Some(65001), ..settings(&listener) };
@@ -369,8 +370,10 @@ fn the_status_has_the_cause_of_a_rejected_open() {
         assert_eq!((status.obstacle, status.mismatch), (Some(obstacle), mismatch));
 
         drop((script, listener));
-        let status = running.wait(&peer, |status| status.obstacle == Some(Obstacle::Refused));
-        assert_eq!(status.mismatch, mismatch);
+        let status = running.wait(&peer, |status| status.last_error.iter().any(|error| error.contains("refused")));
+        // An unspecific Cease does not explain a later refusal.
+        let expected = if obstacle == Obstacle::Received((6, 0)) { Obstacle::Refused } else { obstacle };
+        assert_eq!((status.obstacle, status.mismatch), (Some(expected), mismatch));
         running.stop("");
     }
 }
