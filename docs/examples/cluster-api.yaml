@@ -45,7 +45,7 @@ spec:
               value: "3"
             - name: vip_retryperiod
               value: "1"
-            - name: vip_address
+            - name: address
               value: "${CONTROL_PLANE_ENDPOINT_IP}"
             image: ${VIPCAST_IMAGE}
             imagePullPolicy: IfNotPresent

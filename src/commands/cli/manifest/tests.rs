@@ -708,7 +708,8 @@ fn the_cluster_api_example_has_the_generated_static_pod() {
         .replace("${CONTROL_PLANE_ENDPOINT_IP}", "192.168.0.75")
         .replace("${VIP_NETWORK_INTERFACE:=\"\"}", "ens192")
         .replace("${VIPCAST_IMAGE}", concat!("vipcast:", env!("CARGO_PKG_VERSION")));
-    let generated = printed("manifest pod --interface ens192 --vip 192.168.0.75 --arp --leaderElection").yaml;
+    let generated =
+        printed("manifest pod --interface ens192 --address 192.168.0.75 --controlplane --arp --leaderElection").yaml;
     let [example, generated] = [content, generated].map(|yaml| serde_saphyr::from_str::<Value>(&yaml).unwrap());
     assert_eq!(example, generated);
 }
