@@ -85,6 +85,9 @@ pub(super) fn on_the_host(cluster: &mut Cluster) -> Result<()> {
         let spec = cluster.spec(number, &[&bird])?;
         cluster.site.vipcast(number, &spec)?;
         cluster.wait_holder("n1", TIMEOUT)?;
+        if number == 1 {
+            wait_listed(&n1, "/advice", "no_other_candidate", "no node can take over")?;
+        }
     }
     let result = wait_finding(&n1, "heartbeats_blocked", &format!("n2 ({}:{})", node_address(2), heartbeats::PORT));
     n1.nft("delete table inet mistake")?;
@@ -172,9 +175,14 @@ fn status(node: &Host) -> Result<Value> {
 
 /// Waits for a finding whose cause contains `cause`. Some are held back for 30 s.
 fn wait_finding(node: &Host, code: &str, cause: &str) -> Result<()> {
+    wait_listed(node, "/findings", code, cause)
+}
+
+/// `list` is the JSON pointer to the findings or to the advice.
+fn wait_listed(node: &Host, list: &str, code: &str, cause: &str) -> Result<()> {
     wait::until(&format!("the finding {code} on {}", node.name()), TIMEOUT * 6, || {
         let status = status(node)?;
-        let findings = status.items_at("/findings");
+        let findings = status.items_at(list);
         let is_found = findings.iter().any(|it| it.text_at("/code") == code && it.text_at("/cause").contains(cause));
         ensure!(is_found, "the findings are {findings:#?}");
         Ok(())
