@@ -241,7 +241,7 @@ fn restrict_advertisement(web: &Service, routers: Routers<'_>) -> Result<()> {
     // An invalid annotation leaves the previous options in force.
     set_options(web, "peers=bird")?;
     let error_text = r#"peers "bird" has "bird", which is not a peer; expected addresses, or unnumbered:eth0"#;
-    web.wait_event(&format!("Warning Refused: {OPTIONS}: {error_text}"), TIMEOUT)?;
+    web.wait_event(&format!("Warning Refused: {OPTIONS}: {error_text}; correct or remove it"), TIMEOUT)?;
     wait_nodes(bird, WEB_IP, ALL_NODES)?;
     wait_nodes(frr, WEB_IP, ALL_NODES)?;
     ensure!(gobgpd.paths(&host_prefix(WEB_IP))?.is_empty(), "gobgpd has the route again");

@@ -134,7 +134,7 @@ fn refused_addresses(cluster_ip: IpAddr) -> Result<Vec<RefusedAddress>> {
             service: "long",
             address: "x".repeat(OVERLONG_LENGTH),
             reason: format!(
-                "{:?}… is not an IP address; expected a value such as 10.0.0.40 or 2001:db8::40",
+                "{:?}… is not an IP address; expected a value such as 10.0.0.40 or 2001:db8::40; correct or remove it",
                 "x".repeat(QUOTED_LENGTH)
             ),
         },
