@@ -112,6 +112,16 @@ impl Inputs {
         }
         Some(clients(&self.desired, claims))
     }
+
+    /// The primary interface on which ARP or NDP is answered for an address. The secondary ones may lead to pods.
+    fn lan_interface(&self, address: IpAddr) -> Option<Arc<str>> {
+        let claims = self.desired.claims.get(&Vip::new(address))?;
+        let claim = claims.iter().find(|claim| claim.via.is_lan())?;
+        match &claim.interface {
+            Interface::Named(name) => Some(name.clone()),
+            Interface::None | Interface::Usual => None,
+        }
+    }
 }
 
 /// The unbound addresses. An update visits only those whose inputs have changed.
@@ -122,6 +132,8 @@ struct Unbound {
     addresses: BTreeMap<IpAddr, Clients>,
     /// Those of them that are in none of the `subnets`.
     guarded: Set<IpAddr>,
+    /// The guarded addresses that are answered on each interface.
+    by_lan: BTreeMap<Arc<str>, BTreeSet<IpAddr>>,
     pings: Pings,
 }
 
@@ -146,6 +158,7 @@ impl Unbound {
         let clients = self.inputs.clients_if_unbound(address);
         let is_in_subnet = self.subnets.iter().any(|subnet| subnet.contains(address));
         self.guarded.put(address, clients.is_some() && !is_in_subnet);
+        self.update_lan(address);
 
         if let Some(former) = self.addresses.remove(&address)
             && let Some(group) = self.pings.by_clients.get_mut(&former)
@@ -161,11 +174,25 @@ impl Unbound {
         }
     }
 
+    fn update_lan(&mut self, address: IpAddr) {
+        for addresses in self.by_lan.values_mut() {
+            addresses.remove(&address);
+        }
+        self.by_lan.retain(|_, addresses| !addresses.is_empty());
+        if self.guarded.contains(&address)
+            && let Some(interface) = self.inputs.lan_interface(address)
+        {
+            self.by_lan.entry(interface).or_default().insert(address);
+        }
+    }
+
     async fn loop_guard(&self, peers: &BTreeMap<PeerKey, PeerStatus>) -> Option<Ruleset> {
         if self.guarded.is_empty() {
             return None;
         }
-        let uplinks = loop_links(&self.inputs.links, peers).await;
+        let links = &self.inputs.links;
+        let lans = self.by_lan.keys().filter_map(|name| link_index(links, name)).collect();
+        let uplinks = loop_links(links, lans, peers).await;
         Some(Ruleset::LoopGuard { addresses: self.guarded.clone(), uplinks })
     }
 
@@ -174,22 +201,25 @@ impl Unbound {
     }
 }
 
-/// Packets leave by a default route. They can also arrive from a BGP peer on another interface.
-async fn loop_links(links: &Links, peers: &BTreeMap<PeerKey, PeerStatus>) -> LoopLinks {
+/// Packets leave by a default route. They can also arrive on one of the `lans`, or from a BGP peer.
+async fn loop_links(links: &Links, lans: Vec<u32>, peers: &BTreeMap<PeerKey, PeerStatus>) -> LoopLinks {
     let outputs = uplinks().await;
     let mut inputs = outputs.clone();
+    inputs.extend(lans);
     let mut addresses = Vec::new();
     for peer in peers.keys() {
         match &peer.host {
             PeerHost::Address(address) => addresses.push(*address),
-            PeerHost::Interface(name) => {
-                inputs.extend(links.iter().find(|(_, link)| link.is_named(name)).map(|(index, _)| *index));
-            }
+            PeerHost::Interface(name) => inputs.extend(link_index(links, name)),
         }
     }
     let peer_links = links_towards(&addresses).await;
     inputs.extend(peer_links);
     LoopLinks { inputs: link_names(links, &inputs), outputs: link_names(links, &outputs) }
+}
+
+fn link_index(links: &Links, name: &str) -> Option<u32> {
+    links.iter().find(|(_, link)| link.is_named(name)).map(|(index, _)| *index)
 }
 
 fn link_names(links: &Links, indexes: &BTreeSet<u32>) -> Vec<String> {
