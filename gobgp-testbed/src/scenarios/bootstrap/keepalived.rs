@@ -10,7 +10,7 @@ use super::machines::{blocks, probe_vip};
 use super::members::{PAGE, adapt_members, local_peer};
 use super::{FIRST_NODE, SECOND_NODE, THIRD_NODE};
 use crate::lab::{Net, node_numbers};
-use crate::outcome::SetupFailed;
+use crate::outcome::{SetupFailed, timing};
 use crate::parts::healthz::{Healthz, Response};
 use crate::parts::keepalived;
 use crate::parts::node::Node;
@@ -23,6 +23,8 @@ use crate::{clock, lan, wait};
 const SECTION: &str = "Replacing a keepalived pair";
 /// The port that the guide's health check probes.
 const APPLICATION_PORT: u16 = 80;
+/// The guide's half second, and a margin. The lease timer would take longer.
+const MAX_OUTAGE: Duration = Duration::from_secs(1);
 /// What a reboot does to the service.
 const REBOOT: &str = "systemctl disable --now vipcast; rm -r /run/vipcast; systemctl enable --now vipcast";
 
@@ -64,11 +66,14 @@ pub(super) fn as_documented(site: &mut Site) -> Result<()> {
     let leader = wait::until("one owner", TIMEOUT, || owner(site))?;
     let (machine, survivor, successor) =
         if leader == FIRST_NODE { (first, second, SECOND_NODE) } else { (second, first, FIRST_NODE) };
+    wait::until("the owner to have a successor", TIMEOUT, || machine.run("vipcast status | grep 'by heartbeats'"))?;
     let powered_off = clock::now();
     site.lab.power_off(site.node(leader)?)?;
     machine.power_off();
     probe.wait_reply(successor, powered_off, TIMEOUT)?;
-    print_timing("outage after power loss", probe.longest_gap(powered_off, clock::now())?);
+    let outage = probe.longest_gap(powered_off, clock::now())?;
+    print_timing("outage after power loss", outage);
+    timing!(outage < MAX_OUTAGE, "the outage lasted {outage:?}");
     let replies = probe.replies_by_node(Duration::ZERO)?;
     ensure!(!replies.contains_key(&Some(THIRD_NODE)), "the witness has answered: {replies:?}");
 
