@@ -58,7 +58,7 @@ pub(crate) use interface::{LOOPBACK, LOOPBACK_NAME, primary_name};
 pub(crate) use ip_version::IpVersion;
 pub use lan::Lan;
 pub use links::{Link, Links, without_carrier};
-pub(crate) use links::{LinkWatch, is_routable};
+pub(crate) use links::{LinkWatch, index_of, is_routable};
 pub(crate) use ndp_responder::NdpResponder;
 pub(crate) use pacer::Pacer;
 pub use removals::removals;

@@ -19,7 +19,7 @@ use crate::base::publish;
 use crate::base::vip::{Claim, Interface, Nodes, Owner, Role, Vip};
 use crate::controller::DesiredServices;
 use crate::controller::host::GATEWAY_POLL_INTERVAL;
-use crate::host::net::{Keeper, Link, Links, LoopLinks, Pings, Ruleset, is_routable, links_towards, uplinks};
+use crate::host::net::{Keeper, Link, Links, LoopLinks, Pings, Ruleset, index_of, is_routable, links_towards, uplinks};
 use crate::protocols::bgp::{PeerHost, PeerKey, PeerStatus};
 
 /// The least time between two updates, so that a burst of changes takes few transactions.
@@ -191,7 +191,7 @@ impl Unbound {
             return None;
         }
         let links = &self.inputs.links;
-        let lans = self.by_lan.keys().filter_map(|name| link_index(links, name)).collect();
+        let lans = self.by_lan.keys().filter_map(|name| index_of(links, name)).collect();
         let uplinks = loop_links(links, lans, peers).await;
         Some(Ruleset::LoopGuard { addresses: self.guarded.clone(), uplinks })
     }
@@ -210,16 +210,12 @@ async fn loop_links(links: &Links, lans: Vec<u32>, peers: &BTreeMap<PeerKey, Pee
     for peer in peers.keys() {
         match &peer.host {
             PeerHost::Address(address) => addresses.push(*address),
-            PeerHost::Interface(name) => inputs.extend(link_index(links, name)),
+            PeerHost::Interface(name) => inputs.extend(index_of(links, name)),
         }
     }
     let peer_links = links_towards(&addresses).await;
     inputs.extend(peer_links);
     LoopLinks { inputs: link_names(links, &inputs), outputs: link_names(links, &outputs) }
-}
-
-fn link_index(links: &Links, name: &str) -> Option<u32> {
-    links.iter().find(|(_, link)| link.is_named(name)).map(|(index, _)| *index)
 }
 
 fn link_names(links: &Links, indexes: &BTreeSet<u32>) -> Vec<String> {

@@ -8,10 +8,9 @@ use crate::base::publish;
 use crate::controller::effects::{Feature, Problem, RETRY_INTERVAL, Reporter};
 use crate::controller::locator::Locator;
 use crate::controller::needs::{Needs, VlanNeed};
-use crate::host::net::Links;
-use crate::host::net::StepError;
 use crate::host::net::monitor::{Monitor, Subject};
 use crate::host::net::vlan::{self, Vlan};
+use crate::host::net::{Links, StepError, index_of};
 
 /// Runs until the process exits. The interfaces stay, because an address may outlive a restart. `instance` tells this
 /// installation's interfaces from those of another one on the same host.
@@ -60,11 +59,6 @@ struct VlanInterfaces {
     desired: BTreeMap<String, Vlan>,
     /// The names of those that exist already.
     present: Vec<String>,
-}
-
-fn index_of(links: &Links, name: &str) -> Option<u32> {
-    let (index, _) = links.iter().find(|(_, link)| link.is_named(name))?;
-    Some(*index)
 }
 
 fn find_interfaces(needs: &Needs, links: &Links) -> VlanInterfaces {

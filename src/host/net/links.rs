@@ -165,6 +165,12 @@ impl Link {
 /// All links by index.
 pub type Links = BTreeMap<u32, Link>;
 
+/// The index of the link with this primary name or altname.
+pub(crate) fn index_of(links: &Links, name: &str) -> Option<u32> {
+    let (index, _) = links.iter().find(|(_, link)| link.is_named(name))?;
+    Some(*index)
+}
+
 /// Names the interface whose missing carrier disconnects this link, if any. A bridge has carrier while any pod's port
 /// does, so only its external ports count.
 #[must_use]

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
 use super::{PathState, Sessions};
-use crate::host::net::{Links, without_carrier};
+use crate::host::net::{Links, index_of, without_carrier};
 use crate::protocols::bgp::{PeerKey, PeerStatus};
 
 /// The scope ID of an IPv6 address that is not link-local.
@@ -64,8 +64,8 @@ impl PathTracker {
 
 /// Why the named interface cannot send.
 fn interface_error(links: &Links, name: &str) -> Option<String> {
-    match links.iter().find(|(_, link)| link.is_named(name)) {
-        Some((index, _)) => without_carrier(links, *index).map(|link| format!("no carrier on {link}")),
+    match index_of(links, name) {
+        Some(index) => without_carrier(links, index).map(|link| format!("no carrier on {link}")),
         None => Some(format!("interface {name} does not exist")),
     }
 }
