@@ -112,3 +112,31 @@ fn useful_names<'a>(list: &'a [Endpoint], table: &Table) -> Vec<&'a str> {
 pub(super) fn log_failover(purpose: &str, endpoint: &str, next: &str, reason: &str) {
     tracing::info!(purpose, %endpoint, %next, reason, event = "api_failover", "switching to another API server");
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::integrations::kube::policy::{Call, Caller, Class, Operation};
+
+    /// The useful ones among `names`, after the first has answered.
+    fn useful_after_answer(names: &[&str]) -> Vec<String> {
+        let client = kube::Client::try_from(kube::Config::new("http://127.0.0.1".parse().unwrap())).unwrap();
+        let endpoint =
+            |name: &str| Endpoint { name: name.to_owned(), client: client.clone(), another: name == "other" };
+        let list: Vec<Endpoint> = names.iter().copied().map(endpoint).collect();
+        let mut table = Table::default();
+        table.set_servers(names.iter().copied());
+        assert_eq!(useful_names(&list, &table), names);
+
+        let mut caller = Caller::new(Class::Background);
+        let call = Call::new(now(), &table, &caller, Operation::Object, PROBE_TIMEOUT);
+        call.record_answer(now(), &mut table, &mut caller, names[0]);
+        useful_names(&list, &table).into_iter().map(str::to_owned).collect()
+    }
+
+    #[tokio::test]
+    async fn the_own_address_is_left_out_only_if_another_node_has_a_server() {
+        assert_eq!(useful_after_answer(&["local", "balancer", "other", "own"]), ["local", "balancer", "other"]);
+        assert_eq!(useful_after_answer(&["local", "balancer", "own"]), ["local", "balancer", "own"]);
+    }
+}
