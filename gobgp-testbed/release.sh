@@ -57,8 +57,24 @@ check_foreign_image() {
 
 # Builds the native release binary, target/image/vipcast.
 build_release_binary() {
+    local commit
+    commit=$(git rev-parse HEAD)
     build_image_archive "$(dpkg --print-architecture)"
     extract_image "$target/image/vipcast-$(version)-$(dpkg --print-architecture).tar" "$target/image"
+    check_revision "$target/image/vipcast" "$commit"
+}
+
+# check_revision PROGRAM COMMIT: the upgrade steps depend on what `version` prints.
+check_revision() {
+    local output expected
+    output=$("$1" version)
+    for expected in "Build: +$2" "Date: +$(commit_date "$2")"; do
+        grep -qE "$expected" <<<"$output" || die "\`$1 version\` does not match '$expected': $output"
+    done
+}
+
+commit_date() {
+    TZ=UTC0 git log -1 --no-show-signature --format=%cd --date=format-local:%Y-%m-%dT%H:%M:%SZ "$1"
 }
 
 # build_image_archive ARCHITECTURE: takes the Debian architecture name.
@@ -96,7 +112,7 @@ image_tag() {
 # builder image. Cargo compiles only for the first, because its directory is a volume.
 build_image() {
     local architecture=$1 platform=$2 rust_target=$3 triplet=$4 toolchain volumes=() directory linker stage tag archive
-    local cargo_home=${CARGO_HOME:-$HOME/.cargo} rustup_home=${RUSTUP_HOME:-$HOME/.rustup} date
+    local cargo_home=${CARGO_HOME:-$HOME/.cargo} rustup_home=${RUSTUP_HOME:-$HOME/.rustup} revision=()
     toolchain=$(local_buildah from scratch)
     # Follow Debian's layout.
     directory=$(mktemp -d)
@@ -116,15 +132,17 @@ build_image() {
     # A toolchain that rustup did not install has no such directory.
     [ ! -d "$rustup_home" ] || volumes+=(--volume "$rustup_home:/root/.rustup")
     # In a linked worktree, the build context has no repository to query.
-    date=$(TZ=UTC0 git log -1 --no-show-signature --format=%cd --date=format-local:%Y-%m-%dT%H:%M:%SZ)
+    if [ ! -d "$repo/.git" ]; then
+        revision=(--build-arg "VIPCAST_COMMIT=$(git rev-parse HEAD)" --build-arg "VIPCAST_COMMIT_DATE=$(commit_date HEAD)")
+    fi
     for stage in $IMAGE_TARGETS; do
         tag=$(image_tag "$stage")
         archive=$target/image/vipcast-$tag-$architecture.tar
         rm -f "$archive"
         # For reproducible images, leave out the build time and host name.
         local_buildah build --isolation chroot --network host --layers=false --timestamp 0 --identity-label=false \
-            --pull-never --platform "$platform" --build-arg TOOLCHAIN=localhost/toolchain --build-arg "VIPCAST_COMMIT_DATE=$date" \
-            --build-arg "VIPCAST_COMMIT=$(git rev-parse HEAD)" --build-arg "VIPCAST_IMAGE=$default_repository" \
+            --pull-never --platform "$platform" --build-arg TOOLCHAIN=localhost/toolchain \
+            "${revision[@]}" --build-arg "VIPCAST_IMAGE=$default_repository" \
             "${volumes[@]}" --volume "$target:/src/target" --target "$stage" \
             --tag "localhost/vipcast:$tag" --output "$target/image/output" "$repo"
         # Scripts take the program from this option.
