@@ -117,6 +117,8 @@ impl<'a> Trial<'a> {
         rig.reset()?;
         let router = rig.cluster.site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
         router.host().ip("neighbour flush all")?;
+        // The router would keep pings for up to 3 s while nobody answers ARP, and their late replies would hide an outage.
+        router.host().sysctl(&[&format!("net.ipv4.neigh.{}.unres_qlen_bytes=0", Net::Data.device())])?;
         let probe = Probe::start(&rig.cluster.site.lab.client, mode.address(), PING_INTERVAL)?;
         if mode == Mode::Service {
             let service = Service::at(&rig.cluster.api(1)?, "web", &mode.address().to_string())?;
