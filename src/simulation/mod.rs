@@ -144,7 +144,7 @@ fn the_first_seeds_and_those_that_have_found_a_fault_pass() {
     let terms = ["51288"];
     let fences = ["4067", "38719", "46687"];
     let dead_links =
-        ["20221", "24963", "29791", "29806", "44970", "51902", "52560", "55277", "66001", "71373", "78665"];
+        ["20221", "24963", "29791", "29806", "44970", "51902", "52444", "52560", "55277", "66001", "71373", "78665"];
     for seeds in [&["0..60"][..], &services, &control_plane, &terms, &fences, &dead_links].concat() {
         assert_eq!(command::execute(&[seeds]), Ok(()));
     }

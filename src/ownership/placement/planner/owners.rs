@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 
 use super::super::plan::{NO_BARRIER, Node};
-use super::super::report::MemberState;
+use super::super::report::{Impairment, MemberState};
 use super::super::roster::Member;
 use super::super::storage::Form;
 use super::{Planner, PlannerInputs, Round};
@@ -59,7 +59,7 @@ impl Planner {
     }
 
     /// Assesses an owner, and revokes its epoch if it has failed. `silent_since` is the start of its timer, which is
-    /// kept only if the owner is missing, absent, or idle with an unacknowledged change.
+    /// kept only if the owner is missing, possibly absent, or idle with an unacknowledged change.
     fn check_owner(&mut self, round: &mut Round<'_>, node: &Node, silent_since: Instant) -> OwnerStatus {
         let PlannerInputs { at: Moment { now, .. }, roster, grace, .. } = round.inputs;
         let Some(member) = roster.get(node) else {
@@ -71,10 +71,10 @@ impl Planner {
             return if is_gone { OwnerStatus::Gone } else { OwnerStatus::Suspect };
         };
         let report = &member.report;
+        let had_successors = report.group.is_some();
+        let may_be_replaced = self.uses_arp && had_successors;
 
         if report.state == MemberState::Revoked {
-            let had_successors = report.group.is_some();
-            let may_be_replaced = self.uses_arp && had_successors;
             if !may_be_replaced {
                 return OwnerStatus::Gone;
             }
@@ -83,7 +83,10 @@ impl Planner {
             return status_after_grace(round, member.changed_at, OwnerStatus::Gone);
         }
 
-        if report.progress.is_absent && member.is_alive(now) {
+        // The report of a lost link may have waited out an API outage, and so precede the absence.
+        let is_disconnected = report.profile.impairments.contains(&Impairment::Disconnected);
+        let may_be_absent = report.progress.is_absent || (may_be_replaced && is_disconnected);
+        if may_be_absent && member.is_alive(now) {
             // It has returned from a failure, and serves nothing until it knows whether a successor has taken its
             // addresses. After an API outage, its successors need time to report that.
             self.silent_since.insert(node.clone(), silent_since);
