@@ -313,10 +313,6 @@ impl Planner {
     /// Returns whether the [`REST_DELAY`] of `address` has passed. If not, schedules an evaluation for its end.
     fn poll_rest_delay(&mut self, now: Instant, address: IpAddr) -> bool {
         let rests_at = *self.stale_routes.rests_at.entry(address).or_insert(now + REST_DELAY);
-        if now >= rests_at {
-            return true;
-        }
-        self.schedule_evaluation(address, rests_at);
-        false
+        self.poll_address_deadline(now, address, rests_at)
     }
 }
