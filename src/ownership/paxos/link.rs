@@ -77,15 +77,24 @@ impl Link {
         result
     }
 
-    /// Sends `request` on a pooled or new connection. Only a connection that has delivered a response returns to the
-    /// pool.
+    /// Sends `request` on a pooled connection. If there is none, or it is broken, uses a new one.
     async fn exchange(&self, request: &MemberRequest) -> Result<MemberResponse> {
         let _slot = self.slots.acquire().await.map_err(Error::other)?;
         let idle_connection = self.lock_idle().pop();
-        let mut connection = match idle_connection {
-            Some(connection) => connection,
-            None => self.connect().await?,
-        };
+        if let Some(connection) = idle_connection {
+            match self.exchange_on(connection, request).await {
+                Ok(response) => return Ok(response),
+                // The member may have restarted, and a takeover may need its vote. Repeating the request is safe:
+                // the ballot is the same, and the caller still gets one response.
+                Err(_) => self.lock_idle().clear(),
+            }
+        }
+        let connection = self.connect().await?;
+        self.exchange_on(connection, request).await
+    }
+
+    /// Only a connection that has delivered a response returns to the pool.
+    async fn exchange_on(&self, mut connection: Connection, request: &MemberRequest) -> Result<MemberResponse> {
         connection.send(encode(request)?).await?;
         let Some(frame) = connection.next().await else { return Err(ErrorKind::UnexpectedEof.into()) };
         let frame = frame?;
@@ -255,7 +264,62 @@ fn check_clock_skew(member_micros: u64) -> Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use socket2::SockRef;
+    use tokio::net::TcpListener;
+
     use super::*;
+
+    /// A link with one pooled connection, that connection's other end, and the member's listener.
+    async fn pooled_link() -> (Link, TcpStream, TcpListener) {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let port = listener.local_addr().unwrap().port();
+        let member = MemberConfig { id: "n1".to_owned(), host: "127.0.0.1".to_owned(), port };
+        let link = Link::new(member.clone(), member, Directory::default(), None);
+        let connection = link.connect().await.unwrap();
+        link.lock_idle().push(connection);
+        let (stream, _) = listener.accept().await.unwrap();
+        (link, stream, listener)
+    }
+
+    async fn abstain_once(listener: TcpListener) {
+        let (stream, _) = listener.accept().await.unwrap();
+        let mut connection = framed(stream);
+        connection.next().await.unwrap().unwrap();
+        let response: MemberResponse = MemberResponse::Abstain;
+        connection.send(encode(&response).unwrap()).await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn the_first_request_reaches_a_restarted_process() {
+        let (link, stream, listener) = pooled_link().await;
+        drop(stream);
+        tokio::spawn(abstain_once(listener));
+        assert_eq!(link.call(&MemberRequest::Names).await.unwrap(), MemberResponse::Abstain);
+    }
+
+    #[tokio::test]
+    async fn the_first_request_reaches_a_host_that_has_lost_power_and_booted() {
+        let (link, stream, listener) = pooled_link().await;
+        tokio::spawn(async move {
+            // Such a host has sent no FIN, and answers the next segment with a reset.
+            stream.peek(&mut [0]).await.unwrap();
+            SockRef::from(&stream).set_linger(Some(Duration::ZERO)).unwrap();
+            drop(stream);
+            abstain_once(listener).await;
+        });
+        assert_eq!(link.call(&MemberRequest::Names).await.unwrap(), MemberResponse::Abstain);
+    }
+
+    #[tokio::test]
+    async fn a_request_is_repeated_only_once() {
+        let (link, stream, listener) = pooled_link().await;
+        drop(stream);
+        tokio::spawn(async move {
+            drop(listener.accept().await.unwrap());
+            abstain_once(listener).await;
+        });
+        assert_eq!(link.call(&MemberRequest::Names).await.ok(), None);
+    }
 
     #[test]
     fn a_member_has_refused_only_if_all_its_addresses_have() {
