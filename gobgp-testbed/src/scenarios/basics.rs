@@ -30,6 +30,12 @@ pub(super) const BASICS: &[Scenario] = &[
         run: Run::Cluster(lifecycle::sigterm),
     },
     Scenario {
+        name: "02-sigterm-alone",
+        description: "as above, before the next node is a candidate: its route spends no MED step",
+        tags: Tags::full(Area::Election),
+        run: Run::Cluster(lifecycle::sigterm_alone),
+    },
+    Scenario {
         name: "02-sigterm-under-flood",
         description: "graceful shutdown while the router floods vipcast with updates",
         tags: Tags::full(Area::Election),

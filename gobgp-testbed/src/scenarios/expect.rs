@@ -12,7 +12,7 @@ mod undo;
 mod volume;
 
 pub(super) use figures::{print_timing, timed};
-pub(super) use log::{DEBUG_LEVEL, SessionWatch, expect_not_denied, expect_not_logged};
+pub(super) use log::{DEBUG_LEVEL, SessionWatch, expect_not_denied, expect_not_logged, wait_candidates};
 pub(super) use network::{
     LO, NEIGHBOR, STATUS_PORT, VIP_ADDRESS, counted_packets, hosts_with, neighbor_host, peer_name, wait_first_reply,
 };

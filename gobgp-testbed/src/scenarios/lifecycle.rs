@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 
 use super::TIMEOUT;
-use super::expect::{LO, RESTING_MED, VIP_ADDRESS, wait_only_route};
+use super::expect::{LO, RESTING_MED, VIP_ADDRESS, wait_candidates, wait_only_route};
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::lab::node_address;
@@ -127,6 +127,8 @@ pub(super) fn sigterm(cluster: &mut Cluster) -> Result<()> {
 /// Shuts down n1, checks that n2's route beats `first_med`, and shuts down n2.
 fn shut_down_in_turn(cluster: &Cluster, fixture: &Fixture, first_med: u32) -> Result<()> {
     let [n1, n2] = fixture.vipcasts.as_slice() else { bail!("two vipcasts are needed") };
+    // Only a handover lowers the MED. `sigterm_alone` covers a leader that sees no candidate.
+    wait_candidates(n1, 1)?;
     shut_down(cluster, fixture, n1, FIRST_LEADER)?;
     let second_med = wait_only_route(&fixture.gobgpd, SECOND_NODE)?;
     wait_only_route(&fixture.bird, SECOND_NODE)?;
@@ -136,6 +138,19 @@ fn shut_down_in_turn(cluster: &Cluster, fixture: &Fixture, first_med: u32) -> Re
     // No candidate remains, so the Lease stays released.
     shut_down(cluster, fixture, n2, SECOND_NODE)?;
     cluster.wait_holder("", Duration::ZERO)?;
+    Ok(())
+}
+
+/// A leader without a candidate withdraws before it releases the Lease, so the next one has no route to beat.
+pub(super) fn sigterm_alone(cluster: &mut Cluster) -> Result<()> {
+    let fixture = Fixture::start(cluster, &[FIRST_LEADER])?;
+    wait_only_route(&fixture.gobgpd, FIRST_LEADER)?;
+    shut_down(cluster, &fixture, fixture.first_leader()?, FIRST_LEADER)?;
+
+    let spec = cluster.spec(SECOND_NODE, &[&fixture.gobgpd, &fixture.bird])?;
+    cluster.site.vipcast(SECOND_NODE, &spec)?;
+    let med = wait_only_route(&fixture.gobgpd, SECOND_NODE)?;
+    ensure!(med == RESTING_MED, "the next leader has MED {med}, although no route is stale");
     Ok(())
 }
 

@@ -1,4 +1,4 @@
-//! Assertions on vipcast's log: the state changes of a BGP session, and secrets.
+//! Assertions on vipcast's log: the state changes of a BGP session, candidates, and secrets.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -112,4 +112,13 @@ pub(in crate::scenarios) fn expect_not_logged(vipcast: &Process, secrets: &[&str
     let leak = lines.find(|line| secrets.iter().any(|secret| line.contains(secret)));
     ensure!(leak.is_none(), "a secret is in the log: {leak:?}");
     Ok(())
+}
+
+/// Waits until a node sees `count` other healthy candidates.
+pub(in crate::scenarios) fn wait_candidates(vipcast: &Process, count: usize) -> Result<()> {
+    wait::until(&format!("vipcast to see {count} healthy candidates"), TIMEOUT, || {
+        let nodes = vipcast.candidates();
+        ensure!(nodes.len() == count, "it sees {nodes:?}");
+        Ok(())
+    })
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
-use super::fixture::{FOLLOWER_COUNT, HandoverFixture, wait_candidates};
+use super::fixture::{FOLLOWER_COUNT, HandoverFixture};
 use super::traffic::Impact;
 use crate::cluster::Cluster;
 use crate::events::event;
@@ -15,7 +15,7 @@ use crate::parts::router::RouterKind;
 use crate::parts::vipcast::socket;
 use crate::scenarios::TIMEOUT;
 use crate::scenarios::control::Control;
-use crate::scenarios::expect::print_timing;
+use crate::scenarios::expect::{print_timing, wait_candidates};
 use crate::scenarios::health::candidate_lease::{Health, expect_health};
 use crate::{clock, paths, wait};
 

@@ -13,7 +13,7 @@ use crate::outcome::timing;
 use crate::parts::router::{Router, RouterConfig, RouterKind};
 use crate::process::Process;
 use crate::scenarios::TIMEOUT;
-use crate::scenarios::expect::{LO, PREFIX6};
+use crate::scenarios::expect::{LO, PREFIX6, wait_candidates};
 use crate::site::PREFIX;
 use crate::{clock, wait};
 
@@ -147,15 +147,6 @@ impl<'a> HandoverFixture<'a> {
         }
         Ok(impacts)
     }
-}
-
-/// Waits until a node sees `count` other healthy candidates.
-pub(super) fn wait_candidates(vipcast: &Process, count: usize) -> Result<()> {
-    wait::until(&format!("vipcast to see {count} healthy candidates"), TIMEOUT, || {
-        let nodes = vipcast.candidates();
-        ensure!(nodes.len() == count, "it sees {nodes:?}");
-        Ok(())
-    })
 }
 
 /// Starts a node that serves a VIP in each family.
