@@ -128,6 +128,32 @@ pub(super) enum ApiError {
 /// The Lease as read or written. `None` if a read finds none.
 pub(super) type Response = Result<Option<Lease>, ApiError>;
 
+/// A request to one API server.
+pub(super) enum Query {
+    Lease(Request),
+    Readyz,
+}
+
+impl fmt::Display for Query {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Lease(Request::Get(name)) => write!(f, "read {name:?}"),
+            Self::Lease(Request::Put { name, .. }) => write!(f, "write {name:?}"),
+            Self::Readyz => f.write_str("/readyz"),
+        }
+    }
+}
+
+/// How a [`Query`] ends, unless its server stays silent.
+pub(super) enum Answer {
+    Lease(Response),
+    Ready,
+    Unready,
+    Refused,
+    /// The server has stopped during the request.
+    Reset,
+}
+
 /// What a watch delivers: first a list, and then each change.
 #[derive(Clone, Debug)]
 pub(super) enum WatchEvent {

@@ -79,8 +79,8 @@ impl Cluster {
 
     fn run_exactly(&mut self, duration: Duration) -> Vec<Vec<usize>> {
         let mut history = Vec::new();
-        self.world.run_watching(duration, |checker| {
-            let observation = checker.observation(CONTROL_PLANE);
+        self.world.run_watching(duration, |world| {
+            let observation = world.checker.observation(CONTROL_PLANE);
             assert!(observation.lease_holders.len() <= 1, "{observation:?}");
             if history.last() != Some(&observation.responders) {
                 history.push(observation.responders.clone());

@@ -187,6 +187,11 @@ impl Checker {
         &self.addresses[address].current
     }
 
+    /// The node that has served the address last.
+    pub(super) fn owner(&self, address: usize) -> Option<usize> {
+        self.addresses[address].owner
+    }
+
     /// The serving node of each address that has one.
     pub(super) fn owners(&self) -> Vec<usize> {
         self.addresses.iter().filter_map(|history| history.current.serving).collect()

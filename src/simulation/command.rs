@@ -3,16 +3,15 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 use std::panic::catch_unwind;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::thread;
 
 use super::checker::Exception;
 use super::defect::Defect;
 use super::scenario::Scenario;
 use super::trace::Level;
-use super::{run, shrink, summary};
+use super::{outages, parallel_map, run, shrink, summary};
 
-const USAGE: &str = "usage: simulate N | FIRST..END | trace N | defects [FIRST..END]";
+const USAGE: &str =
+    "usage: simulate N | FIRST..END | trace N | defects [FIRST..END] | outages [update | TIMERS STATE EVENT COLUMN]";
 /// The seeds among which each defect must show.
 const DEFECT_SEEDS: Range<u64> = 0..20_000;
 
@@ -26,6 +25,9 @@ pub(crate) fn execute(args: &[&str]) -> Result<(), String> {
     match args {
         ["defects"] => find_defects(),
         ["defects", seeds] => find_defects().and(execute(&[seeds])),
+        ["outages"] => outages::check(),
+        ["outages", "update"] => outages::update(),
+        ["outages", timers, state, event, column] => outages::trace([timers, state, event], column),
         ["trace", seed] => {
             let seed = parse_seed(seed)?;
             let run = shrink(seed, run(seed, None, Level::Details), Level::Details);
@@ -49,16 +51,7 @@ fn check_seeds(seeds: Range<u64>) -> Result<(), String> {
     if seeds.is_empty() {
         return Err(format!("the range {seeds:?} is empty"));
     }
-    let next = AtomicU64::new(seeds.start);
-    let work = || -> Vec<Verdict> {
-        let claimed = std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed));
-        claimed.take_while(|seed| seeds.contains(seed)).map(check_seed).collect()
-    };
-    let verdicts: Vec<Verdict> = thread::scope(|scope| {
-        let cpus = thread::available_parallelism().map_or(1, usize::from);
-        let workers: Vec<_> = (0..cpus).map(|_| scope.spawn(work)).collect();
-        workers.into_iter().flat_map(|worker| worker.join().unwrap()).collect()
-    });
+    let verdicts = parallel_map(&Vec::from_iter(seeds.clone()), |seed| check_seed(*seed));
 
     let failed = verdicts.iter().filter(|verdict| **verdict == Verdict::Failed).count();
     println!("seeds {seeds:?}: {} passed, {failed} failed", verdicts.len() - failed);

@@ -63,6 +63,15 @@ pub(super) enum FaultKind {
     ElectionWritesRejected,
     /// The node's own API server restarts, and its requests go to another one.
     LocalApiRestart(usize),
+    /// The node's own API server answers nothing. Like the next two, it needs `ApiModel::PerServer`.
+    FrozenServer(usize),
+    /// Each round trip to the node's API server takes this much longer.
+    SlowServer {
+        node: usize,
+        latency: Duration,
+    },
+    /// etcd has no leader.
+    EtcdElection,
     /// etcd is frozen. It applies the waiting requests when it resumes.
     ApiStall,
     /// The only API server restarts. It refuses connections, and answers 403 for the last part of the fault.
@@ -87,6 +96,8 @@ pub(super) enum FaultKind {
         /// Otherwise the nodes never learn that the restart is over.
         sends_end_of_rib: bool,
     },
+    /// The router closes the node's session, and accepts no other.
+    SessionLoss(usize),
     /// The node's second router closes its session, and accepts no other.
     SecondSessionLoss(usize),
     Deletion(DeletedLease),

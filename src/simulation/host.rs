@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use rand::RngExt as _;
-use rand::rngs::Xoshiro256PlusPlus;
 
 use super::clock::Clock;
+use super::random::Random;
 use crate::base::time::Instant;
 use crate::base::vip::{Preference, Vip};
 
@@ -91,7 +91,7 @@ impl Forwarding {
         now: Instant,
         received: &BTreeMap<Vip, Route>,
         max_delay: Duration,
-        random: &mut Xoshiro256PlusPlus,
+        random: &mut Random,
     ) -> bool {
         let latest = self.pending.back().map_or(&self.routes, |(_, routes)| routes);
         if latest != received {
@@ -164,7 +164,7 @@ impl Session {
     }
 
     /// Connects, and delivers the routes. Returns whether either end has changed.
-    pub(super) fn update(&mut self, now: Instant, path: SessionPath, random: &mut Xoshiro256PlusPlus) -> bool {
+    pub(super) fn update(&mut self, now: Instant, path: SessionPath, random: &mut Random) -> bool {
         let was_established = self.is_established;
         match path.speaker {
             Speaker::Running => self.run_timers(now, path, random),
@@ -217,7 +217,7 @@ impl Session {
         }
     }
 
-    fn run_timers(&mut self, now: Instant, path: SessionPath, random: &mut Xoshiro256PlusPlus) {
+    fn run_timers(&mut self, now: Instant, path: SessionPath, random: &mut Random) {
         let is_overdue = !path.is_connected && self.withdrawal_deadline().is_some_and(|at| now >= at);
         let is_attempt_due = self.connect_at.is_some_and(|at| now >= at);
         if is_attempt_due && path.is_connected && path.router_accepts {

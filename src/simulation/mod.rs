@@ -22,15 +22,19 @@ mod fabric;
 mod fault;
 mod host;
 mod network;
+mod outages;
 mod process;
+mod random;
 #[cfg(test)]
 mod regressions;
 mod scenario;
 mod trace;
 mod world;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::thread;
 use std::time::Duration;
 
 use checker::{Exception, Property, Violation};
@@ -121,6 +125,21 @@ fn shrink(seed: u64, mut failed: Run, level: Level) -> Run {
         }
     }
     failed
+}
+
+/// Applies `work` to the items on all CPUs, and keeps their order.
+fn parallel_map<T: Sync, R: Send>(items: &[T], work: impl Fn(&T) -> R + Sync) -> Vec<R> {
+    let next = AtomicUsize::new(0);
+    let worker = || -> Vec<(usize, R)> {
+        let claimed = std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed));
+        claimed.map_while(|index| Some((index, work(items.get(index)?)))).collect()
+    };
+    let results: BTreeMap<usize, R> = thread::scope(|scope| {
+        let cpus = thread::available_parallelism().map_or(1, usize::from);
+        let workers: Vec<_> = (0..cpus).map(|_| scope.spawn(worker)).collect();
+        workers.into_iter().flat_map(|worker| worker.join().unwrap()).collect()
+    });
+    results.into_values().collect()
 }
 
 fn summary(seed: u64, run: &Run) -> String {

@@ -24,6 +24,15 @@ pub(super) enum ApiState {
     },
 }
 
+/// The state of one node's API server.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum ServerState {
+    Running,
+    /// Its host refuses connections.
+    Stopped,
+    Silent,
+}
+
 /// The LAN and the paths to the API, as the faults in force leave them.
 pub(super) struct Network {
     topology: Topology,
@@ -86,6 +95,28 @@ impl Network {
         self.topology.api_latency
     }
 
+    pub(super) fn server_state(&self, node: usize) -> ServerState {
+        if self.has(FaultKind::PowerLoss(node)) || self.has(FaultKind::FrozenServer(node)) {
+            return ServerState::Silent;
+        }
+        if self.has(FaultKind::LocalApiRestart(node)) { ServerState::Stopped } else { ServerState::Running }
+    }
+
+    /// What a slow server adds to each direction of a request.
+    pub(super) fn server_delay(&self, server: usize) -> Duration {
+        let delays = self.faults.iter().filter_map(|fault| match fault.kind {
+            FaultKind::SlowServer { node, latency } if node == server => Some(latency / 2),
+            _ => None,
+        });
+        delays.sum()
+    }
+
+    /// The time until etcd has a leader.
+    pub(super) fn etcd_election_left(&self, now: Instant) -> Duration {
+        let election = self.faults.iter().find(|fault| fault.kind == FaultKind::EtcdElection);
+        election.map(|fault| fault.end().saturating_sub(now.since_boot())).unwrap_or_default()
+    }
+
     /// The graceful restart that the node's router is going through.
     pub(super) fn graceful_restart(&self, node: usize) -> Option<Fault> {
         self.faults.iter().copied().find(|fault| match fault.kind {
@@ -96,6 +127,9 @@ impl Network {
 
     /// Whether the router's BGP daemon accepts a connection from the node.
     pub(super) fn router_accepts(&self, now: Instant, node: usize) -> bool {
+        if self.has(FaultKind::SessionLoss(node)) {
+            return false;
+        }
         if let Some(Fault { kind: FaultKind::GracefulRestart { away, .. }, start, .. }) = self.graceful_restart(node)
             && now.since_boot() < start + away
         {

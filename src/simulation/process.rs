@@ -12,6 +12,7 @@
 mod announcer;
 mod arp;
 mod candidacy;
+mod client;
 mod election;
 mod errors;
 mod health;
@@ -27,13 +28,12 @@ mod sync;
 use std::fmt;
 use std::rc::Rc;
 
-use rand::rngs::Xoshiro256PlusPlus;
-
-use super::api::{Purpose, Request, Response, Selector, WatchEvent};
+use super::api::{Answer, Purpose, Query, Request, Response, Selector, WatchEvent};
 use super::fault::FaultKind;
 use super::host::Host;
 use super::network::Network;
-use super::scenario::{CONTROL_PLANE, LeaseStore};
+use super::random::Random;
+use super::scenario::{ApiModel, CONTROL_PLANE, LeaseStore};
 use super::trace::{Level, Trace};
 use super::world::earliest;
 use crate::base::time::Instant;
@@ -42,6 +42,7 @@ use crate::ownership::election::elector::Moment;
 use crate::ownership::stale_routes::retention;
 use announcer::Announcer;
 pub(super) use candidacy::CandidateLease;
+use client::Client;
 use election::Election;
 use health::HealthMonitor;
 use heartbeats::{Heartbeats, Packet};
@@ -76,7 +77,7 @@ impl Identity {
 }
 
 /// The part of a process that waits for a response. Each has one request in flight at most.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Caller {
     Elector(Purpose),
     Candidacy(Purpose),
@@ -84,11 +85,23 @@ pub(super) enum Caller {
     Coordinator,
 }
 
+/// Identifies a request to one API server within its process.
+#[derive(Clone, Copy)]
+pub(super) enum Stream {
+    Call(Caller, u64),
+    Probe(u64),
+    /// The health check that has started at this time.
+    Check(Instant),
+    /// A request to another server on behalf of that check.
+    Comparison(Instant),
+}
+
 /// What the world delivers to a process.
 pub(super) enum Input {
     Packet(Packet),
     GratuitousArp(Vip),
     Response(Caller, Response),
+    Answer(Stream, Answer),
     Watch(Selector, WatchEvent),
     /// The carrier, the BGP session, the drain marker or the set of bound addresses has changed.
     KernelChanged,
@@ -106,6 +119,11 @@ pub(super) enum Output {
     },
     GratuitousArp(Vip),
     Request(Caller, Request),
+    Query {
+        stream: Stream,
+        server: usize,
+        query: Query,
+    },
     RestartWatch(Selector),
     /// The announcer may have changed addresses or routes.
     Reconciled,
@@ -124,7 +142,7 @@ pub(super) struct Context<'a> {
     pub(super) host: &'a mut Host,
     /// Only for the results of neighbor probes and health checks.
     pub(super) network: &'a Network,
-    pub(super) random: &'a mut Xoshiro256PlusPlus,
+    pub(super) random: &'a mut Random,
     pub(super) trace: &'a mut Trace,
     pub(super) outputs: Vec<Output>,
 }
@@ -136,6 +154,10 @@ impl Context<'_> {
 
     fn log(&mut self, level: Level, message: fmt::Arguments<'_>) {
         self.trace.write(level, self.time, format_args!("n{} {message}", self.node));
+    }
+
+    fn query(&mut self, stream: Stream, server: usize, query: Query) {
+        self.outputs.push(Output::Query { stream, server, query });
     }
 
     fn is_due(&self, deadline: Option<Instant>) -> bool {
@@ -165,6 +187,8 @@ pub(super) fn start(now: Instant, identity: Identity, settings: &Rc<Settings>, h
 /// The parts of one process. Each keeps the deadline at which it has to run next.
 struct Process {
     settings: Rc<Settings>,
+    /// `None` with [`ApiModel::Shared`].
+    client: Option<Client>,
     heartbeats: Heartbeats,
     health: HealthMonitor,
     sync: SyncTracker,
@@ -185,6 +209,7 @@ impl Program for Process {
             return self.heartbeats.deadline;
         }
         let mut deadline = earliest(self.heartbeats.deadline, self.health.deadline);
+        deadline = earliest(deadline, self.client.as_ref().and_then(|client| client.deadline));
         deadline = earliest(deadline, self.sync.deadline);
         deadline = self.elections.iter().map(Election::deadline).fold(deadline, earliest);
         deadline = earliest(deadline, self.placement.as_ref().and_then(|placement| placement.deadline));
@@ -217,12 +242,16 @@ impl Program for Process {
         for input in backlog.into_iter().chain(inputs) {
             self.dispatch(context, input);
         }
+        self.run_client(context);
         self.run_health(context);
         self.run_sync(context);
         self.run_elections(context);
         self.run_placement(context);
         self.run_announcer(context);
         self.run_shutdown(context);
+        if let Some(client) = &mut self.client {
+            client.take_requests(context);
+        }
     }
 }
 
@@ -232,6 +261,7 @@ impl Process {
         let purposes = [Purpose::ControlPlane].into_iter().chain(has_services.then_some(Purpose::Services));
         Self {
             settings: settings.clone(),
+            client: (settings.topology.api_model == ApiModel::PerServer).then(|| Client::new(identity.node, settings)),
             heartbeats: Heartbeats::new(now, identity, settings),
             health: HealthMonitor::new(now, settings),
             sync: SyncTracker::new(now, settings),
@@ -283,6 +313,16 @@ impl Process {
                 self.announcer.deadline = Some(now);
                 self.invalidate_placement(now);
             }
+            Input::Answer(Stream::Call(caller, id), answer) => {
+                self.client.as_mut().unwrap().handle_answer(now, caller, id, answer)
+            }
+            Input::Answer(Stream::Probe(id), answer) => {
+                self.client.as_mut().unwrap().handle_probe_answer(now, id, &answer)
+            }
+            Input::Answer(Stream::Check(started_at), answer) => self.health.handle_answer(now, started_at, &answer),
+            Input::Answer(Stream::Comparison(started_at), answer) => {
+                self.health.handle_other_answer(now, started_at, &answer)
+            }
             Input::Response(Caller::Elector(purpose), response) => {
                 self.election(purpose).handle_response(now, response);
             }
@@ -320,6 +360,16 @@ impl Process {
             if let Some(placement) = &mut self.placement {
                 placement.deadline = Some(context.now);
             }
+        }
+    }
+
+    fn run_client(&mut self, context: &mut Context<'_>) {
+        let Some(client) = &mut self.client else { return };
+        if !context.is_due(client.deadline) {
+            return;
+        }
+        for (caller, response) in client.poll(context) {
+            self.dispatch(context, Input::Response(caller, response));
         }
     }
 

@@ -48,6 +48,15 @@ pub(super) enum LeaseStore {
     Members,
 }
 
+/// How Lease requests and health checks reach the API. Watches belong to no server in either model.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum ApiModel {
+    /// One API with a stand-in for its client. The seeds' faults of the API and of its network need this.
+    Shared,
+    /// A server on each node, with the shipped request policy and the shipped comparison of health checks.
+    PerServer,
+}
+
 /// The lease duration, the renew deadline and the retry period.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Timers {
@@ -104,9 +113,12 @@ pub(super) enum Schedule {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Topology {
     pub(super) protocol: Protocol,
+    /// Whether `--bgp` is set. With [`Protocol::Arp`], no client uses the routes.
+    pub(super) has_bgp: bool,
     pub(super) nodes: usize,
     /// `--servicesElection`. It is always set with BGP, which elects no owner without it.
     pub(super) spreads_services: bool,
+    pub(super) api_model: ApiModel,
     /// Whether the API is reached over the data link. Otherwise there is a management network.
     pub(super) is_api_in_band: bool,
     /// The round-trip time of an API request without a fault.
@@ -120,6 +132,8 @@ pub(super) struct Topology {
     pub(super) timers: Timers,
     pub(super) has_services: bool,
     pub(super) has_heartbeats: bool,
+    /// `--heartbeatInterval 100`, whatever the lease.
+    pub(super) has_fast_heartbeats: bool,
     pub(super) fabric: Fabric,
     /// The routers' hold time or BFD detection time. With `None`, a failed node's routes stay until it returns.
     pub(super) router_timeout: Option<Duration>,
@@ -139,8 +153,10 @@ impl Topology {
     pub(super) const fn new(protocol: Protocol, nodes: usize) -> Self {
         Self {
             protocol,
+            has_bgp: matches!(protocol, Protocol::Bgp),
             nodes,
             spreads_services: matches!(protocol, Protocol::Bgp),
+            api_model: ApiModel::Shared,
             is_api_in_band: false,
             api_latency: Duration::from_millis(10),
             expiry_delay: Duration::ZERO,
@@ -150,6 +166,7 @@ impl Topology {
             timers: Timers::Default,
             has_services: true,
             has_heartbeats: true,
+            has_fast_heartbeats: false,
             fabric: Fabric::Router,
             router_timeout: None,
             router_delay: Duration::ZERO,

@@ -3,6 +3,7 @@
 mod faults;
 mod observer;
 mod requests;
+mod servers;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -19,16 +20,20 @@ use super::fault::{Fault, FaultKind};
 use super::host::{Host, SessionPath, Speaker};
 use super::network::{GATEWAY, Network};
 use super::process::{self, Context, Identity, Input, Output, Program, Settings};
-use super::scenario::{ADDRESSES, LeaseStore, Protocol, Schedule, Topology};
+use super::random::Random;
+use super::scenario::{ADDRESSES, ApiModel, LeaseStore, Schedule, Topology};
 use super::trace::{Level, Trace};
 use crate::base::time::Instant;
 use crate::base::vip::Vip;
 use requests::{Call, Watch};
+use servers::{Exchange, Server, Stage};
 
 /// The time at which a run begins.
 const START: Instant = Instant::from_boot(Duration::from_secs(100));
 /// The delays in milliseconds after which the processes first start.
 const START_DELAYS: std::ops::Range<u64> = 0..500;
+/// The time between two nodes' first starts in a run without jitter.
+const START_SPACING: Duration = Duration::from_millis(310);
 /// The shortest time from the exit of a process to the start of the next.
 const RESTART_TIME: Duration = Duration::from_millis(50);
 /// The time that a frame takes on the LAN.
@@ -49,6 +54,8 @@ enum Event {
     /// A request reaches the API server, or is tried again.
     Request(Call),
     Response(Call, Response),
+    Exchange(Exchange, Stage),
+    KubeletProbe(usize),
     /// A watch delivers the changes up to this revision. `None` stands for the latest.
     Watch {
         node: usize,
@@ -60,6 +67,7 @@ enum Event {
 /// A simulated machine, with its kernel and the vipcast process if that runs.
 struct Node {
     host: Host,
+    server: Server,
     process: Option<(Identity, Box<dyn Program>)>,
     /// When the process or the kernel is next due.
     wake_at: Option<Instant>,
@@ -73,7 +81,7 @@ struct Node {
 }
 
 impl Node {
-    fn new(topology: &Topology, random: &mut Xoshiro256PlusPlus) -> Self {
+    fn new(topology: &Topology, random: &mut Random) -> Self {
         let (max_drift_ppm, max_offset_micros) = match (topology.schedule, topology.store) {
             // The bounds of a round assume clocks that NTP keeps in step.
             (Schedule::Round, _) => (500, 100_000),
@@ -84,7 +92,16 @@ impl Node {
         let drift_ppm = random.random_range(-max_drift_ppm..=max_drift_ppm);
         let clock = Clock::new(START, drift_ppm, random.random_range(-max_offset_micros..=max_offset_micros));
         let host = Host::new(clock, topology.expiry_delay);
-        Self { host, process: None, wake_at: None, inbox: Vec::new(), watches: BTreeMap::new(), seen: None, boots: 0 }
+        Self {
+            host,
+            server: Server::default(),
+            process: None,
+            wake_at: None,
+            inbox: Vec::new(),
+            watches: BTreeMap::new(),
+            seen: None,
+            boots: 0,
+        }
     }
 
     fn push(&mut self, now: Instant, input: Input) {
@@ -100,7 +117,7 @@ pub(super) struct World {
     pub(super) now: Instant,
     topology: Topology,
     settings: Rc<Settings>,
-    random: Xoshiro256PlusPlus,
+    random: Random,
     /// The scheduled events, ordered by time, and then by the order in which they were scheduled.
     events: BTreeMap<(Instant, u64), Event>,
     /// The last ID given to an event, a call or a process.
@@ -125,9 +142,27 @@ pub(super) struct World {
 impl World {
     /// A cluster whose processes start within half a second.
     pub(super) fn new(seed: u64, topology: Topology, level: Level) -> Self {
-        let mut random = Xoshiro256PlusPlus::seed_from_u64(seed);
+        let mut world =
+            Self::without_processes(Random::Seeded(Xoshiro256PlusPlus::seed_from_u64(seed)), topology, level);
+        for node in 0..topology.nodes {
+            let delay = Duration::from_millis(world.random.random_range(START_DELAYS));
+            world.boot(node, delay);
+        }
+        world
+    }
+
+    /// A cluster with exact clocks, whose latencies and periods never vary.
+    pub(super) fn without_jitter(topology: Topology, level: Level) -> Self {
+        let mut world = Self::without_processes(Random::Fixed, topology, level);
+        for (node, turn) in (0..topology.nodes).zip(1..) {
+            world.boot(node, START_SPACING * turn);
+        }
+        world
+    }
+
+    fn without_processes(mut random: Random, topology: Topology, level: Level) -> Self {
         let nodes = (0..topology.nodes).map(|_| Node::new(&topology, &mut random)).collect();
-        let mut world = Self {
+        Self {
             now: START,
             topology,
             settings: Settings::of(&topology),
@@ -144,12 +179,14 @@ impl World {
             must_observe: true,
             checker: Checker::new(topology),
             trace: Trace::new(level),
-        };
-        for node in 0..topology.nodes {
-            let delay = Duration::from_millis(world.random.random_range(START_DELAYS));
-            world.schedule(world.now + delay, Event::Start(node));
         }
-        world
+    }
+
+    fn boot(&mut self, node: usize, delay: Duration) {
+        self.schedule(self.now + delay, Event::Start(node));
+        if self.topology.api_model == ApiModel::PerServer {
+            self.schedule(self.now + delay / 2, Event::KubeletProbe(node));
+        }
     }
 
     pub(super) fn add_fault(&mut self, fault: Fault) {
@@ -162,7 +199,7 @@ impl World {
     }
 
     /// Like [`Self::run_for`], and calls `watch` after every step.
-    pub(super) fn run_watching(&mut self, duration: Duration, mut watch: impl FnMut(&Checker)) {
+    pub(super) fn run_watching(&mut self, duration: Duration, mut watch: impl FnMut(&Self)) {
         let end = self.now + duration;
         let mut steps = 0;
         while let Some(next) = self.next_instant().filter(|next| *next <= end) {
@@ -170,11 +207,11 @@ impl World {
             assert!(steps < MAX_STEPS_PER_INSTANT, "the clock is stuck at {:?}\n{}", self.now, self.trace.text);
             self.now = self.now.max(next);
             self.step();
-            watch(&self.checker);
+            watch(self);
         }
         self.now = end;
         self.observe();
-        watch(&self.checker);
+        watch(self);
     }
 
     /// When the next event, kernel timer or process is due.
@@ -235,6 +272,8 @@ impl World {
             Event::Deliver { node, process, input } => self.deliver(node, process, input),
             Event::Request(call) => self.receive_request(call),
             Event::Response(call, response) => self.receive_response(call, response),
+            Event::Exchange(exchange, stage) => self.advance_exchange(exchange, stage),
+            Event::KubeletProbe(server) => self.run_kubelet_probe(server),
             Event::Watch { node, selector, revision } => self.advance_watch(node, selector, revision),
         }
     }
@@ -277,7 +316,7 @@ impl World {
         node.process =
             Some((identity, process::start(node.host.clock.now(self.now), identity, &self.settings, &node.host)));
         node.wake_at = Some(self.now);
-        if self.topology.protocol == Protocol::Bgp {
+        if self.topology.has_bgp {
             node.host.session.close(Some(self.now + LAN_LATENCY));
         }
         self.restart_watches(index);
@@ -302,7 +341,7 @@ impl World {
     fn run_kernel(&mut self, node: usize) {
         let host = &mut self.nodes[node].host;
         let mut is_changed = host.expire(host.clock.now(self.now));
-        if self.topology.protocol == Protocol::Bgp {
+        if self.topology.has_bgp {
             let is_router_restarting = self.network.graceful_restart(node).is_some();
             let path = SessionPath {
                 is_router_restarting,
@@ -356,6 +395,7 @@ impl World {
             Output::Frame { to, input } => self.send_frame(sender.node, to, input),
             Output::GratuitousArp(vip) => self.broadcast(sender.node, vip),
             Output::Request(caller, request) => self.send_request(sender, caller, request),
+            Output::Query { stream, server, query } => self.send_query(sender, stream, server, query),
             Output::RestartWatch(selector) => self.restart_watch(sender.node, selector),
             Output::Reconciled => self.must_observe = true,
             Output::Member(to, message) => self.send_to_member(sender.node, to, message),

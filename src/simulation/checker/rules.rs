@@ -416,7 +416,8 @@ impl Rules<'_> {
             FaultKind::ErraticApi(node) | FaultKind::ApiPartition(node) | FaultKind::MemberPortRejected(node) => {
                 node == from && fault.duration >= MIN_API_PARTITION
             }
-            FaultKind::LocalApiRestart(node) | FaultKind::SecondSessionLoss(node) => {
+            FaultKind::SessionLoss(node) => node == from,
+            FaultKind::LocalApiRestart(node) | FaultKind::FrozenServer(node) | FaultKind::SecondSessionLoss(node) => {
                 node == from && self.is_control_plane()
             }
             // The restart of the only router is a fault of all nodes.
@@ -435,6 +436,8 @@ impl Rules<'_> {
             | FaultKind::ElectionWritesRejected
             | FaultKind::Annotation
             | FaultKind::ApiStall
+            | FaultKind::EtcdElection
+            | FaultKind::SlowServer { .. }
             | FaultKind::ApiRestart { .. }
             | FaultKind::SlowApi { .. }
             | FaultKind::RouterRestart { .. } => false,

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use rand::RngExt as _;
 
-use super::Context;
 use super::settings::Settings;
+use super::{Context, Stream};
 use crate::base::observed::AnnouncerState;
 use crate::base::provider::ProviderStatus;
 use crate::base::time::Instant;
@@ -17,9 +17,10 @@ use crate::ownership::health::{
     CheckPolicy, CheckResult, ConditionTracker, Health, Observation, PathState, Sessions, TimedGate, Timeout,
 };
 use crate::ownership::liveness::Evidence;
-use crate::simulation::api::Purpose;
+use crate::simulation::api::{Answer, Purpose, Query};
 use crate::simulation::fault::FaultKind;
 use crate::simulation::network::ApiState;
+use crate::simulation::scenario::ApiModel;
 use crate::simulation::trace::Level;
 use crate::simulation::world::earliest;
 
@@ -32,14 +33,37 @@ const FAULT_POLL_INTERVAL: Duration = Duration::from_millis(500);
 struct Check {
     pending: PendingCheck,
     started_at: Instant,
-    /// When the server may next answer.
-    poll_at: Instant,
+    wait: Wait,
+}
+
+/// What a check waits for.
+enum Wait {
+    /// The API may next answer at this time. No other server answers first, because a fault delays them all.
+    SharedApi {
+        poll_at: Instant,
+    },
+    OwnServer,
+    AllServers,
+    Over(CheckResult),
+}
+
+impl Check {
+    fn deadline(&self) -> Instant {
+        let step_at = match self.wait {
+            Wait::SharedApi { poll_at } => Some(poll_at),
+            Wait::OwnServer => self.pending.compare_at(),
+            Wait::AllServers | Wait::Over(_) => None,
+        };
+        step_at.into_iter().fold(self.pending.deadline(), Instant::min)
+    }
 }
 
 /// Runs the simulated health check, and derives the conditions for the control plane and for Services.
 pub(super) struct HealthMonitor {
     gate: TimedGate,
     check: Option<Check>,
+    api_model: ApiModel,
+    servers: usize,
     needs_session: bool,
     has_second_router: bool,
     has_listed_services: bool,
@@ -58,6 +82,8 @@ impl HealthMonitor {
         Self {
             gate: TimedGate::new(policy, Timeout::of(check), now),
             check: None,
+            api_model: settings.topology.api_model,
+            servers: settings.topology.nodes,
             needs_session: settings.config.bgp.is_on,
             has_second_router: settings.topology.has_second_router,
             has_listed_services: false,
@@ -126,8 +152,7 @@ impl HealthMonitor {
         let has_control_plane_changed =
             self.for_control_plane.update(now, observe(self.gate.health(), self.coverage.coverage()));
 
-        let check_at =
-            self.check.as_ref().map_or(self.gate.next_check(), |check| check.poll_at.min(check.pending.deadline()));
+        let check_at = self.check.as_ref().map_or(self.gate.next_check(), Check::deadline);
         let change_at = earliest(self.for_services.next_deadline(now), self.for_control_plane.next_deadline(now));
         self.deadline = earliest(Some(check_at), change_at);
         if !have_services_changed && !has_control_plane_changed {
@@ -140,21 +165,60 @@ impl HealthMonitor {
         true
     }
 
-    fn start_check(&self, context: &Context<'_>) -> Check {
+    fn start_check(&self, context: &mut Context<'_>) -> Check {
         let started_at = context.now;
-        let is_slow = context.network.faults.iter().any(|fault| matches!(fault.kind, FaultKind::SlowApi { .. }));
-        let latency = if is_slow { context.network.api_latency() } else { Duration::ZERO };
-        Check { pending: self.gate.start(started_at), started_at, poll_at: started_at + latency }
+        let pending = self.gate.start(started_at);
+        let wait = match self.api_model {
+            ApiModel::Shared => {
+                let is_slow =
+                    context.network.faults.iter().any(|fault| matches!(fault.kind, FaultKind::SlowApi { .. }));
+                let latency = if is_slow { context.network.api_latency() } else { Duration::ZERO };
+                Wait::SharedApi { poll_at: started_at + latency }
+            }
+            ApiModel::PerServer => {
+                context.query(Stream::Check(started_at), context.node, Query::Readyz);
+                Wait::OwnServer
+            }
+        };
+        Check { pending, started_at, wait }
     }
 
-    /// No other server answers first, because a fault delays all servers that a node can reach.
+    pub(super) fn handle_answer(&mut self, now: Instant, started_at: Instant, answer: &Answer) {
+        let Some(check) = self.check.as_mut().filter(|check| check.started_at == started_at) else { return };
+        check.wait = Wait::Over(match answer {
+            Answer::Ready => CheckResult::Good,
+            Answer::Refused => CheckResult::Refused("refused".to_owned()),
+            Answer::Unready | Answer::Reset | Answer::Lease(_) => CheckResult::Failed("failed".to_owned()),
+        });
+        self.deadline = Some(now);
+    }
+
+    pub(super) fn handle_other_answer(&mut self, now: Instant, started_at: Instant, answer: &Answer) {
+        let Some(check) = self.check.as_mut().filter(|check| check.started_at == started_at) else { return };
+        if matches!(answer, Answer::Ready) {
+            check.pending.record_other_answer(now);
+            self.deadline = Some(now);
+        }
+    }
+
     fn poll_check(&mut self, context: &mut Context<'_>) {
         let now = context.now;
         let Some(check) = &mut self.check else { return };
         let mut answer = None;
-        if now >= check.poll_at {
-            answer = readyz(context, now - check.started_at);
-            check.poll_at = now + FAULT_POLL_INTERVAL;
+        match &mut check.wait {
+            Wait::SharedApi { poll_at } if now >= *poll_at => {
+                answer = readyz(context, now - check.started_at);
+                *poll_at = now + FAULT_POLL_INTERVAL;
+            }
+            Wait::OwnServer if context.is_due(check.pending.compare_at()) => {
+                let own = context.node;
+                for server in (0..self.servers).filter(|server| *server != own) {
+                    context.query(Stream::Comparison(check.started_at), server, Query::Readyz);
+                }
+                check.wait = Wait::AllServers;
+            }
+            Wait::Over(result) => answer = Some(result.clone()),
+            Wait::SharedApi { .. } | Wait::OwnServer | Wait::AllServers => {}
         }
         let Some(outcome) = answer.or_else(|| self.gate.handle_timeout(now, &mut check.pending)) else { return };
         self.gate.finish(now, check.pending, outcome, context.random.random());

@@ -32,13 +32,16 @@ impl Settings {
     pub(in crate::simulation) fn of(topology: &Topology) -> Rc<Self> {
         let vip = Self::vip(CONTROL_PLANE).address().to_string();
         let mut flags = vec![("controlplane", "true"), ("leaderElection", "true"), ("address", &vip)];
-        match topology.protocol {
-            Protocol::Arp => flags.extend([("arp", "true"), ("interface", INTERFACE)]),
-            Protocol::Bgp => flags.extend([("bgp", "true"), ("bgppeers", "10.0.0.254:65001")]),
+        if topology.protocol == Protocol::Arp {
+            flags.extend([("arp", "true"), ("interface", INTERFACE)]);
+        }
+        if topology.has_bgp {
+            flags.extend([("bgp", "true"), ("bgppeers", "10.0.0.254:65001")]);
         }
         let optional_flags = [
             (topology.has_services, ("services", "true")),
             (topology.has_services && topology.spreads_services, ("servicesElection", "true")),
+            (topology.has_fast_heartbeats, ("heartbeatInterval", "100")),
             (topology.has_origin_fence, ("bgpFence", "origin")),
             (topology.has_path_fence, ("bgpASPathFence", "3")),
             (topology.has_standby, ("bgpStandby", "true")),

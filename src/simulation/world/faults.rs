@@ -37,6 +37,7 @@ impl World {
             FaultKind::Annotation => self.annotate(),
             FaultKind::Restore => self.backup = self.store.get(CONTROL_PLANE_LEASE),
             FaultKind::ApiRestart { .. } => self.restart_all_watches(),
+            FaultKind::SessionLoss(node) => self.close_sessions(|index| index == node),
             FaultKind::RouterRestart { .. } => self.close_sessions(|_| true),
             FaultKind::GracefulRestart { node, .. } => self.begin_graceful_restart(node),
             FaultKind::Deletion(lease) => self.delete(match lease {

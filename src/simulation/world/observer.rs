@@ -6,7 +6,7 @@ use crate::simulation::checker::{Observation, WrongRoute};
 use crate::simulation::fabric;
 use crate::simulation::fault::FaultKind;
 use crate::simulation::host::Route;
-use crate::simulation::network::GATEWAY;
+use crate::simulation::network::{GATEWAY, ServerState};
 use crate::simulation::process::Settings;
 use crate::simulation::scenario::{CONTROL_PLANE, Protocol};
 use crate::simulation::trace::Level;
@@ -63,6 +63,18 @@ impl World {
             }
         }
         observation
+    }
+
+    pub(in crate::simulation) fn runs_api_server(&self, node: usize) -> bool {
+        self.network.server_state(node) == ServerState::Running
+    }
+
+    /// The node whose route has the newest term among those that the processes want to advertise.
+    pub(in crate::simulation) fn intended_next_hop(&self, address: usize) -> Option<usize> {
+        let vip = Settings::vip(address);
+        let routes = self.nodes.iter().map(|node| node.host.session.sent.get(&vip));
+        let terms = routes.enumerate().filter_map(|(node, route)| Some((route?.term, node)));
+        terms.max().map(|(_, node)| node)
     }
 
     /// The next hop for the address that is connected to the same router as `node`, if the routers use one.

@@ -117,9 +117,13 @@ impl World {
         if is_election_write && self.network.has(FaultKind::ElectionWritesRejected) {
             return Err(ApiError::Rejected);
         }
-        let response = self.store.execute(call.request.clone());
-        if let (Request::Put { name, content, .. }, Ok(_)) = (&call.request, &response) {
-            let node = call.sender.node;
+        self.apply(call.sender.node, call.sent, &call.request)
+    }
+
+    /// Executes a request that `node` has sent at `sent`, and reports a write to the watches and the checker.
+    pub(super) fn apply(&mut self, node: usize, sent: Instant, request: &Request) -> Response {
+        let response = self.store.execute(request.clone());
+        if let (Request::Put { name, content, .. }, Ok(_)) = (request, &response) {
             self.trace.write(Level::Details, self.now, format_args!("api: n{node} wrote {name:?}: {content}"));
             self.notify_watches(name.selector());
             if *name == LeaseName::Plan {
@@ -134,7 +138,7 @@ impl World {
                     offer: record.annotations.get("vipcast.io/offer").cloned(),
                     failover: record.annotations.get("vipcast.io/failover").cloned(),
                 };
-                self.checker.note_write(call.sent.since_boot(), record);
+                self.checker.note_write(sent.since_boot(), record);
             }
         }
         response

@@ -1,0 +1,163 @@
+//! The dimensions of the table, and the cluster and the faults that each value stands for.
+
+use std::time::Duration;
+
+use crate::simulation::fault::FaultKind;
+use crate::simulation::scenario::{ApiModel, CONTROL_PLANE, Protocol, Schedule, Timers, Topology};
+
+const NODES: usize = 3;
+/// The duration of a fault that outlasts the trial.
+const FOR_GOOD: Duration = Duration::from_secs(600);
+/// With its default timers, etcd has a new leader after 1 to 2 s.
+const ETCD_ELECTION: Duration = Duration::from_millis(1800);
+
+/// Faults that begin together, each with its duration.
+pub(super) type Faults = Vec<(FaultKind, Duration)>;
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Column {
+    pub(super) address: usize,
+    pub(super) protocol: Protocol,
+}
+
+pub(super) const COLUMNS: [(&str, Column); 4] = [
+    ("vip-arp", Column { address: CONTROL_PLANE, protocol: Protocol::Arp }),
+    ("vip-bgp", Column { address: CONTROL_PLANE, protocol: Protocol::Bgp }),
+    ("service-arp", Column { address: CONTROL_PLANE + 1, protocol: Protocol::Arp }),
+    ("service-bgp", Column { address: CONTROL_PLANE + 1, protocol: Protocol::Bgp }),
+];
+
+pub(super) const TIMERS: [(&str, Timers); 2] = [("5/3/1", Timers::Default), ("15/10/2", Timers::Long)];
+
+/// The state of the cluster before the event.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum State {
+    Calm,
+    SlowEtcd(Duration),
+    RecentPause,
+    NodeDown,
+    OnlyOwnerHasSession,
+    NoSession,
+}
+
+pub(super) const STATES: [(&str, State); 6] = [
+    ("calm", State::Calm),
+    ("etcd-takes-1.5s", State::SlowEtcd(Duration::from_millis(1500))),
+    ("after-pause-3s", State::RecentPause),
+    ("one-node-down", State::NodeDown),
+    ("only-owner-session", State::OnlyOwnerHasSession),
+    ("no-session", State::NoSession),
+];
+
+impl State {
+    pub(super) fn faults(self, owner: usize) -> Faults {
+        let without_session = |node| (FaultKind::SessionLoss(node), FOR_GOOD);
+        match self {
+            Self::Calm => Vec::new(),
+            Self::SlowEtcd(latency) => vec![(FaultKind::SlowApi { latency }, FOR_GOOD)],
+            Self::RecentPause => vec![(FaultKind::Pause(owner), Duration::from_secs(3))],
+            Self::NodeDown => vec![(FaultKind::PowerLoss(next_node(owner)), FOR_GOOD)],
+            Self::OnlyOwnerHasSession => (0..NODES).filter(|node| *node != owner).map(without_session).collect(),
+            Self::NoSession => (0..NODES).map(without_session).collect(),
+        }
+    }
+}
+
+/// What happens. It hits the owner, unless its name says otherwise.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Event {
+    None,
+    Stop,
+    Kill { restart_after: Duration },
+    Pause(Duration),
+    PowerLoss,
+    PowerLossOfEtcdLeader { election: Duration },
+    EtcdLeaderFailsElsewhere { election: Duration },
+    ServerStops { restart_after: Duration },
+    ServerFreezes,
+    ServerIsSlow(Duration),
+    RouterRestarts(Duration),
+}
+
+pub(super) const EVENTS: [(&str, Event); 14] = [
+    ("none", Event::None),
+    ("stop", Event::Stop),
+    ("kill", Event::Kill { restart_after: FOR_GOOD }),
+    ("kill-restart-1s", Event::Kill { restart_after: Duration::from_secs(1) }),
+    ("pause-0.7s", Event::Pause(Duration::from_millis(700))),
+    ("pause-3s", Event::Pause(Duration::from_secs(3))),
+    ("power-loss", Event::PowerLoss),
+    ("power-loss-etcd-leader", Event::PowerLossOfEtcdLeader { election: ETCD_ELECTION }),
+    ("etcd-leader-elsewhere", Event::EtcdLeaderFailsElsewhere { election: ETCD_ELECTION }),
+    ("api-stops", Event::ServerStops { restart_after: FOR_GOOD }),
+    ("api-restarts-2s", Event::ServerStops { restart_after: Duration::from_secs(2) }),
+    ("api-freezes", Event::ServerFreezes),
+    ("api-takes-2.5s", Event::ServerIsSlow(Duration::from_millis(2500))),
+    ("router-restarts-3s", Event::RouterRestarts(Duration::from_secs(3))),
+];
+
+impl Event {
+    pub(super) fn faults(self, owner: usize) -> Faults {
+        match self {
+            Self::None => Vec::new(),
+            Self::Stop => vec![(FaultKind::Shutdown(owner), FOR_GOOD)],
+            Self::Kill { restart_after } => vec![(FaultKind::Kill(owner), restart_after)],
+            Self::Pause(duration) => vec![(FaultKind::Pause(owner), duration)],
+            Self::PowerLoss => vec![(FaultKind::PowerLoss(owner), FOR_GOOD)],
+            Self::PowerLossOfEtcdLeader { election } => {
+                vec![(FaultKind::PowerLoss(owner), FOR_GOOD), (FaultKind::EtcdElection, election)]
+            }
+            Self::EtcdLeaderFailsElsewhere { election } => {
+                vec![(FaultKind::PowerLoss(next_node(owner)), FOR_GOOD), (FaultKind::EtcdElection, election)]
+            }
+            Self::ServerStops { restart_after } => vec![(FaultKind::LocalApiRestart(owner), restart_after)],
+            Self::ServerFreezes => vec![(FaultKind::FrozenServer(owner), FOR_GOOD)],
+            Self::ServerIsSlow(latency) => vec![(FaultKind::SlowServer { node: owner, latency }, FOR_GOOD)],
+            Self::RouterRestarts(duration) => {
+                vec![(FaultKind::RouterRestart { last: owner, stagger: Duration::from_millis(500) }, duration)]
+            }
+        }
+    }
+}
+
+const fn next_node(node: usize) -> usize {
+    (node + 1) % NODES
+}
+
+/// The inputs of one cell.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Case {
+    pub(super) timers: Timers,
+    pub(super) state: State,
+    pub(super) event: Event,
+    pub(super) column: Column,
+}
+
+impl Case {
+    pub(super) fn can_exist(&self) -> bool {
+        match self.event {
+            // One of three members elects no leader.
+            Event::PowerLossOfEtcdLeader { .. } | Event::EtcdLeaderFailsElsewhere { .. } => {
+                self.state != State::NodeDown
+            }
+            Event::RouterRestarts(_) => self.topology().has_bgp && self.state != State::NoSession,
+            _ => true,
+        }
+    }
+
+    pub(super) fn topology(&self) -> Topology {
+        let concerns_sessions = matches!(self.state, State::OnlyOwnerHasSession | State::NoSession);
+        let has_bgp = self.column.protocol == Protocol::Bgp || concerns_sessions;
+        Topology {
+            has_bgp,
+            spreads_services: has_bgp,
+            has_services: self.column.address != CONTROL_PLANE,
+            api_model: ApiModel::PerServer,
+            timers: self.timers,
+            has_fast_heartbeats: true,
+            // The checker then enforces safety, and leaves the outages and moves to the table.
+            schedule: Schedule::Storm,
+            ..Topology::new(self.column.protocol, NODES)
+        }
+    }
+}
