@@ -10,6 +10,7 @@ use kube::client::Body;
 use tokio::sync::Mutex;
 use tower::BoxError;
 
+use super::policy::Connection;
 use super::startup::{self, Operation, Phase, READYZ, Rejections};
 use super::throttle;
 use crate::base::{clock, publish};
@@ -18,14 +19,6 @@ use crate::integrations::http::{Client, ClientOptions, SetupError, StreamGuard, 
 
 /// The start of the path of every request for Leases.
 const LEASE_API: &str = "/apis/coordination.k8s.io/";
-
-/// Which connection a request uses.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Connection {
-    Open,
-    /// A new one, which replaces the open one if it gets an answer. A load balancer may give it another backend.
-    New,
-}
 
 tokio::task_local! {
     /// Applies to the requests within its scope. The `kube` crate builds them, and has no parameter for this.

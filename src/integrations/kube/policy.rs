@@ -10,7 +10,7 @@ mod table;
 
 use std::time::Duration;
 
-pub(crate) use call::{Call, Operation, Step};
+pub(crate) use call::{Call, Connection, Operation, Step};
 pub(crate) use caller::{Caller, Class};
 pub(crate) use retry::Retry;
 pub(crate) use table::{Effect, PROBE_TIMEOUT, Readiness, SILENCE_CHECK_INTERVAL, SLOTS, Table};

@@ -3,21 +3,26 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
 use kube::Client;
+use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{sleep, timeout};
 
-use super::client::{CONNECTION, Connection};
+use super::client::CONNECTION;
 use super::endpoints::RefreshTrigger;
 use super::fault::classify;
-use super::policy::{Call, Caller, Class, Fault, Operation, Retry, Step, Table};
+use super::policy::{Call, Caller, Class, Connection, Fault, Operation, Retry, Step, Table};
 use super::servers::{Servers, log_failover};
 use super::staleness::Staleness;
 use super::{CallError, Rejection};
 use crate::base::clock::now;
 use crate::base::publish;
 use crate::base::time::{Instant, LogThrottle};
+
+/// Reads the object that a call writes.
+pub(crate) type ReadBack<'a> = &'a (dyn Fn(Client) -> BoxFuture<'static, kube::Result<()>> + Sync);
 
 /// One task's handle for calls to whichever API server works.
 #[derive(Debug)]
@@ -88,6 +93,21 @@ impl Route {
         self.send(Operation::Object, limit, request).await
     }
 
+    /// Like [`Self::call`], for a write that etcd may drop during an election. `read` must be a consistent read.
+    pub(crate) async fn write<T, F>(
+        &mut self,
+        limit: Duration,
+        request: impl Fn(Client) -> F,
+        read: ReadBack<'_>,
+    ) -> Result<T, CallError>
+    where
+        T: Send + 'static,
+        F: Future<Output = kube::Result<T>> + Send + 'static,
+    {
+        let (call, _slot) = self.admit(Operation::Object, limit).await?;
+        self.run(call.for_write(), move |client| request(client).boxed(), Some(read)).await
+    }
+
     /// When the task should try again after a failure. Each use lengthens the delay.
     pub(crate) fn back_off(&mut self) -> Instant {
         self.retry.after_failure(now())
@@ -104,13 +124,23 @@ impl Route {
         T: Send + 'static,
         F: Future<Output = kube::Result<T>> + Send + 'static,
     {
+        let (call, _slot) = self.admit(operation, limit).await?;
+        self.run(call, move |client| request(client).boxed(), None).await
+    }
+
+    /// Waits for a server, for `Retry-After`, and for a slot if the request needs one.
+    async fn admit(
+        &mut self,
+        operation: Operation,
+        limit: Duration,
+    ) -> Result<(Call, Option<OwnedSemaphorePermit>), CallError> {
         let started_at = now();
         // After a timeout the list is still empty, which the call reports.
         let _ = timeout(limit, self.servers.wait_for_any()).await;
         let throttled_for = self.await_retry_after(limit).await?;
 
         let needs_slot = self.caller.class() == Class::Background && operation == Operation::Object;
-        let _slot = if needs_slot {
+        let slot = if needs_slot {
             let slot = timeout(limit / 2, self.servers.acquire_slot()).await;
             slot.map_err(|_| CallError::Failed("not sent, because the API is slow and other requests wait".to_owned()))?
         } else {
@@ -124,21 +154,28 @@ impl Route {
         }
         let limit = limit.saturating_sub(spent);
         let call = self.servers.edit(|table| Call::new(now(), table, &self.caller, operation, limit));
-        self.run(call, move |client| request(client).boxed()).await
+        Ok((call, slot))
     }
 
     /// Executes the steps of `call`. Returning cancels the requests in flight.
-    async fn run<T, F>(&mut self, mut call: Call, request: impl Fn(Client) -> F) -> Result<T, CallError>
+    async fn run<T, F>(
+        &mut self,
+        mut call: Call,
+        request: impl Fn(Client) -> F,
+        read: Option<ReadBack<'_>>,
+    ) -> Result<T, CallError>
     where
         F: Future<Output = kube::Result<T>>,
     {
         let mut table_changes = self.servers.subscribe();
         let mut in_flight = FuturesUnordered::new();
+        let mut reads = FuturesUnordered::new();
         let mut last_error = None;
         loop {
             let step = self.servers.edit(|table| call.poll(now(), table, &mut self.caller));
             if matches!(step, Step::Move(_)) {
                 in_flight.clear();
+                reads.clear();
             }
             let connection = if matches!(step, Step::Reconnect(_)) { Connection::New } else { Connection::Open };
             let poll_at = match step {
@@ -153,6 +190,13 @@ impl Route {
                     }
                     continue;
                 }
+                Step::Read(server, connection) => {
+                    match (self.servers.endpoint(&server), read) {
+                        (Some(endpoint), Some(read)) => reads.push(CONNECTION.scope(connection, read(endpoint.client))),
+                        (None, _) | (_, None) => self.record_read(&mut call, Err(Fault::Unreachable)),
+                    }
+                    continue;
+                }
                 Step::Wait(at) => at,
                 Step::TimedOut(server, limit) => return Err(self.report_timeout(&server, limit)),
                 Step::GiveUp => {
@@ -164,6 +208,10 @@ impl Route {
             let (server, result) = tokio::select! {
                 biased;
                 Some(response) = in_flight.next() => response,
+                Some(result) = reads.next() => {
+                    self.record_read(&mut call, read_outcome(result));
+                    continue;
+                }
                 Ok(()) = table_changes.changed() => continue,
                 () = sleep(poll_at - now()) => continue,
             };
@@ -215,6 +263,10 @@ impl Route {
             tracing::info!(purpose, endpoint = server, event = "api_recovered", "API endpoint recovered");
         }
         self.last_server = Some(server);
+    }
+
+    fn record_read(&mut self, call: &mut Call, result: Result<(), Fault>) {
+        self.servers.edit(|table| call.record_read(now(), table, &mut self.caller, result));
     }
 
     fn record_failure(&mut self, call: &mut Call, server: &str, fault: Fault) {
@@ -283,6 +335,13 @@ impl Route {
             let next = self.next_server().unwrap_or_else(|| endpoint.to_owned());
             tracing::warn!(purpose, %endpoint, %next, reason, event = "api_call_failed", "API call failed");
         }
+    }
+}
+
+fn read_outcome(result: kube::Result<()>) -> Result<(), Fault> {
+    match result.map_err(classify) {
+        Ok(()) | Err((CallError::Answer(_), _)) => Ok(()),
+        Err((_, fault)) => Err(fault),
     }
 }
 

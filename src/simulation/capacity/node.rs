@@ -33,6 +33,7 @@ struct RunningCall {
     call: Call,
     slots: u32,
     attempts: Vec<Attempt>,
+    read: Option<Stream>,
 }
 
 impl RunningCall {
@@ -54,11 +55,20 @@ impl RunningCall {
                 None => self.attempts.push(attempt),
             }
         }
+        if let Some(result) = self.read.as_ref().and_then(|read| read.result(now)) {
+            self.read = None;
+            self.call.record_read(now, table, caller, result);
+        }
         let server = match self.call.poll(now, table, caller) {
             Step::Send(server) | Step::Reconnect(server) => server,
             Step::Move(server) => {
                 self.attempts.clear();
+                self.read = None;
                 server
+            }
+            Step::Read(server, _) => {
+                self.read = Some(named(servers, &server).request(now));
+                return None;
             }
             Step::Wait(_) => return None,
             Step::TimedOut(..) | Step::GiveUp => return Some(false),
@@ -152,8 +162,8 @@ impl Node {
             };
             if slots <= free_slots {
                 free_slots -= slots;
-                let call = Call::new(now, &self.table, &task.caller, Operation::Object, timeout);
-                task.running = Some(RunningCall { call, slots, attempts: Vec::new() });
+                let call = Call::new(now, &self.table, &task.caller, Operation::Object, timeout).for_write();
+                task.running = Some(RunningCall { call, slots, attempts: Vec::new(), read: None });
             }
         }
     }

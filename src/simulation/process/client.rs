@@ -17,6 +17,8 @@ struct RunningCall {
     request: Request,
     /// The server of each request in flight, by its ID.
     attempts: BTreeMap<u64, String>,
+    /// The ID of the read that precedes the copy of a write.
+    read: Option<u64>,
 }
 
 struct Route {
@@ -75,20 +77,31 @@ impl Client {
             Caller::Candidacy(_) | Caller::Coordinator => policy::Caller::new(Class::Lease),
         };
         let route = self.routes.entry(caller).or_insert(Route { caller: initial, running: None });
-        let call = Call::new(now, &self.table, &route.caller, Operation::Object, self.timeout);
-        route.running = Some(RunningCall { call, request, attempts: BTreeMap::new() });
+        let mut call = Call::new(now, &self.table, &route.caller, Operation::Object, self.timeout);
+        if let Request::Put { .. } = request {
+            call = call.for_write();
+        }
+        route.running = Some(RunningCall { call, request, attempts: BTreeMap::new(), read: None });
         self.deadline = Some(now);
     }
 
     pub(super) fn handle_answer(&mut self, now: Instant, caller: Caller, id: u64, answer: Answer) {
         let route = self.routes.get_mut(&caller).unwrap();
-        let Some(RunningCall { call, attempts, .. }) = &mut route.running else { return };
-        let Some(server) = attempts.remove(&id) else { return };
+        let Some(RunningCall { call, attempts, read, .. }) = &mut route.running else { return };
         self.deadline = Some(now);
+        let result = match answer {
+            Answer::Lease(response) => Ok(response),
+            Answer::Refused => Err(Fault::Unreachable),
+            Answer::Reset | Answer::Ready | Answer::Unready => Err(Fault::Other),
+        };
+        if *read == Some(id) {
+            return call.record_read(now, &mut self.table, &mut route.caller, result.map(drop));
+        }
 
-        let Answer::Lease(mut response) = answer else {
-            let fault = if matches!(answer, Answer::Refused) { Fault::Unreachable } else { Fault::Other };
-            return call.record_failure(now, &mut self.table, &mut route.caller, &server, fault);
+        let Some(server) = attempts.remove(&id) else { return };
+        let mut response = match result {
+            Ok(response) => response,
+            Err(fault) => return call.record_failure(now, &mut self.table, &mut route.caller, &server, fault),
         };
         call.record_answer(now, &mut self.table, &mut route.caller, &server);
         if response == Err(ApiError::Conflict) && call.is_duplicated() {
@@ -133,6 +146,17 @@ impl Client {
                 Step::Move(server) => {
                     running.attempts.clear();
                     server
+                }
+                Step::Read(server, _) => {
+                    let (Request::Get(name) | Request::Put { name, .. }) = running.request;
+                    self.last_id += 1;
+                    running.read = Some(self.last_id);
+                    context.query(
+                        Stream::Call(caller, self.last_id),
+                        node_index(&server),
+                        Query::Lease(Request::Get(name)),
+                    );
+                    continue;
                 }
                 Step::Wait(at) => {
                     self.deadline = earliest(self.deadline, Some(at));

@@ -2,6 +2,9 @@
 //!
 //! A request to a server that has just lost power gets no error. A late call therefore has the servers probed. A lease
 //! request is then copied, once. Any other request stays where it is until the table abandons that server.
+//!
+//! While etcd elects a leader, it drops writes without an answer, and `/readyz` can still pass. A consistent read waits
+//! for the election. The copy of a write therefore follows the answer to such a read.
 
 use std::time::Duration;
 
@@ -35,6 +38,14 @@ pub(crate) enum Operation {
     NamedCollection,
 }
 
+/// Which connection a request uses.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Connection {
+    Open,
+    /// A new one, which replaces the open one if it gets an answer. A load balancer may give it another backend.
+    New,
+}
+
 /// What the driver does next.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Step {
@@ -44,6 +55,8 @@ pub(crate) enum Step {
     Reconnect(String),
     /// Cancel what is in flight, and send the request to this server.
     Move(String),
+    /// Read the written object from this server, and pass the result to [`Call::record_read`].
+    Read(String, Connection),
     /// Poll again at this time, or after a response or a change of the table.
     Wait(Instant),
     /// Cancel what is in flight. This server has not answered within this time.
@@ -57,6 +70,19 @@ struct Attempt {
     server: String,
     sent_at: Instant,
     late_at: Instant,
+}
+
+/// The consistent read that precedes the copy of a write.
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Read {
+    /// The request is no write.
+    Needless,
+    Unsent,
+    InFlight(String),
+    /// This server has an etcd with a leader.
+    Answered(String),
+    /// The copy has left, or the read has failed in its place.
+    Spent,
 }
 
 /// The state of one call.
@@ -75,6 +101,7 @@ pub(crate) struct Call {
     /// How many servers may have received the request.
     deliveries: usize,
     last_fault: Option<Fault>,
+    read: Read,
 }
 
 impl Call {
@@ -89,7 +116,13 @@ impl Call {
             tried: Vec::new(),
             deliveries: 0,
             last_fault: None,
+            read: Read::Needless,
         }
+    }
+
+    /// Marks the request as a write. Its driver must then execute [`Step::Read`].
+    pub(crate) fn for_write(self) -> Self {
+        Self { read: Read::Unsent, ..self }
     }
 
     /// Whether several servers may have received the request, so that a write can conflict with itself.
@@ -121,10 +154,14 @@ impl Call {
             return Step::Wait(next_at.min(oldest.late_at));
         }
         table.suspect(now);
+        if let Some(server) = self.proven_server(table, &oldest) {
+            return Step::Send(self.add_attempt(now, server));
+        }
         if now >= strain_at
-            && let Some(step) = self.copy_to_new_connection(now, table)
+            && self.may_start_copy()
+            && let Some(server) = self.reconnect(now, table)
         {
-            return step;
+            return self.start_copy(now, table, &server, Connection::New);
         }
         self.rescue(now, table, caller).unwrap_or(Step::Wait(next_at.min(now + SUSPICION_INTERVAL)))
     }
@@ -160,6 +197,27 @@ impl Call {
         if fault == Fault::Unreachable {
             self.deliveries = self.deliveries.saturating_sub(1);
         }
+        self.report_failure(now, table, caller, server, fault);
+    }
+
+    /// Records the result of [`Step::Read`]. A rejection, such as "not found", counts as an answer.
+    pub(crate) fn record_read(
+        &mut self,
+        now: Instant,
+        table: &mut Table,
+        caller: &mut Caller,
+        result: Result<(), Fault>,
+    ) {
+        let Read::InFlight(server) = self.read.clone() else { return };
+        let Err(fault) = result else {
+            self.read = Read::Answered(server);
+            return;
+        };
+        self.read = if fault == Fault::Unreachable { Read::Unsent } else { Read::Spent };
+        self.report_failure(now, table, caller, &server, fault);
+    }
+
+    fn report_failure(&self, now: Instant, table: &mut Table, caller: &mut Caller, server: &str, fault: Fault) {
         if self.is_urgent && matches!(fault, Fault::Throttled(_)) {
             table.record_strain(now);
         }
@@ -180,9 +238,9 @@ impl Call {
             Some(_) => return Step::GiveUp,
         };
         if self.last_fault == Some(Fault::Other)
-            && let Some(step) = self.copy_to_new_connection(now, table)
+            && let Some(server) = self.reconnect(now, table)
         {
-            return step;
+            return Step::Reconnect(self.add_attempt(now, &server));
         }
         let Some(server) = self.best_untried(now, table, caller, |server| server.tier() <= worst_tier) else {
             return Step::GiveUp;
@@ -197,30 +255,70 @@ impl Call {
         Step::Send(server)
     }
 
-    /// Copies a lease request to the same server, if there is no other.
-    fn copy_to_new_connection(&mut self, now: Instant, table: &mut Table) -> Option<Step> {
-        let name = self.tried.last()?.clone();
-        if !self.may_copy() || !table.try_reconnect(now, &name, LEASE_RECONNECT_INTERVAL) {
+    /// The last server, if there is no other and the copy may take a new connection to it.
+    fn reconnect(&self, now: Instant, table: &mut Table) -> Option<Server> {
+        let server = table.server(self.tried.last()?)?.clone();
+        table.try_reconnect(now, &server.name, LEASE_RECONNECT_INTERVAL).then_some(server)
+    }
+
+    /// The server that gets the copy of a write, because an answer has shown that its etcd has a leader.
+    fn proven_server<'a>(&mut self, table: &'a Table, write: &Attempt) -> Option<&'a Server> {
+        if !self.may_copy() {
             return None;
         }
-        Some(Step::Reconnect(self.add_attempt(now, table.server(&name)?)))
+        let server = match &self.read {
+            Read::Answered(name) => table.server(name)?,
+            // Only one call at a time gets a new connection to the only server, and with it a read.
+            Read::Unsent if self.is_prompt(table.latency()) => {
+                table.reconnected_server(&write.server, write.sent_at)?
+            }
+            Read::Needless | Read::Unsent | Read::InFlight(_) | Read::Spent => return None,
+        };
+        self.read = Read::Spent;
+        Some(server)
+    }
+
+    /// Copies the request to `target`, or first reads from it.
+    fn start_copy(&mut self, now: Instant, table: &Table, target: &Server, connection: Connection) -> Step {
+        // Such a probe has waited for the election already, or its server is slow.
+        let has_passed_slowly = target.is_confirmed() && !self.is_prompt(target.probe_time);
+        if self.read == Read::Unsent && self.is_prompt(table.latency()) && !has_passed_slowly {
+            self.read = Read::InFlight(target.name.clone());
+            return Step::Read(target.name.clone(), connection);
+        }
+        let server = self.add_attempt(now, target);
+        match connection {
+            Connection::Open => Step::Send(server),
+            Connection::New => Step::Reconnect(server),
+        }
+    }
+
+    /// Whether a write has time for one more round trip of this length. With a slow API, that would cost the lease.
+    fn is_prompt(&self, round_trip: Duration) -> bool {
+        round_trip <= self.timeout / LATE_DIVISOR
     }
 
     /// Finds another server for a late request.
     fn rescue(&mut self, now: Instant, table: &Table, caller: &Caller) -> Option<Step> {
         let mut target = self.best_untried(now, table, caller, Server::is_confirmed);
-        if self.may_copy() {
-            // A server can fail `/readyz` and still serve Leases, and etcd drops proposals while its leader changes.
+        if self.may_start_copy() {
+            // A server can fail `/readyz` and still serve Leases.
             let is_last_chance = now >= self.started_at + self.timeout / 2;
             if target.is_none() && is_last_chance {
                 target = self.best_untried(now, table, caller, |server| server.tier() == Tier::Impaired);
             }
-            return Some(Step::Send(self.add_attempt(now, target?)));
+            return Some(self.start_copy(now, table, target?, Connection::Open));
         }
 
         let target = target?;
         if !self.in_flight.iter().all(|attempt| table.is_abandoned(&attempt.server)) {
             return None;
+        }
+        if let Read::InFlight(server) = &self.read {
+            if !table.is_abandoned(server) {
+                return None;
+            }
+            self.read = Read::Spent;
         }
         self.in_flight.clear();
         Some(Step::Move(self.add_attempt(now, target)))
@@ -228,6 +326,10 @@ impl Call {
 
     const fn may_copy(&self) -> bool {
         self.is_urgent && !self.is_duplicated()
+    }
+
+    const fn may_start_copy(&self) -> bool {
+        self.may_copy() && matches!(self.read, Read::Needless | Read::Unsent)
     }
 
     fn best_untried<'a>(

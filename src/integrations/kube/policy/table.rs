@@ -105,7 +105,7 @@ pub(super) struct Server {
     /// When the last probe started.
     probed_at: Option<Instant>,
     /// How long the last probe took.
-    probe_time: Duration,
+    pub(super) probe_time: Duration,
     /// Whether it has answered a request other than a probe or a lease request.
     may_have_watches: bool,
     /// When it last answered a lease request.
@@ -250,6 +250,11 @@ impl Table {
         self.replacement.as_deref().or_else(|| Some(&self.servers.first()?.name))
     }
 
+    /// The usual latency of the server that has answered the last lease request.
+    pub(super) fn latency(&self) -> Duration {
+        self.servers.iter().max_by_key(|server| server.answered_at).map(Server::latency).unwrap_or_default()
+    }
+
     pub(super) fn server(&self, name: &str) -> Option<&Server> {
         self.servers.iter().find(|server| server.name == name)
     }
@@ -267,6 +272,12 @@ impl Table {
         }
         self.reconnected_at = Some(now);
         true
+    }
+
+    /// The server, if it has got a new connection after `since`, and has then answered a lease request.
+    pub(super) fn reconnected_server(&self, name: &str, since: Instant) -> Option<&Server> {
+        let reconnected_at = self.reconnected_at.filter(|at| *at > since)?;
+        self.server(name).filter(|server| server.answered_at > Some(reconnected_at))
     }
 
     fn is_strained(&self, now: Instant) -> bool {
@@ -293,6 +304,10 @@ impl Table {
         server.latencies = [Some(latency), previous];
         server.answered_at = Some(now);
         self.set_readiness(name, Readiness::Ready);
+        // A late write may wait for `Self::reconnected_server`.
+        if self.is_strained(now) {
+            self.effects.push(Effect::Wake);
+        }
     }
 
     pub(super) fn record_failure(&mut self, now: Instant, name: &str, fault: Fault) {

@@ -302,3 +302,103 @@ fn a_fallback_address_is_needed_only_without_the_first_server_or_for_its_watches
     f.table.record_answer("a");
     assert!(f.table.needs_fallback("c"));
 }
+
+fn read(server: &str) -> Step {
+    Step::Read(server.to_owned(), Connection::Open)
+}
+
+impl Fixture {
+    fn next_write(&mut self, millis: u64) -> Step {
+        self.call = Call::new(at(millis), &self.table, &self.caller, Operation::Object, TIMEOUT).for_write();
+        self.poll(millis)
+    }
+
+    /// A write to `a` that is late, and whose read has left for `b` at 1010.
+    fn reading() -> Self {
+        let mut f = Self::renewal();
+        f.next_write(0);
+        f.poll(1000);
+        f.pass_probe(1010, "b");
+        f.pass_probe(1010, "c");
+        assert_eq!(f.poll(1010), read("b"));
+        f
+    }
+
+    fn end_read(&mut self, millis: u64, result: Result<(), Fault>) -> Step {
+        self.call.record_read(at(millis), &mut self.table, &mut self.caller, result);
+        self.poll(millis)
+    }
+}
+
+#[test]
+fn the_copy_of_a_write_waits_for_a_read_although_readyz_passes() {
+    let mut f = Fixture::reading();
+    f.table.check_silence(at(5000), "a");
+    assert_eq!((f.poll(5000), f.call.is_duplicated()), (Step::Wait(at(5500)), false));
+    assert_eq!([f.end_read(5400, Ok(())), f.poll(5400)], [send("b"), Step::Wait(at(5900))]);
+    assert!(f.call.is_duplicated());
+}
+
+#[test]
+fn during_a_stall_the_read_takes_the_place_of_the_copy() {
+    let mut f = Fixture::reading();
+    for millis in (1500..9000).step_by(500) {
+        assert_eq!(f.poll(millis), Step::Wait(at(millis + 500)));
+    }
+    assert_eq!(f.poll(9000), Step::TimedOut("a".to_owned(), TIMEOUT));
+}
+
+#[test]
+fn a_read_is_repeated_only_if_no_server_has_received_it() {
+    assert_eq!(Fixture::reading().end_read(1020, Err(Fault::Unreachable)), read("c"));
+    for fault in [Fault::Other, Fault::Account, Fault::Throttled(TIMEOUT)] {
+        assert_eq!(Fixture::reading().end_read(1020, Err(fault)), Step::Wait(at(1520)));
+    }
+}
+
+#[test]
+fn a_write_moves_if_its_server_and_that_of_its_read_have_failed() {
+    let mut f = Fixture::reading();
+    f.table.record_failure(at(2000), "a", Fault::Unreachable);
+    f.table.record_failure(at(2000), "b", Fault::Unreachable);
+    assert_eq!(f.poll(2000), Step::Move("c".to_owned()));
+}
+
+#[test]
+fn a_slow_api_gets_the_copy_without_a_read() {
+    for (latency, probe_time, expected) in [(1000, 1000, read("c")), (1001, 10, send("c")), (10, 1001, send("c"))] {
+        let mut f = Fixture::renewal();
+        f.answer(latency, "a");
+        f.next_write(10_000);
+        f.poll(12_100);
+        f.pass_probe(12_100 + probe_time, "c");
+        assert_eq!(f.poll(12_100 + probe_time), expected);
+    }
+}
+
+#[test]
+fn behind_one_address_a_single_read_releases_the_copies_of_all_writes() {
+    let mut f = Fixture::renewal();
+    f.table.set_servers(["a"].into_iter());
+    f.next_write(0);
+    let other_write = f.call.clone();
+    assert_eq!(f.poll(3000), Step::Read("a".to_owned(), Connection::New));
+    assert_eq!(f.end_read(4000, Ok(())), send("a"));
+
+    let first_write = std::mem::replace(&mut f.call, other_write);
+    assert_eq!(f.poll(4000), Step::Wait(at(4500)));
+    first_write.record_answer(at(4010), &mut f.table, &mut f.caller, "a");
+    assert_eq!(f.poll(4010), send("a"));
+}
+
+#[test]
+fn a_lone_server_with_slow_writes_and_quick_reads_gets_no_further_copies() {
+    let mut f = Fixture::renewal();
+    f.table.set_servers(["a"].into_iter());
+    f.next_write(0);
+    f.poll(3000);
+    assert_eq!(f.end_read(3010, Ok(())), send("a"));
+    f.answer(3600, "a");
+    f.next_write(10_000);
+    assert_eq!(f.poll(13_500), Step::Wait(at(16_000)));
+}

@@ -126,3 +126,13 @@ async fn a_write_is_not_sent_if_its_strict_timeout_has_passed_while_it_waited() 
     let limit = LIMIT / 100;
     assert_eq!(route.with_strict_timeout().call(limit, get_root).await, Err(CallError::timeout(limit)));
 }
+
+#[tokio::test]
+async fn a_write_is_copied_after_any_answer_to_its_read() {
+    // Like "not found", a conflict is a rejection that proves the server to work.
+    for (response, expected) in [(OK, Ok("ok".to_owned())), (CONFLICT, Err(CallError::Answer(Rejection::Doubled)))] {
+        let (mut route, _open) = route_with_third_server(response).await;
+        let read = |client| get_root(client).map(|result| result.map(drop)).boxed();
+        assert_eq!(route.write(LIMIT, get_root, &read).await, expected);
+    }
+}

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use futures::StreamExt as _;
 use futures::stream::{self, BoxStream};
+use futures::{FutureExt as _, StreamExt as _, TryFutureExt as _};
 use k8s_openapi::api::coordination::v1::Lease;
 use kube::Client;
 use kube::api::{Api, PostParams};
@@ -79,7 +79,9 @@ impl LeaseStore for KubernetesStore {
 
     fn put(&mut self, lease: Lease, timeout: Duration) -> Call<'_, Lease> {
         Box::pin(async move {
-            let stored = self.route.call(timeout, |client| write(client, lease.clone(), PostParams::default())).await?;
+            let request = |client| write(client, lease.clone(), PostParams::default());
+            let read_back = |client| read(client, name_of(&lease)).map_ok(drop).boxed();
+            let stored = self.route.write(timeout, request, &read_back).await?;
             self.detect_restore(&stored);
             Ok(stored)
         })
