@@ -235,7 +235,7 @@ impl Participant {
         self.elector.set_stale_bound(observation.stale);
         // If this node runs the only API server, yielding the lease cannot help.
         let are_unknown = observation.others.are_unknown && observation.has_other_servers;
-        let degraded = observation.others.degraded.clone();
+        let degraded = self.degraded_candidates(&observation);
         self.elector.replace_candidates(OtherCandidates { healthy: successors.clone(), degraded, are_unknown });
         // The elector acts only now, so the grace period, the candidates and the health are of the same moment.
         self.elector.set_health(at, self.health);
@@ -254,13 +254,30 @@ impl Participant {
         self.elector.set_evidence(at, observation.evidence, contacts);
     }
 
+    /// Whether a node with this many BGP sessions gets the clients' traffic when it leads.
+    fn attracts_traffic(&self, sessions: usize) -> bool {
+        self.announce_mode.uses_arp() || sessions > 0
+    }
+
+    /// The degraded candidates that may get an offer. A leader that clients reach keeps the VIP from a node that they
+    /// do not: its API server may return, and its load balancer works meanwhile.
+    fn degraded_candidates(&self, observation: &Observation<'_>) -> Vec<Candidate> {
+        let mut candidates = observation.others.degraded.clone();
+        if self.attracts_traffic(observation.condition.established_sessions) {
+            candidates.retain(|other| {
+                observation.rivals.get(&other.node).is_some_and(|rival| self.attracts_traffic(rival.sessions))
+            });
+        }
+        candidates
+    }
+
     /// The candidates from which a leader names its successors, in order: the `healthy` ones, or else the degraded ones.
     fn successor_contacts(&self, observation: &Observation<'_>, healthy: &[Candidate]) -> Vec<Contact> {
         let candidates = if healthy.is_empty() { &observation.others.degraded } else { healthy };
         let mut rivals: Vec<_> = candidates.iter().filter_map(|other| observation.rivals.get(&other.node)).collect();
-        // A node without ARP or a session attracts no traffic, so the leader must not fence itself for it.
-        if healthy.is_empty() && !self.announce_mode.uses_arp() {
-            rivals.retain(|rival| rival.sessions > 0);
+        // The leader must not fence itself for a node that attracts no traffic.
+        if healthy.is_empty() {
+            rivals.retain(|rival| self.attracts_traffic(rival.sessions));
         }
         rivals.into_iter().filter_map(|rival| rival.contact.clone()).collect()
     }
