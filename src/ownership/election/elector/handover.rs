@@ -36,7 +36,7 @@ const OFFER_WRITE_PERIODS: u32 = 2;
 pub(super) struct Offers {
     /// The instances that have already received an offer.
     tried: BTreeSet<String>,
-    /// When the candidates in `tried` may receive another offer.
+    /// When the candidates in `tried` may receive another offer, unless this node is unhealthy.
     retry_at: Option<Instant>,
     /// The deadline for writing an offer during shutdown.
     give_up_at: Option<Instant>,
@@ -240,6 +240,11 @@ impl Elector {
         // All candidates have had an offer. Only a node that keeps running tries them again.
         if self.eligible_candidates().is_empty() || self.shutdown != Shutdown::Running {
             return None;
+        }
+        // The clients are waiting. A candidate whose watch hangs on this node's API server sees an offer only if that
+        // is in the record that it happens to read.
+        if self.health == NodeHealth::Unhealthy {
+            return Some(earliest);
         }
         Some(self.offers.retry_at?.max(earliest))
     }

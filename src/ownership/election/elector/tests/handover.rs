@@ -205,12 +205,30 @@ fn after_repeated_moves_an_unhealthy_leader_waits_for_its_dwell_time_and_for_a_h
     // In a later second than the renewal before.
     let offer = offering(version, 12_200, "b1");
     assert_eq!(timeout(&mut e, 11_200), [update(8, offer.clone())]);
-    // The unaccepted offer is retracted, and repeated after the dwell time.
     handle(&mut e, 11_200, write_response(8, with_version(offer, 16)));
-    assert_eq!(timeout(&mut e, 13_200), [update(9, ours(16, TERM_A, 1000, 13_200, 0))]);
-    handle(&mut e, 13_200, write_response(9, ours(17, TERM_A, 1000, 13_200, 0)));
-    assert_eq!(timeout(&mut e, 15_200), [update(10, ours(17, TERM_A, 1000, 15_200, 0))]);
-    assert_eq!(e.leadership(ms(15_200)), held(23_200, TERM_A));
+    assert_eq!(timeout(&mut e, 13_200), [update(9, offering(16, 13_200, "b1"))]);
+    assert_eq!(e.leadership(ms(13_200)), held(21_200, TERM_A));
+}
+
+#[test]
+fn only_an_unhealthy_leader_repeats_an_unanswered_offer_in_every_renewal() {
+    let after_dwell_time = vec![(3000, "node-b"), (5000, "node-c"), (15_000, "node-b")];
+    let in_turn = (3000..=15_000).step_by(2000).zip(["node-b", "node-c"].into_iter().cycle()).collect();
+    for (health, expected) in [
+        (NodeHealth::Unhealthy, in_turn),
+        (NodeHealth::Disconnected, after_dwell_time.clone()),
+        (NodeHealth::Drained, after_dwell_time),
+    ] {
+        let mut e = holder();
+        e.set_candidates(at(1500), healthy_candidates(&[candidate("node-b", "b1"), candidate("node-c", "c1")]));
+        e.requests.pause_until(ms(3000));
+        e.set_health(at(2900), health);
+        let expected: Vec<_> = expected.into_iter().map(|(when, node)| (when, offered(node))).collect();
+        assert_eq!(offers_until(&mut e, 15_000), expected, "{health:?}");
+
+        e.set_health(at(15_100), NodeHealth::Healthy);
+        assert_eq!(offers_until(&mut e, 40_000), [], "{health:?}");
+    }
 }
 
 #[test]
