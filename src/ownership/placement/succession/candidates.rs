@@ -4,7 +4,7 @@
 use std::cmp::Reverse;
 
 use super::super::plan::Node;
-use super::super::report::{MemberState, Penalty, Profile};
+use super::super::report::{Impairment, MemberState, Penalty, Profile, Report};
 use super::super::roster::Member;
 use crate::ownership::liveness::Contact;
 
@@ -31,11 +31,11 @@ pub(crate) fn rank_candidates<'a>(
     count_servable: impl Fn(&str, &Profile) -> usize,
 ) -> Vec<Contact> {
     let mut ranked = Vec::new();
+    let mut stand_ins = Vec::new();
     for (name, member) in members {
         let report = &member.report;
         let Some(contact) = &report.contact else { continue };
-        let is_available = report.state != MemberState::Revoked && report.profile.is_available();
-        if **name == *node || !is_available || !is_on_link(profile, contact) {
+        if **name == *node || report.state == MemberState::Revoked || !is_on_link(profile, contact) {
             continue;
         }
 
@@ -45,11 +45,27 @@ pub(crate) fn rank_candidates<'a>(
             penalty: report.profile.penalty(),
             precedes_owner: **name < *node,
         };
-        ranked.push((rank, contact));
+        if report.profile.is_available() {
+            ranked.push((rank, contact));
+        } else if lacks_only_session(report) {
+            stand_ins.push((rank, contact));
+        }
     }
 
+    if ranked.is_empty() {
+        ranked = stand_ins;
+    }
     ranked.sort_by_key(|(rank, _)| *rank);
     ranked.into_iter().map(|(_, contact)| contact.clone()).collect()
+}
+
+/// Whether a member that is not available uses both ARP and BGP, and would still attract the LAN's traffic.
+fn lacks_only_session(report: &Report) -> bool {
+    let profile = &report.profile;
+    let uses_both = profile.uses_arp() && profile.asn.is_some();
+    let has_link = !report.has_lost_path() && profile.default_links().iter().any(|link| link.has_carrier);
+    let is_staying = !profile.is_leaving() && !profile.impairments.contains(&Impairment::Drained);
+    uses_both && has_link && is_staying
 }
 
 /// Whether `contact` is on a link on which the node with `profile` announces.
