@@ -20,6 +20,7 @@ use crate::parts::pki::{KeyPairFiles, Pki};
 use crate::parts::router::Router;
 use crate::parts::service::{EVENTS, SERVICES, SLICES};
 use crate::parts::vipcast::{NO_ELECTION_SWITCH, VipcastSpec};
+use crate::process::Process;
 use crate::site::{Site, step};
 use crate::wait;
 
@@ -43,6 +44,8 @@ pub struct Cluster {
     etcd_host: Host,
     /// One etcd member per node, after [`Cluster::stack_etcd`].
     pub stacked: Option<Etcd>,
+    /// The kubelets' probes of the API servers, while etcd is stacked.
+    readiness_probes: Vec<Process>,
     /// Certificates and kubeconfigs.
     pub pki: Pki,
     /// The client certificate of the testbed's own requests.
@@ -85,7 +88,17 @@ impl Cluster {
 
         let admin = pki.client("kubernetes-admin", Some("system:masters"))?;
         let vipcast_user = pki.client(VIPCAST_USER, None)?;
-        let cluster = Self { servers, etcd, etcd_host, stacked: None, pki, admin, vipcast_user, site };
+        let cluster = Self {
+            servers,
+            etcd,
+            etcd_host,
+            stacked: None,
+            readiness_probes: Vec::new(),
+            pki,
+            admin,
+            vipcast_user,
+            site,
+        };
         step("kube-vip's ClusterRole", || cluster.api(1)?.grant_kube_vip_role())?;
         cluster.wait_all_servers_listed()?;
         Ok(cluster)
@@ -317,6 +330,7 @@ impl Cluster {
             server.move_to(&Etcd::endpoint(management_address(number)))?;
         }
         wait_servers_ready(&self.servers)?;
+        self.readiness_probes = self.servers.iter().map(ApiServer::start_readiness_probe).collect::<Result<_>>()?;
 
         // The new etcd is empty.
         self.api(1)?.grant_kube_vip_role()
@@ -328,6 +342,7 @@ impl Cluster {
         for server in &mut self.servers {
             server.move_to(&self.etcd.endpoints())?;
         }
+        self.readiness_probes.clear();
         stacked.kill_and_delete_data()?;
         self.stacked = None;
         Ok(())

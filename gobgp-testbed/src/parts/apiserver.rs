@@ -141,6 +141,16 @@ impl ApiServer {
         Ok(ReadyWatch { process })
     }
 
+    /// Requests `/readyz` every second, as the kubelet does under kubeadm. The server asks etcd only once a second, so
+    /// other clients then often get its last result.
+    pub(crate) fn start_readiness_probe(&self) -> Result<Process> {
+        // curl repeats the request for each number in the range, also after a failure.
+        let url = format!("https://127.0.0.1:{PORT}/readyz#[1-1000000]");
+        self.host.spawn("readiness-probe", &paths::debian("/usr/bin/curl", "curl")?, |command| {
+            command.args(["--silent", "--insecure", "--rate", "1/s", "--max-time", "15", &url]);
+        })
+    }
+
     /// The server's process.
     ///
     /// # Errors

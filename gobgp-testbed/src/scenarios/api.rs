@@ -2,6 +2,7 @@
 //!
 //! This module has the fixture that most of them share.
 
+mod etcd_leader;
 mod lease;
 mod local_server;
 mod outage;
@@ -38,6 +39,18 @@ use crate::{clock, wait};
 
 /// The scenarios in which nodes recover from a fault of an API server.
 pub(super) const RECOVERY: &[Scenario] = &[
+    Scenario {
+        name: "11-etcd-leader-arp",
+        description: "--arp: etcd's leader loses power; a failover follows the election, and a healthy owner stays up",
+        tags: Tags::full(Area::Api).one_per_cpu(),
+        run: Run::Cluster(etcd_leader::arp),
+    },
+    Scenario {
+        name: "11-etcd-leader-bgp",
+        description: "the same with --bgp",
+        tags: Tags::full(Area::Api).one_per_cpu(),
+        run: Run::Cluster(etcd_leader::bgp),
+    },
     Scenario {
         name: "06-api-restart-arp",
         description: "--arp: the only API server restarts; no lease or address moves, and no permission advice is \

@@ -9,6 +9,7 @@ mod credentials;
 mod hardened;
 mod local_api;
 mod moves;
+mod offers;
 mod proxy;
 mod shared_lack;
 mod start;
@@ -140,6 +141,24 @@ pub(super) const HEALTH: &[Scenario] = &[
         description: "ARP and BGP without the router: early takeover, and a leader without an API server hands over",
         tags: Tags::full(Area::Health),
         run: Run::Cluster(shared_lack::sessions),
+    },
+    Scenario {
+        name: "40-only-session",
+        description: "BGP alone: a leader without an API server keeps the VIP while it has the only session",
+        tags: Tags::full(Area::Health),
+        run: Run::Cluster(offers::only_session),
+    },
+    Scenario {
+        name: "40-only-session-balancer",
+        description: "the same with the load balancer, which keeps the API reachable meanwhile",
+        tags: Tags::full(Area::Health),
+        run: Run::Cluster(offers::only_session_with_balancer),
+    },
+    Scenario {
+        name: "40-missed-offer",
+        description: "the only follower watches the Lease through the leader's frozen API server, and still takes over",
+        tags: Tags::full(Area::Health),
+        run: Run::Cluster(offers::missed),
     },
 ];
 

@@ -1,0 +1,125 @@
+//! To whom, and how often, a leader without its API server offers the lease.
+
+use std::thread::sleep;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+
+use crate::cluster::Cluster;
+use crate::lab::{VIP, node_address, node_numbers};
+use crate::parts::api::LEASE;
+use crate::parts::router::{Neighbor, RouterConfig, RouterKind};
+use crate::parts::vipcast::VipcastSpec;
+use crate::scenarios::TIMEOUT;
+use crate::scenarios::expect::{print_timing, wait_candidates};
+use crate::site::PREFIX;
+use crate::{clock, wait};
+
+const LEADER: u8 = 1;
+const FOLLOWER: u8 = 2;
+const API_START: Duration = Duration::from_secs(240);
+const HANDOVER_BOUND: Duration = Duration::from_secs(8);
+
+pub(super) fn only_session(cluster: &mut Cluster) -> Result<()> {
+    restart_server_of_only_session(
+        cluster,
+        |spec| spec,
+        |_| {
+            sleep(Duration::from_secs(2));
+            Ok(())
+        },
+    )
+}
+
+pub(super) fn only_session_with_balancer(cluster: &mut Cluster) -> Result<()> {
+    restart_server_of_only_session(
+        cluster,
+        |spec| spec.switch("enableLoadBalancer"),
+        |cluster| {
+            let killed_at = clock::now();
+            wait::promptly("another server to answer at the VIP", Duration::from_secs(1), || {
+                cluster.https(VIP.into())
+            })?;
+            print_timing("API server killed to another one's answer", clock::since(killed_at));
+            wait::holds("the VIP to answer", Duration::from_secs(20), || cluster.https(VIP.into()).map(drop))
+        },
+    )
+}
+
+/// The leader keeps the VIP while it alone has a session, and hands over once it has none either.
+fn restart_server_of_only_session(
+    cluster: &mut Cluster,
+    configure: fn(VipcastSpec) -> VipcastSpec,
+    while_down: fn(&Cluster) -> Result<()>,
+) -> Result<()> {
+    let neighbors = vec![Neighbor::new(node_address(LEADER))];
+    let bird =
+        cluster.site.router(RouterKind::Bird, RouterConfig { neighbors, ..RouterConfig::new(RouterKind::Bird) })?;
+    cluster.wait_all_servers_listed()?;
+    for number in node_numbers() {
+        let spec = configure(cluster.spec(number, &[&bird])?);
+        cluster.site.vipcast(number, &spec)?;
+        bird.wait_best(PREFIX, node_address(LEADER), TIMEOUT)?;
+    }
+    for number in node_numbers().filter(|number| *number != LEADER) {
+        wait_degraded(cluster, number)?;
+    }
+    let before = cluster.wait_holder("n1", TIMEOUT)?;
+
+    cluster.server(LEADER)?.kill();
+    while_down(cluster)?;
+    cluster.server(LEADER)?.restart()?;
+    cluster.server(LEADER)?.wait_ready(API_START)?;
+    let after = cluster.lease()?.context("there is no Lease")?;
+    ensure!(after.transitions() == before.transitions(), "the lease has moved to a node without a session");
+    cluster.https(VIP.into())?;
+
+    bird.kill();
+    wait_degraded(cluster, LEADER)?;
+    cluster.server(LEADER)?.kill();
+    expect_handover(cluster, "API server killed, without any session, to the handover")
+}
+
+/// Two nodes are live. The follower's watches have moved to the leader's API server, which then freezes.
+pub(super) fn missed(cluster: &mut Cluster) -> Result<()> {
+    let bird = cluster.site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
+    cluster.wait_all_servers_listed()?;
+    let spec = cluster.spec(LEADER, &[&bird])?;
+    let leader = cluster.site.vipcast(LEADER, &spec)?;
+    cluster.wait_holder("n1", TIMEOUT)?;
+    let spec = cluster.spec(FOLLOWER, &[&bird])?;
+    cluster.site.vipcast(FOLLOWER, &spec)?;
+    wait_candidates(&leader, 1)?;
+
+    cluster.server(3)?.kill();
+    cluster.server(FOLLOWER)?.kill();
+    sleep(Duration::from_secs(3));
+    cluster.server(FOLLOWER)?.restart()?;
+    cluster.server(FOLLOWER)?.wait_ready(API_START)?;
+    // The follower's requests return to its own server meanwhile, and its watches do not.
+    sleep(Duration::from_secs(40));
+    cluster.wait_holder("n1", Duration::ZERO)?;
+
+    cluster.server(LEADER)?.process()?.freeze()?;
+    expect_handover(cluster, "API server frozen to the handover")
+}
+
+fn wait_degraded(cluster: &Cluster, number: u8) -> Result<()> {
+    wait::until(&format!("n{number} to report that it is degraded"), TIMEOUT * 2, || {
+        let lease = cluster.api(FOLLOWER)?.lease_at(&format!("{LEASE}.n{number}"))?.context("no candidate Lease")?;
+        let impairment = lease.annotation("vipcast.io/impairment").unwrap_or_default();
+        ensure!(impairment.contains("degraded"), "it reports {impairment:?}");
+        Ok(())
+    })
+}
+
+fn expect_handover(cluster: &Cluster, label: &str) -> Result<()> {
+    let start = clock::now();
+    wait::promptly("another leader", HANDOVER_BOUND, || {
+        let lease = cluster.api(FOLLOWER)?.lease()?.context("there is no Lease")?;
+        ensure!(lease.holder_node()? != LEADER, "the holder has not changed");
+        Ok(())
+    })?;
+    print_timing(label, clock::since(start));
+    Ok(())
+}
