@@ -2,7 +2,7 @@
 # The gate, the full suite and the static checks; see docs/design/CONTRIBUTING.md.
 # Sourced by gobgp-testbed/run, which defines its helpers, $repo, $cargo, $target, $testbed, $bin, $logs and $everything.
 
-readonly SIMULATION_SEEDS=5000 CARGO_DENY=0.20.2
+readonly GATE_SEEDS=2000 FULL_SUITE_SEEDS=5000 CARGO_DENY=0.20.2
 readonly LINTERS="
 python3         /usr/bin/python3
 shellcheck      shellcheck
@@ -42,29 +42,42 @@ run_test() {
         build_testbed
         build_prerequisites "${tier[@]}" "${names[@]}"
         unlock
-    else
-        run_tests_before_scenarios "${tier[@]}"
+        verbose "scenarios" "$testbed" test "${tier[@]}" "${repeat[@]}" "${names[@]}"
+        print_summary
+        return
     fi
-    verbose "scenarios" "$testbed" test "${tier[@]}" "${repeat[@]}" "${names[@]}"
+
+    run_tests_before_scenarios "${tier[@]}"
+    verbose "scenarios" run_logged_scenarios "${tier[@]}" "${repeat[@]}"
     wait_for_jobs
     # The lints ran in another process, so their warning is in their log.
-    [ ${#names[@]} -gt 0 ] || unchecked=$(sed -n '/^==> NOT CHECKED/ { s/^==> //; N; p; q }' "$(log_file "job lints")")
+    unchecked=$(sed -n '/^==> NOT CHECKED/ { s/^==> //; N; p; q }' "$(log_file "job lints")")
     print_summary
+    print_test_count "unit tests"
+    print_scenario_count "scenarios"
+    print_seed_count "job simulation"
+}
+
+# After an interrupt, the testbed still prints while it cleans up.
+run_logged_scenarios() {
+    "$testbed" test "$@" | tee --ignore-interrupts "$(log_file "scenarios")"
 }
 
 # run_tests_before_scenarios [--all]: also starts the checks that run in the CPU time which the scenarios leave.
 run_tests_before_scenarios() {
+    local seeds=$GATE_SEEDS
+    [ $# -eq 0 ] || seeds=$FULL_SUITE_SEEDS
     check_prerequisites
     check_formatting
     install_packages "$LINTERS"
     [ $# -eq 0 ] || install_packages "$PACKAGING"
     build_tier "$@"
 
-    run_unit_tests
+    quiet "unit tests" run_unit_tests
     [ $# -eq 0 ] || quiet "release packaging" check_packaging
     unlock
     start_spare_job "lints" lint "$@"
-    start_spare_job "simulation" simulate defects "0..$SIMULATION_SEEDS"
+    start_spare_job "simulation" simulate defects "0..$seeds"
     quiet "the demo" "$testbed" demo
 }
 
@@ -100,10 +113,11 @@ run_quick_test() {
 
     start_job "unit tests" run_unit_tests --lib
     quiet "one scenario per mode" "$testbed" test --quick
-    tail -n 1 "$(log_file "one scenario per mode")"
     quiet "clippy" check_lints
     wait_for_jobs
     print_summary
+    print_test_count "job unit tests"
+    print_scenario_count "one scenario per mode"
 }
 
 # build_prerequisites ARGUMENT..: provides the programs that `testbed test` runs with these arguments.
@@ -129,7 +143,7 @@ build_prerequisites() {
 
 # run_unit_tests [TARGETS..]: some tests wait for timers, so several share a CPU.
 run_unit_tests() {
-    RUST_TEST_THREADS=${RUST_TEST_THREADS:-$((4 * $(nproc)))} verbose "unit tests" "$cargo" test --locked "${everything[@]}" "$@"
+    RUST_TEST_THREADS=${RUST_TEST_THREADS:-$((4 * $(nproc)))} "$cargo" test --locked "${everything[@]}" "$@"
 }
 
 # ---- static checks -------------------------------------------------------------------------------------------------
@@ -196,7 +210,33 @@ check_advisories() {
     fi
 }
 
+# ---- summary ---------------------------------------------------------------------------------------------------------
+
 print_summary() {
     say "finished without failures in $((SECONDS / 60)) min $((SECONDS % 60)) s"
     [ -z "${unchecked:-}" ] || say "$unchecked"
+}
+
+# print_count NAME LABEL PROGRAM: prints what the awk program finds in the log of a step.
+print_count() {
+    local count
+    count=$(awk "$3" "$(log_file "$2")")
+    [ -n "$count" ] || die "found no count of $1 in $(log_file "$2")"
+    printf '    %-11s%s\n' "$1:" "$count"
+}
+
+print_test_count() {
+    print_count tests "$1" '
+        /^test result: / { passed += $4; failed += $6; ignored += $8 }
+        END { if (passed) print passed " passed, " failed " failed, " ignored " ignored" }'
+}
+
+print_scenario_count() {
+    print_count scenarios "$1" '
+        /^[0-9]+ retried / { retried = $1 }
+        /^[0-9]+ passed, / { print $0 ", " retried " retried" }'
+}
+
+print_seed_count() {
+    print_count seeds "$1" 'sub(/^seeds [0-9.]+: /, "")'
 }
