@@ -8,8 +8,7 @@ use super::hooks::Program;
 
 pub(super) const TCP_SCHEME: &str = "tcp://";
 
-/// The health check of the server behind the VIPs. Invariants: `timeout` ≤ `period`, and the thresholds are
-/// nonzero.
+/// The health check of the server behind the VIPs. The thresholds are nonzero.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct HealthConfig {
     /// What is checked.
@@ -18,7 +17,7 @@ pub(crate) struct HealthConfig {
     pub(crate) server_name: Option<String>,
     /// The CA certificate file. See [`HealthTarget`] for the default.
     pub(crate) ca: Option<PathBuf>,
-    /// The time from the start of one check to that of the next.
+    /// The time from the start of one check to that of the next. A slower check delays the next one.
     pub(crate) period: Duration,
     /// The longest one check may take.
     pub(crate) timeout: Duration,

@@ -166,7 +166,9 @@ pub(super) fn health_detection_time(health: &HealthConfig) -> Duration {
     if health.compares_servers {
         return longest_period + LONE_SILENCE_LIMIT;
     }
-    longest_period * health.fall + health.timeout
+    // Checks never overlap, so a timeout that exceeds the period sets their pace.
+    let interval = longest_period.max(health.timeout);
+    longest_period + interval * health.fall.saturating_sub(1) + health.timeout
 }
 
 /// The estimate for a hung server behind the VIP. The `recovery` starts when the health check has failed.
@@ -179,7 +181,7 @@ fn estimate_hung_server(health: Option<&HealthConfig>, recovery_time: Duration, 
     let checks = if health.compares_servers {
         format!("a check gets no answer for {}", seconds(LONE_SILENCE_LIMIT))
     } else {
-        format!("{fall} checks fail, one every {} for {} each", seconds(*period), seconds(*timeout))
+        format!("{fall} checks fail, one every {} for {} each", seconds(*period.max(timeout)), seconds(*timeout))
     };
     let worst = Outage::AtMost(health_detection_time(health) + recovery_time);
     OutageEstimate { failure, worst, how: format!("{checks}, then {recovery}") }

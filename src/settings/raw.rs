@@ -69,6 +69,8 @@ pub struct RawConfig {
     is_file_first: bool,
     /// Unknown variables and their probable intended names.
     misspelled: Vec<(String, &'static str)>,
+    /// The options that were set, and have been reset to their defaults, by [`Spec::flag`].
+    removed: Vec<&'static str>,
     /// Warnings about input that was discarded.
     pub(super) discarded: Vec<Finding>,
 }
@@ -133,11 +135,16 @@ impl RawConfig {
 
     /// Resets an option to its default.
     pub(super) fn remove(&mut self, spec: &Spec) {
+        self.removed.push(spec.flag);
         self.flags.remove(spec.flag);
         self.variables.retain(|name, _| !spec.variables.contains(name));
         if let Some(file) = &mut self.file {
             file.remove(spec);
         }
+    }
+
+    pub(super) fn was_removed(&self, spec: &Spec) -> bool {
+        self.removed.contains(&spec.flag)
     }
 
     /// Turns the errors below a top-level key of the file into warnings; returns whether there were any.

@@ -25,6 +25,8 @@ const CONNECTION_LINE: &str = "connection";
 const RESPONSE_PREFIX: &str = "response";
 /// How often a hanging request checks the control file.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// Longer than kube-vip's default timeout.
+const SLOW_RESPONSE: Duration = Duration::from_millis(3500);
 
 /// How the server responds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -37,12 +39,14 @@ pub enum Response {
     Redirect,
     /// Status 200 or 500, pseudo-randomly and equally often.
     Flapping,
+    /// Status 200, after 3.5 s.
+    Slow,
     /// No response, until the setting changes.
     Hang,
 }
 
 impl Response {
-    const ALL: [Self; 5] = [Self::Healthy, Self::Unhealthy, Self::Redirect, Self::Flapping, Self::Hang];
+    const ALL: [Self; 6] = [Self::Healthy, Self::Unhealthy, Self::Redirect, Self::Flapping, Self::Slow, Self::Hang];
 
     const fn as_str(self) -> &'static str {
         match self {
@@ -50,6 +54,7 @@ impl Response {
             Self::Unhealthy => "unhealthy",
             Self::Redirect => "redirect",
             Self::Flapping => "flapping",
+            Self::Slow => "slow",
             Self::Hang => "hang",
         }
     }
@@ -170,6 +175,10 @@ fn wait_response(control_file: &Path) -> Result<HttpResponse> {
             Response::Unhealthy => return Ok(HttpResponse::UNHEALTHY),
             Response::Redirect => return Ok(HttpResponse::REDIRECT),
             Response::Flapping => return Ok(random_response()),
+            Response::Slow => {
+                thread::sleep(SLOW_RESPONSE);
+                return Ok(HttpResponse::HEALTHY);
+            }
             Response::Hang => thread::sleep(POLL_INTERVAL),
         }
     }

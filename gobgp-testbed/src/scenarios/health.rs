@@ -31,6 +31,12 @@ pub(super) const HEALTH: &[Scenario] = &[
         run: Run::Site(anycast::responses),
     },
     Scenario {
+        name: "40-long-timeout",
+        description: "no election, a timeout above the period: a slow server keeps its route, and a hung one loses it",
+        tags: Tags::full(Area::Health),
+        run: Run::Site(anycast::long_timeout),
+    },
+    Scenario {
         name: "40-command",
         description: "a health check command that fails or hangs moves the route: anycast, etcd and member election",
         tags: Tags::full(Area::Health),

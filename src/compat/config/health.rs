@@ -6,8 +6,7 @@ use std::time::Duration;
 use crate::compat::convert::{Released, convert_fields};
 use crate::settings;
 
-/// The health check of the API server behind the VIPs. Invariants: `timeout` ≤ `period`, and the thresholds are
-/// nonzero.
+/// The health check of the API server behind the VIPs. The thresholds are nonzero.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HealthConfig {
     /// The endpoint to probe.

@@ -5,13 +5,14 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use super::health_url::check_url;
-use super::reader::{Reader, Validated};
+use super::reader::{Invalid, Reader, Validated};
 use super::{enabled, lease_store};
 use crate::base::vip::Vip;
+use crate::settings::health::TCP_SCHEME;
 use crate::settings::hooks::{HookError, Placeholder, Program};
 use crate::settings::options::{
     HEALTH_ADDRESS, HEALTH_CA, HEALTH_COMMAND, HEALTH_FAIL_OPEN, HEALTH_FAILURES, HEALTH_PERIOD, HEALTH_SERVER_NAME,
-    HEALTH_TIMEOUT, Spec,
+    HEALTH_TIMEOUT, NumberRange, Spec,
 };
 use crate::settings::scalar::{OFF, is_dns_subdomain};
 use crate::settings::{HealthConfig, HealthTarget};
@@ -25,14 +26,20 @@ const SUCCESSES_TO_RECOVER: u32 = 2;
 struct Defaults {
     period_seconds: u64,
     timeout_seconds: u64,
+    /// Whether a shorter period also shortens the timeout.
+    is_timeout_capped: bool,
     /// The number of consecutive failures that make the node unhealthy.
     failures: u32,
 }
 
 /// The defaults for the local API server, which is reached over loopback.
-const LOCAL_DEFAULTS: Defaults = Defaults { period_seconds: 1, timeout_seconds: 1, failures: 3 };
-/// kube-vip's defaults, used with an explicit URL or a command.
-const URL_DEFAULTS: Defaults = Defaults { period_seconds: 5, timeout_seconds: 3, failures: 3 };
+const LOCAL_DEFAULTS: Defaults =
+    Defaults { period_seconds: 1, timeout_seconds: 1, is_timeout_capped: true, failures: 3 };
+/// kube-vip's defaults, used with an HTTP or HTTPS URL.
+const URL_DEFAULTS: Defaults =
+    Defaults { period_seconds: 5, timeout_seconds: 3, is_timeout_capped: false, failures: 3 };
+/// The defaults for the checks that kube-vip lacks.
+const TCP_AND_COMMAND_DEFAULTS: Defaults = Defaults { is_timeout_capped: true, ..URL_DEFAULTS };
 
 /// The health check. `None` if it is disabled.
 pub(super) fn parse_health_check(
@@ -67,7 +74,18 @@ pub(super) fn parse_health_check(
             reader.reject(&HEALTH_COMMAND, text)
         }
     };
-    let timing = parse_timing(reader, if is_custom { &URL_DEFAULTS } else { &LOCAL_DEFAULTS });
+    let timing_options = [&HEALTH_PERIOD, &HEALTH_TIMEOUT, &HEALTH_FAILURES];
+    let has_default_timing = timing_options.into_iter().all(|spec| reader.is_default(spec));
+    // If the default check replaces a URL, the timers that are set were still chosen beside kube-vip's defaults.
+    let has_timers_for_url = reader.raw.was_removed(&HEALTH_ADDRESS) && !has_default_timing;
+    let defaults = if has_http_url(reader) || has_timers_for_url {
+        &URL_DEFAULTS
+    } else if is_custom {
+        &TCP_AND_COMMAND_DEFAULTS
+    } else {
+        &LOCAL_DEFAULTS
+    };
+    let timing = parse_timing(reader, defaults);
     let default_server_name = if is_custom { None } else { Some(SERVER_NAME) };
     let server_name = parse_server_name(reader, default_server_name);
     let ca = reader.text(&HEALTH_CA).map(Into::into);
@@ -80,8 +98,6 @@ pub(super) fn parse_health_check(
         reader.warn(&HEALTH_FAIL_OPEN, text);
     }
 
-    let timing_options = [&HEALTH_PERIOD, &HEALTH_TIMEOUT, &HEALTH_FAILURES];
-    let has_default_timing = timing_options.into_iter().all(|spec| reader.is_default(spec));
     let Timing { period, timeout, failures } = timing?;
     Ok(Some(HealthConfig {
         target: target?,
@@ -124,26 +140,38 @@ struct Timing {
 
 fn parse_timing(reader: &mut Reader<'_>, defaults: &Defaults) -> Validated<Timing> {
     let period = number_or(reader, &HEALTH_PERIOD, defaults.period_seconds);
-    // A short period must not turn the default timeout into an error.
-    let default_timeout = period.map_or(defaults.timeout_seconds, |period| defaults.timeout_seconds.min(period));
+    let default_timeout = match period {
+        Ok(period) if defaults.is_timeout_capped => defaults.timeout_seconds.min(period),
+        Ok(_) | Err(_) => defaults.timeout_seconds,
+    };
     let timeout = number_or(reader, &HEALTH_TIMEOUT, default_timeout);
     let failures = number_or(reader, &HEALTH_FAILURES, defaults.failures);
-
-    let period = period?;
-    let timeout = timeout?;
-    if timeout > period {
-        let name = reader.name(&HEALTH_PERIOD);
-        let text = format!(
-            "{timeout} s is longer than the {period} s of {name}, so checks would overlap; expected 1 to {period}"
-        );
-        return reader.reject(&HEALTH_TIMEOUT, text);
-    }
-    Ok(Timing { period: Duration::from_secs(period), timeout: Duration::from_secs(timeout), failures: failures? })
+    Ok(Timing { period: Duration::from_secs(period?), timeout: Duration::from_secs(timeout?), failures: failures? })
 }
 
 /// The value of an option whose default depends on the target, so that the option table cannot declare it.
+///
+/// kube-vip has no upper limits. The maximum replaces a larger value, because the default would be far less tolerant.
 fn number_or<N: TryFrom<u64>>(reader: &mut Reader<'_>, spec: &'static Spec, default: N) -> Validated<N> {
-    if reader.is_default(spec) { Ok(default) } else { reader.number(spec) }
+    if reader.is_default(spec) {
+        return Ok(default);
+    }
+    let Ok(number) = reader.raw.get(spec).text.parse::<i64>() else { return reader.number(spec) };
+    let NumberRange { min, max, .. } = spec.rules().range.ok_or(Invalid)?;
+    let cause = if u64::try_from(number).is_ok_and(|number| number > max) {
+        "is too large"
+    } else if number <= 0 && spec.is_one_of(&[&HEALTH_TIMEOUT]) && has_http_url(reader) {
+        "turns the timeout off in kube-vip"
+    } else {
+        return reader.number(spec);
+    };
+    reader.warn(spec, format!("{number} {cause}, so {max} is used; set {min} to {max}"));
+    N::try_from(max).map_err(|_| Invalid)
+}
+
+/// Whether the check is of the only kind that kube-vip has.
+fn has_http_url(reader: &Reader<'_>) -> bool {
+    reader.text(&HEALTH_ADDRESS).is_some_and(|address| !address.starts_with(TCP_SCHEME))
 }
 
 /// The TLS server name. `None` if the host of the URL is to be used.

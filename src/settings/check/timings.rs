@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::reader::Reader;
 use crate::base::peer::{KEEPALIVES_PER_HOLD_TIME, MIN_HOLD_SECONDS};
 use crate::settings::options::{
-    BGP_PEER_OPTIONS, BGP_PEERS, HEALTH_PERIOD, HOLD_TIME, KEEPALIVE, LEASE_DURATION, Spec,
+    BGP_PEER_OPTIONS, BGP_PEERS, HEALTH_PERIOD, HEALTH_TIMEOUT, HOLD_TIME, KEEPALIVE, LEASE_DURATION, Spec,
 };
 use crate::settings::outages::{Detection, Outage, health_detection_time, node_detection, router_detection, seconds};
 use crate::settings::{BgpConfig, Config, Failure, HealthConfig, LeaseConfig, PeerSettings, outages};
@@ -46,14 +46,15 @@ fn warn_of_slow_health_checks(reader: &mut Reader<'_>, health: &HealthConfig) {
     let detection_time = health_detection_time(health);
     if detection_time > WARN_ABOVE {
         let HealthConfig { period, timeout, fall, .. } = health;
+        let (spec, timer) = if timeout > period { (&HEALTH_TIMEOUT, "timeout") } else { (&HEALTH_PERIOD, "period") };
         let text = format!(
             "detecting a hung API server takes up to {} ({fall} checks, period {}, timeout {}), during which the VIP \
-             points to it; reduce the period or the failure threshold",
+             points to it; reduce the {timer} or the failure threshold",
             seconds(detection_time),
             seconds(*period),
             seconds(*timeout),
         );
-        reader.warn(&HEALTH_PERIOD, text);
+        reader.warn(spec, text);
     }
 }
 

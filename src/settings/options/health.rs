@@ -46,11 +46,12 @@ options! { HEALTH_ROWS:
             "controlPlaneHealthCheckTimeoutSeconds",
             &["control_plane_health_check_timeout_seconds"],
             "SECONDS",
-            "health check timeout, at most the period; defaults to 3 with a custom URL or a command, to 1 with a custom \
-             period or threshold, and otherwise adapts to the other API servers",
+            "health check timeout, which may exceed the period; defaults to 3 with a custom URL or a command (for TCP \
+             and commands, to the period if that is shorter), to 1 with a custom period or threshold, and otherwise \
+             adapts to the other API servers",
         )
         .kube_vip_since("v1.2.0")
-        .differs("at most the period")
+        .differs("at most 3600, which also replaces 0 (no timeout)")
         .number(1..=3600, "a number of seconds")
         .file_key("health.timeoutSeconds")
         .kube_vip_keys(&["healthCheck.timeoutSeconds"])

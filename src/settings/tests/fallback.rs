@@ -39,7 +39,7 @@ fn tolerated_values_warn_and_use_the_default() {
         ("bgp_keepalive_interval", "30"),
         ("bgp_sourceip", "0.0.0.0"),
         ("control_plane_health_check_period_seconds", "0"),
-        ("control_plane_health_check_timeout_seconds", "3"),
+        ("control_plane_health_check_timeout_seconds", "0"),
         ("control_plane_health_check_address", "https://10.88.0.40:6443/livez"),
     ] {
         assert_eq!(warned_options(&[], &[variable]), [variable.0]);

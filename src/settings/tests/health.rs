@@ -69,7 +69,7 @@ fn a_custom_url_uses_kube_vip_defaults() {
     for url in urls {
         assert_eq!(health(&[(ADDRESS, url)]), Some(every(5, 3, 3, HealthTarget::Url(url.to_owned()))));
     }
-    let short = every(2, 2, 3, HealthTarget::Url(urls[0].to_owned()));
+    let short = every(2, 3, 3, HealthTarget::Url(urls[0].to_owned()));
     assert_eq!(health(&[(ADDRESS, urls[0]), (PERIOD, "2")]), Some(short));
 }
 
@@ -171,11 +171,54 @@ fn invalid_numbers_and_names_are_rejected() {
              valid TLS server name; expected a DNS name such as kubernetes, or an IP address",
         ]
     );
+}
+
+#[test]
+fn no_timer_is_less_tolerant_than_in_kube_vip() {
+    const URL: (&str, &str) = (ADDRESS, "https://localhost:6443/livez");
+    const URL_WITH_VIP: (&str, &str) = (ADDRESS, "https://10.88.0.40:6443/livez");
+    for (flags, expected) in [
+        (&[URL, (PERIOD, "5"), (TIMEOUT, "10")][..], (5, 10, 3)),
+        (&[URL, (TIMEOUT, "10")], (5, 10, 3)),
+        (&[(TIMEOUT, "3")], (1, 3, 3)),
+        (&[URL, (PERIOD, "1")], (1, 3, 3)),
+        (&[URL, (TIMEOUT, "0")], (5, 3600, 3)),
+        (&[URL, (TIMEOUT, "-1")], (5, 3600, 3)),
+        (&[URL, (PERIOD, "5000"), (TIMEOUT, "5000"), (FAILURES, "5000")], (3600, 3600, 1000)),
+        (&[URL_WITH_VIP, (FAILURES, "5")], (5, 3, 5)),
+        // kube-vip lacks these checks, or is no more tolerant with these values.
+        (&[(ADDRESS, "tcp://localhost:80"), (PERIOD, "1")], (1, 1, 3)),
+        (&[(COMMAND, "/bin/true"), (PERIOD, "2"), (TIMEOUT, "0")], (2, 2, 3)),
+        (&[URL, (PERIOD, "0"), (FAILURES, "0")], (5, 3, 3)),
+    ] {
+        let check = health(flags).unwrap();
+        assert_eq!((check.period.as_secs(), check.timeout.as_secs(), check.fall), expected, "{flags:?}");
+    }
+}
+
+#[test]
+fn a_zero_in_a_kube_vip_file_selects_the_default_timeout() {
+    let file = File::parse("f.yaml", "healthCheck: {address: 'http://localhost/', timeoutSeconds: 0}").unwrap();
+    let raw = raw(BASE, &[]).with_file(file.options_for("n1", None));
+    let config = check(&raw, Command::Manager, &facts()).unwrap().config;
+    assert_eq!(config.health, Some(every(5, 3, 3, HealthTarget::Url("http://localhost/".to_owned()))));
+}
+
+#[test]
+fn a_long_timeout_causes_a_warning_only_if_it_is_replaced_or_slow_to_detect_a_fault() {
+    let name = "--controlPlaneHealthCheckTimeoutSeconds (control_plane_health_check_timeout_seconds)";
+    let warnings_for = |timeout| warnings(&[(ADDRESS, "http://localhost/"), (TIMEOUT, timeout)], &[]);
+    assert_eq!(warnings_for("8"), [""; 0]);
     assert_eq!(
-        warnings(&[(TIMEOUT, "2")], &[]),
-        ["--controlPlaneHealthCheckTimeoutSeconds (control_plane_health_check_timeout_seconds): 2 s is longer \
-             than the 1 s of --controlPlaneHealthCheckPeriodSeconds (control_plane_health_check_period_seconds), so \
-             checks would overlap; expected 1 to 1 (using the default instead)"]
+        warnings_for("10"),
+        [format!(
+            "{name}: detecting a hung API server takes up to 35.5 s (3 checks, period 5 s, timeout 10 s), during which \
+             the VIP points to it; reduce the timeout or the failure threshold"
+        )]
+    );
+    assert_eq!(
+        warnings_for("0")[0],
+        format!("{name}: 0 turns the timeout off in kube-vip, so 3600 is used; set 1 to 3600")
     );
 }
 

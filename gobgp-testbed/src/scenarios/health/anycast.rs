@@ -1,5 +1,7 @@
 //! In anycast mode, the health check controls route advertisement. These scenarios need no API server.
 
+use std::time::Duration;
+
 use anyhow::{Result, ensure};
 
 use super::with_mock_check;
@@ -66,6 +68,33 @@ pub(super) fn responses(site: &mut Site) -> Result<()> {
         "{responses} responses on {connections} connections"
     );
     vipcast.alive()
+}
+
+/// A period of 5 s and a timeout of 10 s, which kube-vip honours too.
+pub(super) fn long_timeout(site: &mut Site) -> Result<()> {
+    let bird = site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
+    let server = Healthz::start(site.node(NODE)?, Response::Healthy)?;
+    let spec = with_mock_check(site.spec(NODE, &[&bird]))
+        .flag("controlPlaneHealthCheckPeriodSeconds", 5)
+        .flag("controlPlaneHealthCheckTimeoutSeconds", 10);
+    let vipcast = site.vipcast(NODE, &spec)?;
+    wait_equal(&bird, &[NODE])?;
+
+    // More checks than the failure threshold.
+    server.set(Response::Slow)?;
+    wait::holds("the route", Duration::from_secs(25), || {
+        ensure!(!bird.paths(PREFIX)?.is_empty(), "the route was withdrawn");
+        Ok(())
+    })?;
+
+    let detection_time = Duration::from_secs(36);
+    timed(
+        "Hang to no route",
+        || server.set(Response::Hang),
+        || bird.wait_gone(PREFIX, None, detection_time + TIMEOUT),
+    )?;
+    vipcast.wait_log(&event("unhealthy").field_has("reason", "timed out after 10s"), TIMEOUT)?;
+    Ok(())
 }
 
 /// The link that carries the session's address is deleted and recreated under the same name.
