@@ -175,6 +175,19 @@ impl Admission {
         Some(format!("is a control-plane VIP that already uses port {}/TCP", port.port))
     }
 
+    /// The remedy for a refused address.
+    pub(super) fn remedy(&self, reserved_by: Option<ReservedBy>, request: &ServiceRequest) -> &'static str {
+        let needs_sharing = reserved_by == Some(ReservedBy::ControlPlane) && self.control_plane_ports.is_none();
+        match (needs_sharing, request.is_local) {
+            (false, _) => "choose a different address",
+            (true, false) => "choose a different address, or set svc_share_control_plane_vip=true on all nodes",
+            (true, true) => {
+                "choose a different address, or set svc_share_control_plane_vip=true on all nodes and use \
+                 externalTrafficPolicy Cluster"
+            }
+        }
+    }
+
     /// Why a Service cannot use an address, as a phrase that follows the address.
     pub(super) fn refusal(&self, request: &ServiceRequest, address: IpAddr) -> Option<String> {
         if self.is_broadcast(address) {

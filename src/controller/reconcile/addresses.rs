@@ -127,7 +127,8 @@ impl ServiceCache {
             }
             let reserved_by = if on_node == Some(Ok(())) { None } else { self.reserved_by(address) };
             if let Some(refusal) = self.first_refusal(service, address, reserved_by, occupants) {
-                service.refusals.push(Message::new(format!("{address} {refusal}"), "choose a different address"));
+                let remedy = self.admission.remedy(reserved_by, service.request);
+                service.refusals.push(Message::new(format!("{address} {refusal}"), remedy));
                 continue;
             }
 

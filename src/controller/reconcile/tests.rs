@@ -369,6 +369,26 @@ fn api_server_addresses_are_reserved() {
     );
 }
 
+const SHARING_REMEDY: &str = "choose a different address, or set svc_share_control_plane_vip=true on all nodes";
+
+#[test]
+fn a_refused_control_plane_vip_names_the_sharing_option_while_it_is_off() {
+    let refusal = |port, policy, is_shared: bool| {
+        let mut services = services(Election::None, &[object("web", 1, 7, port, policy)], &[("web", &["n1"])]);
+        services.config.reserved = vec![ip(7)];
+        services.admission.control_plane_ports = is_shared.then(|| [6443].into());
+        refusals_of(&services.desired_for(&host()).verdicts[0]).join(", ")
+    };
+    let cause = "10.0.0.7 is a control-plane VIP";
+    assert_eq!(refusal(80, "Cluster", false), format!("{cause}; {SHARING_REMEDY}"));
+    assert_eq!(refusal(80, "Local", false), format!("{cause}; {SHARING_REMEDY} and use externalTrafficPolicy Cluster"));
+    assert_eq!(refusal(80, "Cluster", true), "");
+    assert_eq!(
+        refusal(6443, "Cluster", true),
+        format!("{cause} that already uses port 6443/TCP; choose a different address")
+    );
+}
+
 #[test]
 fn node_addresses_are_reserved_unless_already_assigned() {
     let web = object("web", 1, 7, 80, "Cluster");
@@ -382,7 +402,8 @@ fn node_addresses_are_reserved_unless_already_assigned() {
     let refused = |reason: &str| (0, format!("10.0.0.7 {reason}; choose a different address"), false);
     let elsewhere = HostState { nodes: Some([ip(7)].into()), ..host() };
     assert_eq!(outcome(&web, &elsewhere, &[]), refused("belongs to a node"));
-    assert_eq!(outcome(&web, &host(), &[ip(7)]), refused("is a control-plane VIP"));
+    let unshared = format!("10.0.0.7 is a control-plane VIP; {SHARING_REMEDY}");
+    assert_eq!(outcome(&web, &host(), &[ip(7)]), (0, unshared, false));
     let status =
         r#"{"loadBalancer": {"ingress": [{"ip": "10.0.0.7"}]}, "conditions": [{"type": "vipcast.io/Assigned"}]}"#;
     let web = ServiceObject { status: serde_json::from_str(status).unwrap(), ..web };

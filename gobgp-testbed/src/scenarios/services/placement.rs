@@ -22,7 +22,8 @@ use crate::parts::probe::Probe;
 use crate::parts::service::{ADDRESSES, Service, ready_on, terminating_on};
 use crate::scenarios::TIMEOUT;
 use crate::scenarios::expect::{MAIN_SLICE, NetworkChange, neighbor_host, policy_local, print_timing, wait_warning};
-use crate::{clock, wait};
+use crate::scenarios::readme::blocks;
+use crate::{clock, paths, wait};
 
 const PING_INTERVAL: Duration = Duration::from_millis(5);
 /// Longer than the lifetime that the stopped process has left on the address.
@@ -112,6 +113,7 @@ pub(super) fn networks(cluster: &mut Cluster) -> Result<()> {
     expect_placed_by_subnet(cluster, &api)?;
     expect_placed_by_annotations(cluster, &api)?;
     expect_control_plane_vip_shared(&api, control_plane_vip)?;
+    expect_guide_finds_shared_service(cluster, control_plane_vip)?;
     expect_inherited_address(cluster, &api, &other_speaker)?;
 
     // The unmatched Service has its address in the status, but was never served.
@@ -159,6 +161,23 @@ fn expect_control_plane_vip_shared(api: &Api, vip: IpAddr) -> Result<()> {
     let ports = json!({"ports": [{"name": "api", "protocol": "TCP", "port": apiserver::PORT}]});
     let clashing_service = Service::create(api, "clash", &[(ADDRESSES, &vip.to_string())], &ports)?;
     wait_warning(|| clashing_service.events(), &format!("port {}/TCP", apiserver::PORT))
+}
+
+/// The migration guide's command lists the Service on the control-plane VIP, and no other.
+fn expect_guide_finds_shared_service(cluster: &Cluster, vip: IpAddr) -> Result<()> {
+    let host = &cluster.site.lab.ops;
+    let kubectl = format!(
+        "{} --kubeconfig={} --cache-dir={}",
+        paths::kubernetes("kubectl")?.display(),
+        cluster.admin_kubeconfig(1)?.display(),
+        host.file("kubectl").display()
+    );
+    let command = blocks("docs/install/from-kube-vip.md", "Services on the control-plane VIP", "sh")?.concat();
+    let command = command.replace("192.168.0.75", &vip.to_string()).replace("kubectl", &kubectl);
+    let output = host.exec("sh", &["-c", &command])?;
+    let expected = ["default", "shared", "Cluster", &vip.to_string()];
+    ensure!(output.split_whitespace().eq(expected), "the command printed {output}");
+    Ok(())
 }
 
 /// Another load balancer wrote a Service's status. vipcast takes the address once that speaker stops answering.

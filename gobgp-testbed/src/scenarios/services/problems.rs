@@ -129,7 +129,14 @@ fn refused_addresses(cluster_ip: IpAddr) -> Result<Vec<RefusedAddress>> {
         conflict_case("own", node_address(1), "belongs to a node"),
         conflict_case("another", lan_address(OTHER_NODE_HOST), "belongs to a node"),
         conflict_case("router", RouterKind::Bird.address(), "belongs to a router"),
-        conflict_case("plane", VIP.into(), "is a control-plane VIP"),
+        RefusedAddress {
+            service: "plane",
+            address: VIP.to_string(),
+            reason: format!(
+                "{VIP} is a control-plane VIP; choose a different address, or set svc_share_control_plane_vip=true on \
+                 all nodes"
+            ),
+        },
         RefusedAddress {
             service: "long",
             address: "x".repeat(OVERLONG_LENGTH),

@@ -142,7 +142,8 @@ fn what_any_node_reserves_is_refused() {
         // The list arrives after the Service.
         let mut cache = running(&[web(last)]);
         cache.reconcile(&super::host());
-        assert_eq!(verdict(cache, &host).refusals, [format!("{} {reason}; choose a different address", ip(last))]);
+        let remedy = if last == 3 { SHARING_REMEDY } else { "choose a different address" };
+        assert_eq!(verdict(cache, &host).refusals, [format!("{} {reason}; {remedy}", ip(last))]);
         let earlier = verdict(running(&[assigned(web(last))]), &host);
         assert_eq!(earlier.new_ingress(), if is_kept { None } else { Some(Vec::new()) }, "{reason}");
     }
