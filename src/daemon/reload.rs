@@ -224,7 +224,7 @@ impl Reloader {
             Ok(_) => {}
             Err(ConfigErrors(errors)) => {
                 let errors = errors.iter().map(ToString::to_string);
-                self.reject(cause, provider_errors.into_iter().chain(errors).collect());
+                self.report_errors(cause, provider_errors, errors.collect());
             }
         }
     }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
+use super::control::Control;
 use super::dhcp::on_data_network;
 use super::expect::{PREFIX6, hosts_with, neighbor_host, print_timing};
 use super::{Area, Run, Scenario, TIMEOUT, Tags};
@@ -67,6 +68,7 @@ fn bgp_mode(site: &mut Site) -> Result<()> {
     let mark = vipcast.log().mark();
     node.set_hosts_file("")?;
     vipcast.wait_log_since(mark, &event("reload_invalid").mentions(NAME), TIMEOUT)?;
+    Control::of(&node).wait_finding_instead_of("provider_failing", "config_rejected")?;
     wait::holds("the new addresses", TIMEOUT / 4, || {
         bird.best(NEW_PREFIX)?.context("the new IPv4 address was withdrawn")?;
         bird.best(PREFIX6)?.context("the IPv6 address was withdrawn")?;

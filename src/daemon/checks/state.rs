@@ -20,6 +20,7 @@ use crate::settings::{Config, LeaseConfig, advise_on_med};
 
 const CONFIG_WARNING: Code = Code::new("config_warning");
 const CONFIG_REJECTED: Code = Code::new("config_rejected");
+const PROVIDER_FAILING: Code = Code::new("provider_failing");
 const RESTART_NEEDED: Code = Code::new("restart_needed");
 const NODE_STARTING: Code = Code::new("node_starting");
 const SESSION_DOWN: Code = Code::new("session_down");
@@ -85,9 +86,17 @@ fn check_configuration(reload: &ReloadStatus) -> Vec<Finding> {
         findings.push(Finding::warning(CONFIG_WARNING, Kind::Setting.named(&warning.subject), cause, remedy));
     }
     let object = Kind::Setting.named("configuration");
-    for error in reload.rejected.iter().flat_map(|rejection| &rejection.errors) {
-        let remedy = "correct it before the next restart; the previous configuration still applies";
-        findings.push(Finding::error(CONFIG_REJECTED, object.clone(), format!("reload failed: {error}"), remedy));
+    if let Some(rejection) = &reload.rejected {
+        for error in &rejection.errors {
+            let finding = if rejection.provider_errors.contains(error) {
+                let remedy = "repair that source before the next restart; its last valid data still applies";
+                Finding::error(PROVIDER_FAILING, object.clone(), error.clone(), remedy)
+            } else {
+                let remedy = "correct it before the next restart; the previous configuration still applies";
+                Finding::error(CONFIG_REJECTED, object.clone(), format!("reload failed: {error}"), remedy)
+            };
+            findings.push(finding);
+        }
     }
     if !reload.needs_restart.is_empty() {
         let cause = format!("a restart is needed for {}", reload.needs_restart.join(", "));

@@ -48,7 +48,7 @@ impl Reloader {
 
         self.report_applied(cause, &differences, needs_restart, &provider_errors);
         if !provider_errors.is_empty() {
-            self.reject(cause, provider_errors);
+            self.report_errors(cause, provider_errors, Vec::new());
         }
     }
 

@@ -13,6 +13,12 @@ use crate::settings::{Config, Finding};
 impl Reloader {
     /// Reports new errors and keeps the running configuration.
     pub(super) fn reject(&self, cause: Trigger, errors: Vec<String>) {
+        self.report_errors(cause, Vec::new(), errors);
+    }
+
+    /// Reports the errors of the providers and those in the settings, if they are new.
+    pub(super) fn report_errors(&self, cause: Trigger, provider_errors: Vec<String>, setting_errors: Vec<String>) {
+        let errors = [provider_errors.clone(), setting_errors].concat();
         let mut status = self.status();
         let is_repeated = status.rejected.as_ref().is_some_and(|rejection| rejection.errors == errors);
         if is_repeated {
@@ -42,7 +48,7 @@ impl Reloader {
             count => format!(" (and {} more)", count - 1),
         };
         status.record_event(format!("reload failed: {first_error}{more}"));
-        status.rejected = Some(Rejection { since: now(), errors });
+        status.rejected = Some(Rejection { since: now(), errors, provider_errors });
         self.targets.status.set(status);
     }
 

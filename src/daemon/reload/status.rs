@@ -30,6 +30,8 @@ pub(crate) struct ReloadEvent {
 pub(crate) struct Rejection {
     pub(crate) since: Instant,
     pub(crate) errors: Vec<String>,
+    /// Those of the errors that a provider has reported, such as a name server. The settings may be correct.
+    pub(crate) provider_errors: Vec<String>,
 }
 
 impl ReloadStatus {

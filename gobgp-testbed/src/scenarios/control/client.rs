@@ -11,6 +11,7 @@ use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
 use crate::host::Host;
+use crate::json::Lookup as _;
 use crate::parts::vipcast;
 use crate::scenarios::TIMEOUT;
 use crate::{clock, paths, wait};
@@ -101,6 +102,17 @@ impl Control {
         let max_age = clock::since(started) + AGE_MARGIN;
         mask_varying_values(&mut document, max_age)?;
         Ok(document)
+    }
+
+    /// Waits until the node has a finding with the code `expected`, and none with the code `absent`.
+    pub(in crate::scenarios) fn wait_finding_instead_of(&self, expected: &str, absent: &str) -> Result<()> {
+        wait::until(&format!("the finding {expected} instead of {absent}"), TIMEOUT, || {
+            let status: Value = serde_json::from_str(&self.run(&["status", "--json"])?.out)?;
+            let codes: Vec<&str> =
+                status.items_at("/findings").iter().map(|finding| finding.text_at("/code")).collect();
+            ensure!(codes.contains(&expected) && !codes.contains(&absent), "the findings are {codes:?}");
+            Ok(())
+        })
     }
 
     /// Waits until the status has `expected` at `pointer`, and returns the whole document.

@@ -62,6 +62,7 @@ fn expect_errors_reported(node: &Node) -> Result<()> {
         println!("    reported: {text}");
         ensure!(text.contains("vipcast.yaml"), "{text:?} does not name the file");
     }
+    node.control.wait_finding_instead_of("config_rejected", "provider_failing")?;
 
     // SIGHUP reads the file again, and the text status reports the failure too.
     sighup_and_wait(node, "reload_still_invalid")?;
