@@ -127,3 +127,13 @@ fn the_migration_guide_replaces_every_form_of_the_image() {
         assert_eq!(String::from_utf8(output.stdout).unwrap(), expected, "{image}");
     }
 }
+
+#[test]
+fn a_no_break_space_between_arguments_is_named() {
+    for args in [&["manifest\u{a0}pod"][..], &["manifest", "pod", "--peerPass\u{a0}secret"]] {
+        let output = Command::new(env!("CARGO_BIN_EXE_vipcast")).args(args).output().unwrap();
+        let expected = "error: an argument contains a no-break space (U+00A0); remove it, or type an ordinary space\n";
+        assert_eq!(String::from_utf8(output.stderr).unwrap(), expected);
+        assert!(!output.status.success());
+    }
+}

@@ -32,7 +32,7 @@ use serde::de::IgnoredAny;
 use super::mpbgp::MpBgp;
 use super::option_keys::Setting;
 use super::scalar::BYTE_ORDER_MARK;
-use super::{ConfigErrors, Finding, PeerSettings};
+use super::{ConfigErrors, Finding, PeerSettings, describe_invisible};
 use crate::base::vip::Vip;
 pub use place::Place;
 use place::Source;
@@ -79,6 +79,8 @@ pub struct File {
     root: Node,
     /// False for all of kube-vip's formats.
     is_vipcast_format: bool,
+    /// The first invisible character, which may explain the file's errors and unknown keys.
+    invisible: Option<SyntaxError>,
 }
 
 impl File {
@@ -89,19 +91,15 @@ impl File {
     pub fn parse(name: &str, text: &str) -> Result<Self, ConfigErrors> {
         let text = text.trim_start_matches(BYTE_ORDER_MARK);
         let source = Source(Arc::from(name));
-        if Path::new(name).extension().is_some_and(|extension| extension.eq_ignore_ascii_case("json")) {
-            check_json_syntax(text).map_err(|error| syntax_errors(&source, vec![error]))?;
-        }
-
-        let root = tree::parse(text).map_err(|errors| syntax_errors(&source, errors))?;
-        if !matches!(root.value, Value::Map(_)) {
-            let text = "is not a mapping of keys to values".to_owned();
-            return Err(syntax_errors(&source, vec![SyntaxError { at: root.at, text }]));
-        }
+        let invisible = find_invisible(text);
+        let root = match parse_mapping(name, text) {
+            Ok(root) => root,
+            Err(errors) => return Err(syntax_errors(&source, invisible.into_iter().chain(errors).collect())),
+        };
 
         // kube-vip has neither key.
         let is_vipcast_format = ["apiVersion", "kind"].iter().any(|key| root.get(key).is_some());
-        Ok(Self { source, root, is_vipcast_format })
+        Ok(Self { source, root, is_vipcast_format, invisible })
     }
 
     /// The node name set in the file, ignoring overrides.
@@ -138,7 +136,12 @@ impl File {
         // Each override gets a document of its own, so that its cost does not depend on the number of the others.
         for item in self.overrides() {
             let root = selection::with_only_override(&self.root, item);
-            let file = Self { source: self.source.clone(), root, is_vipcast_format: self.is_vipcast_format };
+            let file = Self {
+                source: self.source.clone(),
+                root,
+                is_vipcast_format: self.is_vipcast_format,
+                invisible: self.invisible.clone(),
+            };
             variants.push(file.convert_with_overrides(OverrideFilter::All));
         }
         // With one override, this would repeat the last variant.
@@ -150,10 +153,20 @@ impl File {
 
     /// Converts the file with the overrides that `filter` includes. kube-vip's formats have none.
     fn convert_with_overrides(&self, filter: OverrideFilter<'_>) -> FileOptions {
-        if !self.is_vipcast_format {
-            return kubevip::convert(&self.root, &self.source);
+        let mut options = if self.is_vipcast_format {
+            self.convert_native(filter)
+        } else {
+            kubevip::convert(&self.root, &self.source)
+        };
+        // A warning is also printed with the errors, and cannot stop a file whose errors are tolerated.
+        let has_findings = !options.errors.is_empty() || !options.warnings.is_empty();
+        if has_findings && let Some(SyntaxError { at, text }) = &self.invisible {
+            options.warn(&self.source.at(*at, ""), text);
         }
+        options
+    }
 
+    fn convert_native(&self, filter: OverrideFilter<'_>) -> FileOptions {
         // Convert the rest of the document, so that one type error does not hide all other errors.
         let type_errors = TypeErrors::find(&self.root, &self.source);
         let well_typed = type_errors.remove_from(&self.root);
@@ -187,6 +200,38 @@ impl File {
             options.warn(&self.source.place(item), reason);
         }
     }
+}
+
+fn parse_mapping(name: &str, text: &str) -> Result<Node, Vec<SyntaxError>> {
+    if Path::new(name).extension().is_some_and(|extension| extension.eq_ignore_ascii_case("json")) {
+        check_json_syntax(text).map_err(|error| vec![error])?;
+    }
+    let root = tree::parse(text)?;
+    if !matches!(root.value, Value::Map(_)) {
+        return Err(vec![SyntaxError { at: root.at, text: "is not a mapping of keys to values".to_owned() }]);
+    }
+    Ok(root)
+}
+
+/// The first invisible character that is in neither a comment nor quotes. The text need not be valid YAML.
+fn find_invisible(text: &str) -> Option<SyntaxError> {
+    for (line, content) in (1..).zip(text.lines()) {
+        let mut open_quote = None;
+        for (column, character) in (1..).zip(content.chars()) {
+            match (open_quote, character) {
+                (Some(quote), _) if character == quote => open_quote = None,
+                (Some(_), _) => {}
+                (None, '"' | '\'') => open_quote = Some(character),
+                (None, '#') => break,
+                (None, _) => {
+                    if let Some(text) = describe_invisible(character) {
+                        return Some(SyntaxError { at: Position { line, column }, text });
+                    }
+                }
+            }
+        }
+    }
+    None
 }
 
 /// Checks JSON syntax, which is stricter than YAML.

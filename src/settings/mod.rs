@@ -13,6 +13,7 @@ mod finding;
 mod health;
 #[cfg_attr(not(feature = "daemon"), expect(dead_code, reason = "only the daemon runs hooks"))]
 pub(crate) mod hooks;
+mod invisible;
 mod items;
 mod metal;
 mod mpbgp;
@@ -44,6 +45,7 @@ pub(crate) use fence::{FenceMode, OriginFence, OriginSetting};
 pub use file::{File, FileOptions, Place, schema};
 pub use finding::{ConfigErrors, Finding};
 pub(crate) use health::{HealthConfig, HealthTarget};
+pub(crate) use invisible::describe_invisible;
 pub use metal::{MetalConfig, MetalDevice, MetalProject};
 pub(crate) use outages::outages;
 pub use outages::{Failure, Outage, OutageEstimate, ROUTER_SLACK, outage_table};

@@ -25,6 +25,7 @@ mod local_modes;
 mod metal;
 mod metallb;
 mod node_names;
+mod pasted;
 mod priority;
 mod provided;
 mod timings;

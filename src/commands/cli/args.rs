@@ -17,7 +17,7 @@ use super::manifest::{self, ManifestRequest, crds, viewer};
 use crate::base::text::escape;
 use crate::daemon::checks::catalog;
 use crate::settings::options::{ARP_TAKE, Kind, OPTIONS, SINGLE_NODE, Spec};
-use crate::settings::{Command, Finding, compatibility, distance, reference};
+use crate::settings::{Command, Finding, compatibility, describe_invisible, distance, reference};
 
 /// The argument of `reference`.
 const PAGE: &str = "page";
@@ -107,6 +107,9 @@ pub(crate) fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Action, 
             return Ok(Action::Print(error.to_string()));
         }
         Err(error) => {
+            if let Some(cause) = find_invisible(&error) {
+                return Err(UsageError::Invisible { cause });
+            }
             // The error does not name the subcommand, so parse again as far as possible.
             let partial = command().ignore_errors(true).try_get_matches_from(&args).unwrap_or_default();
             return Err(UsageError::new(error, partial.subcommand_name()));
@@ -360,6 +363,8 @@ pub(crate) enum UsageError {
     NodeName { command: String, argument: String },
     #[error("{error}\n  tip: a similar argument exists: '--{flag}'\n")]
     Misspelled { error: clap::Error, flag: &'static str },
+    #[error("error: an argument {cause}\n")]
+    Invisible { cause: String },
     #[error(transparent)]
     Other(clap::Error),
 }
@@ -397,6 +402,11 @@ impl UsageError {
             None => Self::Other(error),
         }
     }
+}
+
+/// Describes an invisible character in the rejected argument. The shell does not split words at one.
+fn find_invisible(error: &clap::Error) -> Option<String> {
+    error.to_string().chars().find_map(describe_invisible)
 }
 
 /// Finds the intended flag if clap does not, for example for transposed letters.

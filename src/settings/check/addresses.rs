@@ -14,6 +14,11 @@ use crate::settings::scalar::{decimal, is_host_name};
 pub(crate) enum VipError {
     #[error("has text after the address; expected {0} (set the API server's port with --port)")]
     TrailingText(IpAddr),
+    #[error(
+        "has more text after a space; write only the address, separate addresses with commas, and set an interface in \
+         its own setting"
+    )]
+    TextAfterSpace,
     #[error("is not an IP address; expected a value such as 10.0.0.40 or 2001:db8::40")]
     NotAnAddress,
     #[error("is a subnet; expected {address} or {address}/{host_prefix_length}")]
@@ -67,6 +72,13 @@ pub(super) const fn is_ipv4_link_local(address: IpAddr) -> bool {
 
 /// Parses `ADDRESS`, `IPV4/32` or `IPV6/128`.
 fn parse_host_address(entry: &str) -> Result<IpAddr, VipError> {
+    // keepalived and `ip address` take options there, as in `192.0.2.5/24 dev eth0`.
+    if let Some((first, _)) = entry.trim_end().split_once(char::is_whitespace)
+        && first.split('/').next().is_some_and(|address| address.parse::<IpAddr>().is_ok())
+    {
+        return Err(VipError::TextAfterSpace);
+    }
+
     let (address, prefix_length) = match entry.split_once('/') {
         Some((address, prefix_length)) => (address, Some(prefix_length)),
         None => (entry, None),

@@ -7,7 +7,9 @@ use std::fmt::Display;
 
 use crate::settings::options::{Kind, NumberRange, OPTIONS, Spec};
 use crate::settings::scalar::{go_bool, go_integer, is_interface_name};
-use crate::settings::{Checked, Config, ConfigErrors, FileOptions, Finding, HostFacts, Origin, RawConfig};
+use crate::settings::{
+    Checked, Config, ConfigErrors, FileOptions, Finding, HostFacts, Origin, RawConfig, describe_invisible,
+};
 
 /// The result of a validator: the setting, or [`Invalid`].
 ///
@@ -60,6 +62,9 @@ impl<'a> Reader<'a> {
         let may_be_set_in_file = self.is_default(spec) && self.raw.file().is_some_and(FileOptions::is_broken);
         if !may_be_set_in_file {
             self.error_at(self.name(spec), text);
+        }
+        if let Some(cause) = self.raw.get(spec).text.chars().find_map(describe_invisible) {
+            self.error_at(self.name(spec), cause);
         }
     }
 
