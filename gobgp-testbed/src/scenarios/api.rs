@@ -9,6 +9,7 @@ mod outage;
 mod quorum;
 mod restart;
 mod slow;
+mod unprocessed;
 mod watches;
 
 use std::net::IpAddr;
@@ -81,6 +82,18 @@ pub(super) const RECOVERY: &[Scenario] = &[
         description: "the same after an etcd restore, which also withdraws a Service that it undid",
         tags: Tags::full(Area::Api),
         run: Run::Cluster(watches::watch_restored),
+    },
+    Scenario {
+        name: "06-api-goaway",
+        description: "--goaway-chance 0.02: requests that the API server has not processed cause no warning",
+        tags: Tags::full(Area::Api),
+        run: Run::Cluster(unprocessed::goaway),
+    },
+    Scenario {
+        name: "06-api-two-streams",
+        description: "the same with a limit of two streams per connection",
+        tags: Tags::full(Area::Api),
+        run: Run::Cluster(unprocessed::two_streams),
     },
 ];
 

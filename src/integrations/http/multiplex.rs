@@ -3,6 +3,7 @@
 //! hyper-util's pool is not used for them. It starts a handshake for each waiting request, cancels it with that
 //! request, and queues requests behind watches once a connection has no stream left.
 
+use std::error::Error as _;
 use std::future::poll_fn;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -10,6 +11,7 @@ use std::time::Duration;
 
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, Shared};
+use h2::Reason;
 use http::{Request, Response, StatusCode};
 use http_body_util::Full;
 use hyper::body::{Bytes, Incoming};
@@ -30,6 +32,8 @@ const PING_TIMEOUT: Duration = Duration::from_secs(7);
 const MAX_STREAMS: u32 = 64;
 /// How much of one response may be unread. The connection's window covers all streams, so that none blocks another.
 const STREAM_WINDOW: u32 = 1 << 20;
+/// How often a request that the server has not processed is repeated. Each repetition can meet another GOAWAY.
+const MAX_REPETITIONS: usize = 4;
 
 /// Opens a transport. It yields `None` if the server does not offer HTTP/2.
 type Dial<T> = Box<dyn Fn() -> BoxFuture<'static, Result<Option<T>, BoxError>> + Send + Sync>;
@@ -50,8 +54,11 @@ enum Negotiated {
 struct Connection {
     handshake: Shared<BoxFuture<'static, Result<Negotiated, ConnectError>>>,
     streams: StreamGuard,
-    max_streams: Arc<AtomicUsize>,
+    max_streams: StreamLimit,
 }
+
+/// How many streams a server allows on one connection.
+type StreamLimit = Arc<AtomicUsize>;
 
 impl Connection {
     fn is_closed(&self) -> bool {
@@ -64,7 +71,7 @@ impl Connection {
 
     fn has_free_stream(&self) -> bool {
         // The list of connections holds one reference.
-        Arc::strong_count(&self.streams.0) <= self.max_streams.load(Ordering::Relaxed)
+        Arc::strong_count(&self.streams.0) <= self.max_streams.load(Ordering::Relaxed).min(MAX_STREAMS as usize)
     }
 }
 
@@ -72,16 +79,19 @@ impl Connection {
 pub(super) struct Multiplexer<T> {
     dial: Dial<T>,
     connections: Mutex<Vec<Connection>>,
+    /// The limit that was seen last. A new connection assumes it until the server's settings arrive.
+    last_limit: StreamLimit,
 }
 
 impl<T: Read + Write + Send + Unpin + 'static> Multiplexer<T> {
     pub(super) fn new(dial: Dial<T>) -> Self {
-        Self { dial, connections: Mutex::default() }
+        Self { dial, connections: Mutex::default(), last_limit: Arc::new(AtomicUsize::new(MAX_STREAMS as usize)) }
     }
 
     /// Sends a request. Returns `None`, without sending it, if the server does not offer HTTP/2.
     pub(super) async fn send(&self, request: &Request<Full<Bytes>>) -> Result<Option<Response<Incoming>>, BoxError> {
         let mut may_reconnect = true;
+        let mut repetitions = 0;
         loop {
             let Connection { handshake, streams, .. } = self.reserve_stream().await;
             let Negotiated::Http2(mut sender) = handshake.await? else { return Ok(None) };
@@ -99,7 +109,17 @@ impl<T: Read + Write + Send + Unpin + 'static> Multiplexer<T> {
                     self.retire(&streams).await;
                     may_reconnect = false;
                 }
-                Err(error) => return Err(error.into_error().into()),
+                Err(error) => {
+                    let error = error.into_error();
+                    let refusal = Refusal::of(&error);
+                    if refusal == Some(Refusal::GoAway) {
+                        self.retire(&streams).await;
+                    }
+                    if refusal.is_none() || repetitions == MAX_REPETITIONS {
+                        return Err(error.into());
+                    }
+                    repetitions += 1;
+                }
             }
         }
     }
@@ -111,8 +131,8 @@ impl<T: Read + Write + Send + Unpin + 'static> Multiplexer<T> {
             return connection.clone();
         }
 
-        let max_streams = Arc::new(AtomicUsize::new(MAX_STREAMS as usize));
-        let handshake = connect((self.dial)(), max_streams.clone());
+        let max_streams = Arc::new(AtomicUsize::new(self.last_limit.load(Ordering::Relaxed)));
+        let handshake = connect((self.dial)(), max_streams.clone(), self.last_limit.clone());
         let handshake = handshake.map(|result| result.map_err(ConnectError::new)).boxed().shared();
         // The handshake outlives this request. Otherwise a slow server would never be reached.
         tokio::spawn(handshake.clone());
@@ -127,10 +147,34 @@ impl<T: Read + Write + Send + Unpin + 'static> Multiplexer<T> {
     }
 }
 
+/// How a server guarantees that it has not processed a request, so that even a write can be repeated (RFC 9113 §8.7).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Refusal {
+    /// The stream is newer than the last one that a GOAWAY accepts. Older streams never get this error.
+    GoAway,
+    /// `REFUSED_STREAM`, usually for a request that left before the server's limit on streams was known.
+    Stream,
+}
+
+impl Refusal {
+    fn of(error: &hyper::Error) -> Option<Self> {
+        let error: &h2::Error = error.source()?.downcast_ref()?;
+        if !error.is_remote() {
+            return None;
+        }
+        match error.reason()? {
+            Reason::NO_ERROR if error.is_go_away() => Some(Self::GoAway),
+            Reason::REFUSED_STREAM if error.is_reset() => Some(Self::Stream),
+            _ => None,
+        }
+    }
+}
+
 /// Opens a connection, and starts the task that drives it and follows the server's limit on streams.
 async fn connect<T: Read + Write + Send + Unpin + 'static>(
     transport: BoxFuture<'static, Result<Option<T>, BoxError>>,
-    max_streams: Arc<AtomicUsize>,
+    max_streams: StreamLimit,
+    last_limit: StreamLimit,
 ) -> Result<Negotiated, BoxError> {
     let Ok(transport) = tokio::time::timeout(HANDSHAKE_TIMEOUT, transport).await else {
         return Err(format!("the handshake timed out after {HANDSHAKE_TIMEOUT:?}").into());
@@ -140,10 +184,12 @@ async fn connect<T: Read + Write + Send + Unpin + 'static>(
     let mut builder = Builder::new(TokioExecutor::new());
     builder.timer(TokioTimer::new()).keep_alive_interval(PING_INTERVAL).keep_alive_timeout(PING_TIMEOUT);
     builder.initial_stream_window_size(STREAM_WINDOW).initial_connection_window_size(STREAM_WINDOW * MAX_STREAMS);
+    builder.initial_max_send_streams(max_streams.load(Ordering::Relaxed));
     let (sender, mut connection) = builder.handshake(transport).await?;
     // Each request reports the connection's error.
     tokio::spawn(poll_fn(move |cx| {
-        let allowed = connection.current_max_send_streams().clamp(1, MAX_STREAMS as usize);
+        let allowed = connection.current_max_send_streams().max(1);
+        last_limit.store(allowed, Ordering::Relaxed);
         max_streams.store(allowed, Ordering::Relaxed);
         connection.poll_unpin(cx)
     }));

@@ -10,7 +10,7 @@ use hyper::body::Frame;
 use hyper::server::conn::http2;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
-use tokio::io::{DuplexStream, duplex};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream, duplex};
 
 use super::*;
 use crate::base::publish;
@@ -135,5 +135,87 @@ async fn a_failed_handshake_is_repeated_and_a_choice_of_http1_is_remembered() {
     assert_eq!((is_connect_error(&*error), error_chain(&*error).as_str()), (true, "no connection: refused"));
     for _ in 0..2 {
         assert!(client.send(&request("200")).await.unwrap().is_none());
+    }
+}
+
+/// What a scripted server does with a request.
+#[derive(Clone, Copy, Debug)]
+enum Reaction {
+    Answer,
+    Reset(Reason),
+    /// Sends a GOAWAY that excludes the request.
+    GoAwayBefore,
+    /// Sends a GOAWAY that includes the request, and closes the connection.
+    GoAwayAfter,
+    Close,
+}
+
+// The frame types of RFC 9113 §6.
+const HEADERS: u8 = 1;
+const RST_STREAM: u8 = 3;
+const SETTINGS: u8 = 4;
+const GOAWAY: u8 = 7;
+
+fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
+    [&[0, 0, u8::try_from(payload.len()).unwrap(), kind, flags][..], &stream.to_be_bytes(), payload].concat()
+}
+
+/// Serves one connection frame by frame. `requests` counts those of all connections, and selects the reaction.
+async fn follow_script(mut io: DuplexStream, script: Vec<Reaction>, requests: Arc<AtomicUsize>) -> std::io::Result<()> {
+    let mut preface = [0; 24];
+    io.read_exact(&mut preface).await?;
+    io.write_all(&frame(SETTINGS, 0, 0, &[])).await?;
+    loop {
+        let mut head = [0; 5];
+        io.read_exact(&mut head).await?;
+        let stream = io.read_u32().await?;
+        io.read_exact(&mut vec![0; usize::from(u16::from_be_bytes([head[1], head[2]]))]).await?;
+        if head[3] != HEADERS {
+            continue;
+        }
+        let go_away = |last: u32| frame(GOAWAY, 0, 0, &[last.to_be_bytes(), [0; 4]].concat());
+        let reply = match script[requests.fetch_add(1, Ordering::Relaxed)] {
+            // END_STREAM and END_HEADERS, and the status 200 from HPACK's static table.
+            Reaction::Answer => frame(HEADERS, 0b101, stream, &[0x88]),
+            Reaction::Reset(reason) => frame(RST_STREAM, 0, stream, &u32::from(reason).to_be_bytes()),
+            Reaction::GoAwayBefore => go_away(stream.saturating_sub(2)),
+            Reaction::GoAwayAfter => return io.write_all(&go_away(stream)).await,
+            Reaction::Close => return Ok(()),
+        };
+        io.write_all(&reply).await?;
+    }
+}
+
+/// Whether one write succeeds, and how often the server receives it.
+async fn write_to(script: &[Reaction]) -> (bool, usize) {
+    let script = [script, &[Reaction::Answer]].concat();
+    let requests = Arc::new(AtomicUsize::new(0));
+    let counter = requests.clone();
+    let client = Multiplexer::new(Box::new(move || {
+        let (near, far) = duplex(1 << 16);
+        tokio::spawn(follow_script(far, script.clone(), counter.clone()));
+        std::future::ready(Ok(Some(TokioIo::new(near)))).boxed()
+    }));
+    let write = Request::put("https://server.test/lease").body(Full::from("{}")).unwrap();
+    let result = client.send(&write).await;
+    (result.is_ok(), requests.load(Ordering::Relaxed))
+}
+
+#[tokio::test]
+async fn a_request_that_the_server_has_not_processed_is_repeated_a_few_times() {
+    let refused = Reaction::Reset(Reason::REFUSED_STREAM);
+    assert_eq!(write_to(&[refused]).await, (true, 2));
+    assert_eq!(write_to(&[Reaction::GoAwayBefore]).await, (true, 2));
+    assert_eq!(write_to(&[Reaction::GoAwayBefore, refused, Reaction::GoAwayBefore]).await, (true, 4));
+    assert_eq!(write_to(&[refused; 9]).await, (false, 5));
+    assert_eq!(write_to(&[Reaction::GoAwayBefore; 9]).await, (false, 5));
+}
+
+#[tokio::test]
+async fn a_write_with_an_unknown_outcome_is_not_repeated() {
+    let resets =
+        [Reason::NO_ERROR, Reason::INTERNAL_ERROR, Reason::CANCEL, Reason::PROTOCOL_ERROR].map(Reaction::Reset);
+    for reaction in resets.into_iter().chain([Reaction::GoAwayAfter, Reaction::Close]) {
+        assert_eq!(write_to(&[reaction]).await, (false, 1), "{reaction:?}");
     }
 }
