@@ -19,6 +19,6 @@ pub(super) use client::ClientOptions;
 pub(crate) use connector::Vips;
 pub(crate) use error::{RequestError, SetupError};
 pub(super) use error::{error_chain, is_certificate_error, is_connect_error};
-pub(super) use multiplex::StreamGuard;
+pub(super) use multiplex::{ConnectionFull, ConnectionId, StreamGuard};
 pub(super) use pool::Usage;
 pub(crate) use url::{BaseUrl, percent_decode};

@@ -31,6 +31,7 @@ mod staleness;
 mod startup;
 mod throttle;
 mod validity;
+mod watch_probe;
 pub(crate) mod workstation;
 
 pub(crate) use backend_probe::BackendProber;

@@ -4,6 +4,7 @@
 
 mod etcd_leader;
 mod lease;
+mod load_balancer;
 mod local_server;
 mod outage;
 mod quorum;
@@ -82,6 +83,18 @@ pub(super) const RECOVERY: &[Scenario] = &[
         description: "the same after an etcd restore, which also withdraws a Service that it undid",
         tags: Tags::full(Area::Api),
         run: Run::Cluster(watches::watch_restored),
+    },
+    Scenario {
+        name: "06-watch-haproxy",
+        description: "behind HAProxy, the backend of the watches loses etcd: a route without pods goes within 60 s",
+        tags: Tags::full(Area::Api),
+        run: Run::Cluster(load_balancer::one_backend_loses_etcd),
+    },
+    Scenario {
+        name: "06-watch-haproxy-outage",
+        description: "behind HAProxy, an idle node sends few probes, and no list if all backends lose etcd",
+        tags: Tags::full(Area::Api),
+        run: Run::Cluster(load_balancer::all_backends_lose_etcd),
     },
     Scenario {
         name: "06-api-goaway",

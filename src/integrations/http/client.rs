@@ -109,6 +109,10 @@ impl Client {
         }))
     }
 
+    pub(crate) fn shares_connections_with(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.0, &other.0)
+    }
+
     /// Sends a request whose URI is a path, and reads the body up to about `limit` bytes.
     pub(crate) async fn send(&self, request: Request<Vec<u8>>, limit: usize) -> Result<Response, RequestError> {
         let response = self.stream(request.map(Bytes::from)).await.map_err(RequestError::Send)?;

@@ -5,8 +5,8 @@
 
 use std::error::Error as _;
 use std::future::poll_fn;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures::FutureExt as _;
@@ -42,6 +42,27 @@ type Dial<T> = Box<dyn Fn() -> BoxFuture<'static, Result<Option<T>, BoxError>> +
 #[derive(Clone, Debug, Default)]
 pub(crate) struct StreamGuard(Arc<()>);
 
+impl StreamGuard {
+    pub(crate) fn connection(&self) -> ConnectionId {
+        ConnectionId(Arc::downgrade(&self.0))
+    }
+}
+
+/// Identifies a connection. A request with this extension uses no other one.
+#[derive(Clone, Debug)]
+pub(crate) struct ConnectionId(Weak<()>);
+
+impl PartialEq for ConnectionId {
+    fn eq(&self, other: &Self) -> bool {
+        self.0.ptr_eq(&other.0)
+    }
+}
+
+/// A request for a given connection was not sent, because it would wait for the end of a watch.
+#[derive(Debug, thiserror::Error)]
+#[error("the server allows no further stream on this connection")]
+pub(crate) struct ConnectionFull;
+
 /// The result of a handshake.
 #[derive(Clone)]
 enum Negotiated {
@@ -69,9 +90,17 @@ impl Connection {
         }
     }
 
-    fn has_free_stream(&self) -> bool {
+    fn open_streams(&self) -> usize {
         // The list of connections holds one reference.
-        Arc::strong_count(&self.streams.0) <= self.max_streams.load(Ordering::Relaxed).min(MAX_STREAMS as usize)
+        Arc::strong_count(&self.streams.0) - 1
+    }
+
+    fn is_at_server_limit(&self) -> bool {
+        self.open_streams() >= self.max_streams.load(Ordering::Relaxed)
+    }
+
+    fn has_free_stream(&self) -> bool {
+        !self.is_at_server_limit() && self.open_streams() < MAX_STREAMS as usize
     }
 }
 
@@ -93,7 +122,10 @@ impl<T: Read + Write + Send + Unpin + 'static> Multiplexer<T> {
         let mut may_reconnect = true;
         let mut repetitions = 0;
         loop {
-            let Connection { handshake, streams, .. } = self.reserve_stream().await;
+            let Connection { handshake, streams, .. } = match request.extensions().get() {
+                Some(id) => self.reserve_stream_on(id).await?,
+                None => self.reserve_stream().await,
+            };
             let Negotiated::Http2(mut sender) = handshake.await? else { return Ok(None) };
             match sender.try_send_request(request.clone()).await {
                 Ok(mut response) => {
@@ -121,6 +153,15 @@ impl<T: Read + Write + Send + Unpin + 'static> Multiplexer<T> {
                     repetitions += 1;
                 }
             }
+        }
+    }
+
+    async fn reserve_stream_on(&self, id: &ConnectionId) -> Result<Connection, BoxError> {
+        let connections = self.connections.lock().await;
+        match connections.iter().find(|connection| connection.streams.connection() == *id) {
+            Some(connection) if connection.is_at_server_limit() => Err(ConnectionFull.into()),
+            Some(connection) => Ok(connection.clone()),
+            None => Err("the connection accepts no further request".into()),
         }
     }
 

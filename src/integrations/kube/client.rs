@@ -3,16 +3,19 @@
 
 use std::sync::Arc;
 
+use futures::StreamExt as _;
 use http::{Request, Response, StatusCode};
-use http_body_util::BodyExt as _;
+use http_body_util::{BodyStream, StreamBody};
 use hyper::body::{Bytes, Incoming};
 use kube::client::Body;
 use tokio::sync::Mutex;
+use tokio_util::sync::CancellationToken;
 use tower::BoxError;
 
 use super::policy::Connection;
 use super::startup::{self, Operation, Phase, READYZ, Rejections};
 use super::throttle;
+use super::watch_probe::{WatchProbes, WatchedConnection};
 use crate::base::{clock, publish};
 use crate::integrations::http::response::read_text;
 use crate::integrations::http::{Client, ClientOptions, SetupError, StreamGuard, Usage, Vips};
@@ -31,6 +34,7 @@ pub(super) fn api_client(options: ClientOptions, namespace: &str, vips: Vips) ->
     let anonymous = ClientOptions { auth: None, usage: Usage::Simple, ..options.clone() };
     let options = ClientOptions { usage: Usage::Persistent, ..options };
     let transport = Arc::new(ApiTransport {
+        watch_probes: WatchProbes::new(options.url.to_string()),
         anonymous: Client::avoiding(anonymous, vips.clone())?,
         leases: publish::Sender::new(Client::avoiding(options.clone(), vips.clone())?),
         other_objects: publish::Sender::new(Client::avoiding(options, vips)?),
@@ -47,16 +51,21 @@ pub(super) fn api_client(options: ClientOptions, namespace: &str, vips: Vips) ->
 }
 
 /// Counts a stream as open until its body is dropped. The `kube` crate drops the head of a response at once.
+///
+/// The body of a watch ends when its connection is abandoned.
 fn tie_stream_to_body(
     mut response: Response<Incoming>,
 ) -> Response<impl hyper::body::Body<Data = Bytes, Error = hyper::Error>> {
     let guard = response.extensions_mut().remove::<StreamGuard>();
-    response.map(|body| {
-        body.map_frame(move |frame| {
-            let _open_stream = &guard;
-            frame
-        })
-    })
+    let watched = response.extensions_mut().remove::<Arc<WatchedConnection>>();
+    let abandoned = async move {
+        let _open_stream = guard;
+        match watched {
+            Some(connection) => connection.abandoned.cancelled().await,
+            None => std::future::pending().await,
+        }
+    };
+    response.map(|body| StreamBody::new(BodyStream::new(body).take_until(abandoned)))
 }
 
 /// Passes a 401 or 403 on only if it comes from a server that has finished starting.
@@ -68,6 +77,7 @@ struct ApiTransport {
     anonymous: Client,
     /// Decides whether a rejection can be trusted if `/readyz` is rejected too.
     rejections: Mutex<Rejections>,
+    watch_probes: WatchProbes,
 }
 
 impl ApiTransport {
@@ -79,18 +89,26 @@ impl ApiTransport {
         let is_for_leases = path.starts_with(LEASE_API) || path == READYZ;
         let open_client = if is_for_leases { &self.leases } else { &self.other_objects };
         let connection = CONNECTION.try_with(|connection| *connection).unwrap_or(Connection::Open);
-        if connection == Connection::Open {
-            return self.send(&open_client.get(), request).await;
-        }
+        let client = match connection {
+            Connection::Open => open_client.get(),
+            Connection::New => Arc::new(open_client.get().with_new_connections()),
+        };
+        let is_watch = Operation::of(&request).is_watch();
+        let mut response = self.send(&client, request).await?;
 
-        let client = open_client.get().with_new_connections();
-        let response = self.send(&client, request).await?;
-        if !response.status().is_server_error() {
-            open_client.send(client);
+        if connection == Connection::New && !response.status().is_server_error() {
+            open_client.send(Client::clone(&client));
             // The other connection may lead to the failed backend too.
             if is_for_leases {
                 self.other_objects.send(self.other_objects.get().with_new_connections());
             }
+        }
+        if is_watch && let Some(id) = response.extensions().get().map(StreamGuard::connection) {
+            let current_client = open_client.clone();
+            let abandoned = CancellationToken::new();
+            let watched = WatchedConnection { id, client, current_client, is_for_leases, abandoned };
+            let watched = self.watch_probes.register(watched).await;
+            response.extensions_mut().insert(watched);
         }
         Ok(response)
     }

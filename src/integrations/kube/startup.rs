@@ -73,6 +73,10 @@ impl Operation {
         let is_watch = uri.query().is_some_and(|query| query.contains("watch=true"));
         Self { method: request.method().clone(), path: uri.path().to_owned(), is_watch }
     }
+
+    pub(super) const fn is_watch(&self) -> bool {
+        self.is_watch
+    }
 }
 
 /// Decides whether one server's rejections are real. While its phase is [`Phase::Unknown`], they count only once they

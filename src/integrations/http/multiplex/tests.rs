@@ -138,6 +138,27 @@ async fn a_failed_handshake_is_repeated_and_a_choice_of_http1_is_remembered() {
     }
 }
 
+#[tokio::test]
+async fn a_request_for_one_connection_takes_no_other() {
+    for (max_streams, watches, status, expected) in [
+        (100, 1, "200", Ok(())),
+        (100, 64, "200", Ok(())),
+        (2, 2, "200", Err("the server allows no further stream on this connection")),
+        (100, 1, "401", Err("the connection accepts no further request")),
+    ] {
+        let server = Server::default();
+        let client = server.client(max_streams);
+        let mut open = Vec::new();
+        for _ in 0..watches {
+            open.push(get(&client, status).await);
+        }
+        let mut probe = request("200");
+        probe.extensions_mut().insert(open[0].extensions().get::<StreamGuard>().unwrap().connection());
+        let result = client.send(&probe).await.map(drop).map_err(|error| error.to_string());
+        assert_eq!((result, *server.handshakes.get()), (expected.map_err(str::to_owned), 1));
+    }
+}
+
 /// What a scripted server does with a request.
 #[derive(Clone, Copy, Debug)]
 enum Reaction {
