@@ -20,6 +20,8 @@ pub enum Release {
     Format4,
     /// The last release whose routes carry the term, and which keeps connections by default.
     Format5,
+    /// The last release whose nodes publish neither impairments nor patience.
+    Format6,
     /// The release that users run.
     Latest,
 }
@@ -33,7 +35,8 @@ impl Release {
             Self::Format3 => "79f0222",
             Self::Format4 => "3aa90bb",
             Self::Format5 => "17bd208",
-            Self::Latest => "9af4179",
+            Self::Format6 => "9af4179",
+            Self::Latest => "fa448e2",
         }
     }
 

@@ -131,9 +131,15 @@ pub(super) const CONNECTIONS: &[Scenario] = &[
     },
     Scenario {
         name: "83-connections-upgrade",
-        description: "an upgrade from 17bd208 keeps connections with the flag, and removes its tunnel without",
+        description: "an upgrade from the latest release keeps connections with the flag, and has no tunnel without",
+        tags: Tags::full(Area::Upgrade).exclusive().needs_release(Release::Latest),
+        run: Run::Cluster(|cluster| faults::upgrade(cluster, Release::Latest)),
+    },
+    Scenario {
+        name: "83-connections-format5",
+        description: "the same from 17bd208, which keeps connections by default",
         tags: Tags::full(Area::Upgrade).exclusive().needs_release(Release::Format5),
-        run: Run::Cluster(faults::upgrade),
+        run: Run::Cluster(|cluster| faults::upgrade(cluster, Release::Format5)),
     },
 ];
 

@@ -220,6 +220,12 @@ pub(super) const FAST: &[Scenario] = &[
         run: Run::Cluster(|cluster| fabric_upgrade::run(cluster, Release::Latest, Fence::Default)),
     },
     Scenario {
+        name: "75-fabric-upgrade-format6",
+        description: "as above, from 9af4179",
+        tags: Tags::full(Area::Upgrade).one_per_cpu().needs_release(Release::Format6),
+        run: Run::Cluster(|cluster| fabric_upgrade::run(cluster, Release::Format6, Fence::Default)),
+    },
+    Scenario {
         name: "75-fabric-upgrade-format5",
         description: "as above, from 17bd208",
         tags: Tags::full(Area::Upgrade).one_per_cpu().needs_release(Release::Format5),
@@ -227,15 +233,27 @@ pub(super) const FAST: &[Scenario] = &[
     },
     Scenario {
         name: "75-fabric-upgrade-origin",
-        description: "as above, with bgp_fence=origin set first",
+        description: "as above, from the latest release with bgp_fence=origin: no ping is lost",
+        tags: Tags::full(Area::Upgrade).one_per_cpu().needs_release(Release::Latest),
+        run: Run::Cluster(|cluster| fabric_upgrade::run(cluster, Release::Latest, Fence::Origin)),
+    },
+    Scenario {
+        name: "75-fabric-upgrade-format5-origin",
+        description: "as above, from 17bd208, which ignores that variable",
         tags: Tags::full(Area::Upgrade).one_per_cpu().needs_release(Release::Format5),
         run: Run::Cluster(|cluster| fabric_upgrade::run(cluster, Release::Format5, Fence::Origin)),
     },
     Scenario {
         name: "75-fabric-upgrade-ibgp",
-        description: "as above, with the default fence and iBGP in each rack",
+        description: "as above, from the latest release with the default fence and iBGP in each rack",
+        tags: Tags::full(Area::Upgrade).one_per_cpu().needs_release(Release::Latest),
+        run: Run::Cluster(|cluster| fabric_upgrade::with_ibgp(cluster, Release::Latest)),
+    },
+    Scenario {
+        name: "75-fabric-upgrade-format5-ibgp",
+        description: "as above, from 17bd208, whose LOCAL_PREF beats that of any successor",
         tags: Tags::full(Area::Upgrade).one_per_cpu().needs_release(Release::Format5),
-        run: Run::Cluster(fabric_upgrade::with_ibgp),
+        run: Run::Cluster(|cluster| fabric_upgrade::with_ibgp(cluster, Release::Format5)),
     },
     Scenario {
         name: "76-steady-router",

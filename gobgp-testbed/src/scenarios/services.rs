@@ -223,6 +223,12 @@ pub(super) const SERVICES: &[Scenario] = &[
         run: Run::Cluster(|cluster| upgrade::with_election(cluster, Release::Latest)),
     },
     Scenario {
+        name: "80-services-upgrade-format6",
+        description: "the same from 9af4179",
+        tags: Tags::full(Area::Upgrade).one_per_cpu().needs_release(Release::Format6),
+        run: Run::Cluster(|cluster| upgrade::with_election(cluster, Release::Format6)),
+    },
+    Scenario {
         name: "80-services-upgrade-format5",
         description: "the same from 17bd208",
         tags: Tags::full(Area::Upgrade).one_per_cpu().needs_release(Release::Format5),
@@ -240,6 +246,12 @@ pub(super) const SERVICES: &[Scenario] = &[
         description: "the same from the latest release, with a plan that stays sharded",
         tags: Tags::full(Area::Services).needs_release(Release::Latest),
         run: Run::Cluster(|cluster| shards::shards(cluster, Release::Latest)),
+    },
+    Scenario {
+        name: "80-services-shards-format6",
+        description: "the same from 9af4179",
+        tags: Tags::full(Area::Services).needs_release(Release::Format6),
+        run: Run::Cluster(|cluster| shards::shards(cluster, Release::Format6)),
     },
     Scenario {
         name: "80-services-shards-format5",

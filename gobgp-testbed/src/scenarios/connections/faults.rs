@@ -166,13 +166,16 @@ pub(super) fn return_path(cluster: &mut Cluster) -> Result<()> {
     expect_alive("the stop of another node", &[&on_n1])
 }
 
-pub(super) fn upgrade(cluster: &mut Cluster) -> Result<()> {
-    let release = Release::Format5.program()?;
+pub(super) fn upgrade(cluster: &mut Cluster, release: Release) -> Result<()> {
+    let program = release.program()?;
     start_multipath_router(&mut cluster.site, RouterKind::Bird)?;
     let mut fixture = Fixture::new(cluster, &LAN_VIPS, ProxyMode::Nftables)?;
     let by_default =
         |cluster: &Cluster, number| arp_spec(cluster, number).map(|spec| spec.without("servicesKeepConnections"));
-    fixture.start(cluster, |cluster, number| by_default(cluster, number).map(|spec| spec.program(release.clone())))?;
+    fixture.start(cluster, |cluster, number| {
+        let spec = by_default(cluster, number)?.program(program.clone());
+        Ok(if release == Release::Format5 { spec } else { keeping(spec) })
+    })?;
     let on_n1 = fixture.open()?;
     fixture.roll_out(2)?;
     let on_n2 = fixture.open()?;

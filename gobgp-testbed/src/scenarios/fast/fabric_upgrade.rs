@@ -25,7 +25,7 @@ const FENCE_STEP: u8 = 3;
 pub(super) enum Fence {
     /// The whole fabric prefers the successor's route before the old one is withdrawn.
     AsPath,
-    /// `bgp_fence=origin`, set before the upgrade as the manual says. Earlier releases ignore the variable.
+    /// `bgp_fence=origin`, set before the upgrade as the manual says. Releases before format 6 ignore it.
     Origin,
     /// No successor's route can displace one with the ORIGIN IGP. Its leaf then has no route from the
     /// withdrawal until the spine sends the other one.
@@ -57,10 +57,9 @@ pub(super) fn run(cluster: &mut Cluster, release: Release, fence: Fence) -> Resu
     run_on(cluster, Layout::THREE_RACKS, release, fence)
 }
 
-/// Starts from 17bd208. On iBGP, that release's LOCAL_PREF beats that of any successor.
-pub(super) fn with_ibgp(cluster: &mut Cluster) -> Result<()> {
+pub(super) fn with_ibgp(cluster: &mut Cluster, release: Release) -> Result<()> {
     let layout = Layout { node_as: NodeAs::PerRack, ..Layout::THREE_RACKS };
-    run_on(cluster, layout, Release::Format5, Fence::Default)
+    run_on(cluster, layout, release, Fence::Default)
 }
 
 fn run_on(cluster: &mut Cluster, layout: Layout, release: Release, fence: Fence) -> Result<()> {
