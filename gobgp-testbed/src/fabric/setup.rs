@@ -26,7 +26,7 @@ pub(super) fn start_spine(site: &mut Site, layout: &Layout) -> Result<Rc<Router>
     for leaf in layout.leaves() {
         let device = leaf.name();
         site.lab.connect(&host, &device, &leaf.name())?;
-        host.ip(&format!("address add {}/24 dev {device}", leaf.spine_address()))?;
+        add_transit_address(&host, &device, leaf.spine_address())?;
         if let Some(network) = layout.routed_links(leaf) {
             host.ip(&format!("route add {network} via {}", leaf.uplink_address()))?;
         }
@@ -57,7 +57,7 @@ pub(super) fn start_leaf(site: &mut Site, layout: &Layout, leaf: Leaf) -> Result
     };
 
     site.lab.connect(&host, "spine", &leaf.name())?;
-    host.ip(&format!("address add {}/24 dev spine", leaf.uplink_address()))?;
+    add_transit_address(&host, "spine", leaf.uplink_address())?;
     host.ip(&format!("route add default via {}", leaf.spine_address()))?;
 
     // The leaf connects to the spine, and the nodes connect to the leaf.
@@ -74,6 +74,17 @@ pub(super) fn start_leaf(site: &mut Site, layout: &Layout, leaf: Leaf) -> Result
     }
     let conf = router_config(layout, layout.leaf_asn(leaf), Net::Data.v4(leaf.host_number()), neighbors);
     site.router_on(&host, layout.kind, RouterConfig { restarts_gracefully: layout.restarts_gracefully, ..conf })
+}
+
+/// Addresses one end of a link between two routers, and turns delayed ACKs off on it.
+///
+/// BIRD 2.0 leaves Nagle's algorithm on, so an UPDATE could wait 40 ms for the ACK of the previous one. Links to nodes
+/// keep delayed ACKs, because vipcast must cope with them.
+fn add_transit_address(router: &Host, device: &str, address: Ipv4Addr) -> Result<()> {
+    router.ip(&format!("address add {address}/24 dev {device}"))?;
+    let subnet = address & Ipv4Addr::new(255, 255, 255, 0);
+    router.ip(&format!("route change {subnet}/24 dev {device} proto kernel scope link src {address} quickack 1"))?;
+    Ok(())
 }
 
 /// Connects a leaf to the links of its nodes. Nodes that share a subnet share one link.
