@@ -4,18 +4,24 @@
 //! accepts only exactly its own.
 //!
 //! Since version 9.1, FRR also rejects IPv6 on an interface that has no IPv6 address. It sends a Cease without a
-//! subcode, which can have any other cause too.
+//! subcode, which can have any other cause too. An interface that has just come up has no address until duplicate
+//! address detection ends, so only a refusal that lasts changes the offer.
 
 use std::collections::BTreeSet;
 #[cfg(feature = "daemon")]
 use std::net::IpAddr;
+use std::time::Duration;
 
-use super::Reason;
+use super::{Reason, StateName};
+use crate::base::time::Instant;
 use crate::wire::bgp::{Capability, ErrorCode, Family, Notification, error};
 
 const UNSPECIFIC_CEASE: ErrorCode = (6, 0);
-/// After this many OPENs in a row have got that Cease, the next one offers a single family.
-const CEASES_BEFORE_FALLBACK: u8 = 2;
+/// How long OPENs must get that Cease before one offers a single family. Linux's duplicate address detection takes up
+/// to 2 s.
+const REFUSAL_BEFORE_FALLBACK: Duration = Duration::from_secs(5);
+/// How long after the first such Cease attempts skip the backoff. This includes the first offer of a single family.
+const QUICK_RETRY_PERIOD: Duration = Duration::from_secs(6);
 
 /// The family to keep if a session can have only one: that of all `addresses`, or else that of the `peer`.
 /// An unnumbered peer has no address, and keeps IPv4.
@@ -63,6 +69,27 @@ impl Objection {
     }
 }
 
+/// How far a series of unspecific Ceases has got.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Stage {
+    #[default]
+    NotRefused,
+    BothRefused {
+        since: Instant,
+    },
+    SingleOffered,
+}
+
+/// The unspecific Ceases since the last session.
+#[derive(Clone, Copy, Debug, Default)]
+struct Ceases {
+    stage: Stage,
+    /// Whether the router became unreachable during a series.
+    was_interrupted: bool,
+    /// When the first series began.
+    first_at: Option<Instant>,
+}
+
 /// The offers of one connection's state machine.
 #[derive(Clone, Debug)]
 pub(super) struct Fallback {
@@ -72,14 +99,13 @@ pub(super) struct Fallback {
     pub(super) needed: Family,
     /// How many OPENs were rejected for their capabilities since the last session.
     rejections: u8,
-    /// How many OPENs in a row have got an unspecific Cease.
-    ceases: u8,
+    ceases: Ceases,
 }
 
 impl Fallback {
     #[cfg(feature = "daemon")]
-    pub(super) const fn new(first_offer: BTreeSet<Family>, transport: Family) -> Self {
-        Self { first_offer, transport, needed: transport, rejections: 0, ceases: 0 }
+    pub(super) fn new(first_offer: BTreeSet<Family>, transport: Family) -> Self {
+        Self { first_offer, transport, needed: transport, rejections: 0, ceases: Ceases::default() }
     }
 
     /// Whether the second offer is still to be answered.
@@ -88,33 +114,63 @@ impl Fallback {
         self.rejections == 1
     }
 
-    /// Changes `offer` if the attempt has failed because of it.
-    pub(super) fn after_attempt(&mut self, reason: &Reason, offer: &mut BTreeSet<Family>) {
+    /// Whether the router is likely to accept an OPEN within seconds, with both families or with one.
+    pub(super) fn expects_session(&self, now: Instant) -> bool {
+        let is_recent = self.ceases.first_at.is_some_and(|at| now - at < QUICK_RETRY_PERIOD);
+        is_recent && self.ceases.stage != Stage::NotRefused
+    }
+
+    /// Changes `offer` if the attempt, which ended in the state `from`, has failed because of it.
+    pub(super) fn after_attempt(
+        &mut self,
+        now: Instant,
+        from: StateName,
+        reason: &Reason,
+        offer: &mut BTreeSet<Family>,
+    ) {
+        if from == StateName::Connect {
+            self.after_unreachable(offer);
+        }
         // A router may close connections for a while after an error. That is no answer to an offer.
         let Reason::Received(notification) = reason else { return };
-        match notification.error() {
-            error::UNSUPPORTED_CAPABILITY => {
+        match (notification.error(), self.ceases.stage) {
+            (error::UNSUPPORTED_CAPABILITY, _) => {
                 *offer = Objection::of(notification, offer).next_offer(offer, self.transport);
                 self.rejections = self.rejections.saturating_add(1);
-                self.ceases = 0;
+                self.ceases.stage = Stage::NotRefused;
             }
-            UNSPECIFIC_CEASE => self.after_cease(offer),
-            _ if self.ceases < CEASES_BEFORE_FALLBACK => self.ceases = 0,
+            (UNSPECIFIC_CEASE, _) => self.after_cease(now, offer),
             // The router has yet to judge the single family.
-            _ => {}
+            (_, Stage::SingleOffered) => {}
+            (_, Stage::NotRefused | Stage::BothRefused { .. }) => self.ceases.stage = Stage::NotRefused,
         }
     }
 
-    fn after_cease(&mut self, offer: &mut BTreeSet<Family>) {
-        if self.ceases == CEASES_BEFORE_FALLBACK {
-            // One family is rejected too. The session should have both once the real cause has gone.
-            offer.clone_from(&self.first_offer);
-            self.ceases = 0;
-        } else if offer.len() > 1 {
-            self.ceases += 1;
-            if self.ceases == CEASES_BEFORE_FALLBACK {
-                *offer = [self.needed].into();
+    fn after_cease(&mut self, now: Instant, offer: &mut BTreeSet<Family>) {
+        match self.ceases.stage {
+            Stage::NotRefused if offer.len() > 1 => {
+                self.ceases.stage = Stage::BothRefused { since: now };
+                self.ceases.first_at.get_or_insert(now);
             }
+            Stage::BothRefused { since } if now - since >= REFUSAL_BEFORE_FALLBACK => {
+                *offer = [self.needed].into();
+                self.ceases.stage = Stage::SingleOffered;
+            }
+            Stage::NotRefused | Stage::BothRefused { .. } => {}
+            Stage::SingleOffered => {
+                // One family is rejected too. The session should have both once the real cause has gone.
+                offer.clone_from(&self.first_offer);
+                self.ceases.stage = Stage::NotRefused;
+            }
+        }
+    }
+
+    /// Starts over, because the router's interface may be down again. It does so only once, so that a router that stops
+    /// listening after each error still gets the single family.
+    fn after_unreachable(&mut self, offer: &mut BTreeSet<Family>) {
+        if self.ceases.stage != Stage::NotRefused && !self.ceases.was_interrupted {
+            offer.clone_from(&self.first_offer);
+            self.ceases = Ceases { was_interrupted: true, ..Ceases::default() };
         }
     }
 
@@ -122,14 +178,20 @@ impl Fallback {
     pub(super) fn after_session(&mut self, offer: &mut BTreeSet<Family>) {
         offer.clone_from(&self.first_offer);
         self.rejections = 0;
-        self.ceases = 0;
+        self.ceases = Ceases::default();
     }
 }
 
 #[cfg(all(test, feature = "daemon"))]
 mod tests {
+    use super::StateName::{Connect, OpenSent};
     use super::*;
     use crate::wire::bgp::Family::{Ipv4Unicast as V4, Ipv6Unicast as V6};
+
+    /// The time of an attempt. Two are far enough apart for the fallback.
+    fn at(attempt: u32) -> Instant {
+        Instant::from_boot(REFUSAL_BEFORE_FALLBACK * attempt)
+    }
 
     fn rejection(listed: &[Family]) -> Reason {
         let capabilities: Vec<_> = listed.iter().copied().map(Capability::Multiprotocol).collect();
@@ -149,7 +211,7 @@ mod tests {
         for (first, listed, expected) in cases {
             let mut offer: BTreeSet<Family> = first.iter().copied().collect();
             let mut fallback = Fallback::new(offer.clone(), V4);
-            fallback.after_attempt(&rejection(listed), &mut offer);
+            fallback.after_attempt(at(0), OpenSent, &rejection(listed), &mut offer);
             assert!(offer.iter().eq(expected), "{first:?} {listed:?}: {offer:?}");
             assert!(fallback.is_pending());
 
@@ -162,11 +224,11 @@ mod tests {
     fn other_failures_change_nothing_and_a_second_rejection_is_reported() {
         let mut offer = BTreeSet::from([V4]);
         let mut fallback = Fallback::new(offer.clone(), V4);
-        fallback.after_attempt(&Reason::Received(Notification::plain(error::BAD_PEER_AS)), &mut offer);
+        fallback.after_attempt(at(0), OpenSent, &Reason::Received(Notification::plain(error::BAD_PEER_AS)), &mut offer);
         assert_eq!((&offer, fallback.is_pending()), (&[V4].into(), false));
 
-        fallback.after_attempt(&rejection(&[]), &mut offer);
-        fallback.after_attempt(&rejection(&[]), &mut offer);
+        fallback.after_attempt(at(0), OpenSent, &rejection(&[]), &mut offer);
+        fallback.after_attempt(at(0), OpenSent, &rejection(&[]), &mut offer);
         assert_eq!((&offer, fallback.is_pending()), (&[V4].into(), false));
     }
 
@@ -179,8 +241,9 @@ mod tests {
         let mut offer: BTreeSet<Family> = first.iter().copied().collect();
         let mut fallback = Fallback { needed, ..Fallback::new(offer.clone(), V4) };
         let mut offers = Vec::new();
-        for answer in answers {
-            fallback.after_attempt(answer, &mut offer);
+        for (attempt, answer) in (0..).zip(answers) {
+            let from = if *answer == Reason::ConnectTimeout { Connect } else { OpenSent };
+            fallback.after_attempt(at(attempt), from, answer, &mut offer);
             offers.push(offer.iter().copied().collect());
         }
         offers
@@ -201,17 +264,26 @@ mod tests {
         for subcode in 1..=10 {
             assert_eq!(offers(BOTH, V4, &[subcode, subcode, 0, subcode, 0].map(cease)), [BOTH; 5]);
         }
-        let answers = [cease(0), Reason::ConnectTimeout, cease(0), Reason::ConnectTimeout, cease(7)];
+        let closed = || Reason::Down("closed".to_owned());
+        let answers = [cease(0), closed(), cease(0), closed(), cease(7)];
         assert_eq!(offers(BOTH, V4, &answers), [BOTH, BOTH, &[V4], &[V4], &[V4]]);
+    }
+
+    #[test]
+    fn an_unreachable_router_restarts_the_wait_only_once() {
+        let lost = || Reason::ConnectTimeout;
+        let answers = [cease(0), lost(), cease(0), lost(), cease(0), lost()];
+        assert_eq!(offers(BOTH, V4, &answers), [BOTH, BOTH, BOTH, BOTH, &[V4], &[V4]]);
+        assert_eq!(offers(BOTH, V4, &[cease(0), cease(0), lost()]), [BOTH, &[V4], BOTH]);
     }
 
     #[test]
     fn the_count_of_ceases_ends_with_a_session() {
         let mut offer = BTreeSet::from([V4, V6]);
         let mut fallback = Fallback::new(offer.clone(), V4);
-        fallback.after_attempt(&cease(0), &mut offer);
+        fallback.after_attempt(at(0), OpenSent, &cease(0), &mut offer);
         fallback.after_session(&mut offer);
-        fallback.after_attempt(&cease(0), &mut offer);
+        fallback.after_attempt(at(1), OpenSent, &cease(0), &mut offer);
         assert!(offer.iter().eq(BOTH));
     }
 

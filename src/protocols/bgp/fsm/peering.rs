@@ -247,6 +247,7 @@ impl Peering {
 
     /// Runs `event` on one state machine, collects its actions, and updates the retry state that both sides share.
     fn step(&mut self, now: Instant, side: Side, event: impl FnOnce(&mut Fsm)) {
+        let was_established = self.side(side).name() == StateName::Established;
         let was_stable =
             matches!(self.side(side), SessionState::Established { since, .. } if now - *since >= STABLE_AFTER);
         let was_suspended = self.is_suspended(Side::Outgoing);
@@ -257,6 +258,12 @@ impl Peering {
         // A stable session shows that the peer works, whichever side connects next.
         if was_stable && self.side(side).name() != StateName::Established {
             self.machines[side.other()].reset_backoff();
+        }
+
+        // A session makes the other side's refusals obsolete. An offer that awaits its answer must not change.
+        let has_session_ended = was_established && self.side(side).name() != StateName::Established;
+        if has_session_ended && self.side(side.other()).name() < StateName::OpenSent {
+            self.machines[side.other()].reset_fallback();
         }
 
         // The end of an incoming session also decides how often the outgoing side retries.

@@ -354,6 +354,13 @@ impl Fsm {
         self.backoff.reset();
     }
 
+    /// Restores the first offer of address families after a session on either connection.
+    pub(super) fn reset_fallback(&mut self) {
+        if let Some(fallback) = &mut self.fallback {
+            fallback.after_session(&mut self.config.families);
+        }
+    }
+
     /// Restarts without increasing the backoff, because nothing failed.
     fn retry_without_backoff(&mut self, now: Instant, from: StateName, reason: Reason) -> SessionState {
         let state = match self.side {
@@ -368,12 +375,19 @@ impl Fsm {
         self.recovery.record_failure(now, from, &reason);
         let is_unreachable =
             from != StateName::Established && matches!(reason, Reason::Down(_) | Reason::ConnectTimeout);
+        let mut is_expected = is_unreachable && self.recovery.is_expected(now);
+        if from != StateName::Established
+            && let Some(fallback) = &mut self.fallback
+        {
+            fallback.after_attempt(now, from, &reason, &mut self.config.families);
+            is_expected |= fallback.expects_session(now);
+        }
 
-        // The short recovery interval is for a router that is restarting. A session that flaps, or a peer that rejects
-        // it with a NOTIFICATION, gets the backoff.
+        // The short recovery interval is for a router or an interface that is starting. A session that flaps, or a peer
+        // that keeps rejecting it, gets the backoff.
         let delay = if let Some(pause) = self.connect_retry {
             self.jitter.of(pause)
-        } else if is_unreachable && self.recovery.is_expected(now) {
+        } else if is_expected {
             self.jitter.of(RECOVERY_INTERVAL)
         } else {
             self.backoff.delay(&mut self.jitter)
@@ -388,10 +402,8 @@ impl Fsm {
     }
 
     fn report_change(&mut self, from: StateName, to: StateName, reason: Reason) {
-        match &mut self.fallback {
-            Some(fallback) if from == StateName::Established => fallback.after_session(&mut self.config.families),
-            Some(fallback) => fallback.after_attempt(&reason, &mut self.config.families),
-            None => {}
+        if from == StateName::Established {
+            self.reset_fallback();
         }
         self.push_action(Action::Changed { from, to, reason });
     }
