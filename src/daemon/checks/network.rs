@@ -85,9 +85,12 @@ pub(crate) fn check_subnet(config: &Config, links: &Links, interface: &str, vip:
         let is_routed = config.bgp.is_on && finding.code == VIP_OUTSIDE_SUBNET;
         return if is_routed { None } else { Some(finding) };
     }
-    link_in_subnet(links, vip)?;
+    let lan = &link_in_subnet(links, vip)?.name;
     let cause = "is in a directly connected subnet, where hosts resolve it by ARP or NDP";
-    let remedy = "choose an address outside this host's subnets, because BGP routes do not reach on-link hosts";
+    let remedy = format!(
+        "choose an address outside this host's subnets, because BGP routes do not reach on-link hosts; or add --arp \
+         and set --interface (vip_interface) to {lan}"
+    );
     Some(Finding::warning(VIP_ON_LINK, Kind::Address.named(vip), cause, remedy))
 }
 
@@ -99,9 +102,13 @@ fn check_arp_subnet(links: &Links, interface: &str, vip: IpAddr) -> Option<Findi
 
     let object = Kind::Address.named(vip);
     let Some(Link { name: other, .. }) = link_in_subnet(links, vip) else {
-        let cause = format!("is outside the subnets of {interface}");
-        let remedy = "clients need an on-link route to reach it; choose an address in the LAN's subnet, change \
-             --interface (vip_interface), or add --bgp";
+        let cause = format!(
+            "is outside the subnets of {interface}, so this node has no address of its own in the VIP's subnet"
+        );
+        let remedy = format!(
+            "give {interface} an address in that subnet on every node, so that it can reply to the clients there; or \
+             choose an address in the LAN's subnet, change --interface (vip_interface), or add --bgp"
+        );
         return Some(Finding::warning(VIP_OUTSIDE_SUBNET, object, cause, remedy));
     };
 
@@ -109,7 +116,8 @@ fn check_arp_subnet(links: &Links, interface: &str, vip: IpAddr) -> Option<Findi
     let cause = format!("is in the subnet of {other}, but is announced on {interface}, so clients miss its moves");
     let remedy = format!("set --interface (vip_interface) to {other}");
     if link.subnet_addresses().next().is_none() {
-        let remedy = format!("{remedy}, unless both interfaces are on the same LAN");
+        let exception = if link.name == LOOPBACK_NAME { "" } else { ", unless both interfaces are on the same LAN" };
+        let remedy = remedy + exception;
         return Some(Finding::warning(WRONG_INTERFACE, object, cause, remedy));
     }
     Some(Finding::error(WRONG_INTERFACE, object, cause, remedy))
@@ -209,6 +217,7 @@ fn is_default_route_interface(interface: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::settings::tests::config;
 
     fn links() -> Links {
         let addresses: [(&str, &[&str]); 6] = [
@@ -251,6 +260,33 @@ mod tests {
     fn the_remedy_names_the_interface_with_the_most_specific_subnet() {
         let finding = check_arp_subnet(&links(), "eth0", [10, 2, 7, 9].into()).unwrap();
         assert_eq!(finding.remedy, "set --interface (vip_interface) to eth2.7");
+    }
+
+    #[test]
+    fn the_remedies_for_a_bgp_vip_on_the_lan_lead_to_no_finding() {
+        let mut links = links();
+        links.insert(1, Link::new("lo", true, &[]));
+        let bgp = config(&[], &[]);
+        let with_arp = config(&[("arp", "true"), ("leaderElection", "true")], &[]);
+        for (vip, lan) in [("10.0.5.9", "eth0"), ("fd00::9", "eth0"), ("10.2.7.9", "eth2.7")] {
+            let vip = vip.parse().unwrap();
+            let step = format!("set --interface (vip_interface) to {lan}");
+            let remedy = check_subnet(&bgp, &links, "lo", vip).unwrap().remedy;
+            assert!(remedy.ends_with(&format!("add --arp and {step}")), "{remedy}");
+            assert_eq!(check_subnet(&with_arp, &links, "lo", vip).unwrap().remedy, step);
+            assert!(check_subnet(&with_arp, &links, lan, vip).is_none());
+        }
+    }
+
+    #[test]
+    fn a_vip_in_another_subnet_needs_a_node_address_there() {
+        for (vip, own) in [("10.66.0.5", "10.66.0.11/24"), ("fd66::5", "fd66::11/64")] {
+            let vip = vip.parse().unwrap();
+            let remedy = check_arp_subnet(&links(), "eth0", vip).unwrap().remedy;
+            assert!(remedy.starts_with("give eth0 an address in that subnet"), "{remedy}");
+            let links = Links::from([(2, Link::new("eth0", true, &[own.parse().unwrap()]))]);
+            assert!(check_arp_subnet(&links, "eth0", vip).is_none());
+        }
     }
 
     #[test]
