@@ -122,7 +122,7 @@ fn run_suite_command(args: &[&str]) -> Result<ExitCode> {
 fn run_internal_command(args: &[&str]) -> Result<()> {
     match args {
         ["reap", id] => run::reap(id),
-        ["healthz", control_file, port] => parts::healthz::helper(control_file, port.parse()?),
+        ["healthz", control_file, address] => parts::healthz::helper(control_file, address.parse()?),
         ["delay-proxy", control_file] => parts::delay_proxy::helper(control_file),
         ["metal", dir, certificate, key, port] => parts::metal::helper(dir, certificate, key, port),
         ["exabgp-log", file] => parts::exabgp::helper(file),

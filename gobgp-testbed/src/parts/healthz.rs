@@ -4,7 +4,7 @@
 
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
-use std::net::{Ipv4Addr, TcpListener, TcpStream};
+use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
@@ -82,10 +82,14 @@ impl Healthz {
     /// # Errors
     /// If the helper cannot be started.
     pub fn start_on(host: &Host, port: u16, response: Response) -> Result<Self> {
-        let control_file = host.file(&format!("healthz-{port}.control"));
+        Self::start_at(host, (Ipv4Addr::LOCALHOST, port).into(), response)
+    }
+
+    pub(crate) fn start_at(host: &Host, address: SocketAddr, response: Response) -> Result<Self> {
+        let control_file = host.file(&format!("healthz-{}.control", address.port()));
         fs::write(&control_file, response.as_str())?;
         let process = start_server(host, "healthz", |command| {
-            command.arg(&control_file).arg(port.to_string());
+            command.arg(&control_file).arg(address.to_string());
         })?;
         Ok(Self { process, control_file })
     }
@@ -120,8 +124,8 @@ fn count_lines(output: &str, prefix: &str) -> usize {
 ///
 /// # Errors
 /// If the port is in use.
-pub fn helper(control_file: &str, port: u16) -> Result<()> {
-    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port))?;
+pub fn helper(control_file: &str, address: SocketAddr) -> Result<()> {
+    let listener = TcpListener::bind(address)?;
     println!("{LISTENING}");
     for stream in listener.incoming() {
         let stream = stream?;

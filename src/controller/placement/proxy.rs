@@ -3,7 +3,7 @@
 //! Nothing is remembered for longer than [`MAX_ABSENCE`], so a restarted process reaches the same verdict.
 
 use std::convert::Infallible;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
 use http::{Request, StatusCode};
@@ -14,9 +14,14 @@ use crate::base::time::Instant;
 use crate::integrations::http::Client;
 use crate::integrations::kube::{HttpProber, ProbeError, ProbeTarget};
 
-/// The default health endpoints of kube-proxy and of Cilium's agent.
+/// The default health endpoint of kube-proxy.
 const KUBE_PROXY: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 10256);
-const CILIUM_AGENT: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 9879);
+const CILIUM_PORT: u16 = 9879;
+/// Cilium's agent listens on the loopback address of each family that it has enabled.
+const CILIUM_AGENT: &[SocketAddr] = &[
+    SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), CILIUM_PORT),
+    SocketAddr::new(IpAddr::V6(Ipv6Addr::LOCALHOST), CILIUM_PORT),
+];
 /// The agent's response has no body of interest.
 const MAX_BODY_BYTES: usize = 1024;
 
@@ -133,13 +138,13 @@ impl CheckHistory {
 /// The endpoints that show whether this node forwards the traffic of Services.
 struct HealthEndpoints {
     kube_proxy: HttpProber,
-    cilium: Option<Client>,
+    cilium: Vec<Client>,
     kube_proxy_history: CheckHistory,
     agent_history: CheckHistory,
 }
 
 impl HealthEndpoints {
-    fn new(kube_proxy: SocketAddr, cilium: Option<SocketAddr>) -> Self {
+    fn new(kube_proxy: SocketAddr, cilium: &[SocketAddr]) -> Self {
         let kube_proxy = HttpProber::new(ProbeTarget {
             url: format!("http://{kube_proxy}/healthz"),
             server_name: None,
@@ -148,7 +153,8 @@ impl HealthEndpoints {
             vips: publish::constant(Vec::new()),
             kubernetes_addr: None,
         });
-        let cilium = cilium.and_then(|address| Client::for_origin(&format!("http://{address}"), None).ok());
+        let origins = cilium.iter().map(|address| format!("http://{address}"));
+        let cilium = origins.filter_map(|origin| Client::for_origin(&origin, None).ok()).collect();
         // A program that has never responded gets no grace period.
         Self { kube_proxy, cilium, kube_proxy_history: CheckHistory::Down, agent_history: CheckHistory::Down }
     }
@@ -158,12 +164,12 @@ impl HealthEndpoints {
         let result = check_kube_proxy(&mut self.kube_proxy).await;
         self.kube_proxy_history = self.kube_proxy_history.advance(now(), &result);
         let needs_agent = result != CheckResult::Passed && replacement != Replacement::Disabled;
-        let (true, Some(agent)) = (needs_agent, &self.cilium) else {
+        if !needs_agent || self.cilium.is_empty() {
             self.agent_history = CheckHistory::Down;
             return result;
-        };
+        }
 
-        let agent_result = match check_cilium(agent).await {
+        let agent_result = match check_cilium(&self.cilium).await {
             Ok(()) => CheckResult::Passed,
             // Its eBPF programs keep forwarding whatever the agent reports, so an error has the grace of an absence.
             Err(reason) => CheckResult::Unreachable(format!("Cilium's agent: {reason}")),
@@ -184,8 +190,8 @@ pub(crate) async fn monitor(
     mut replacements: publish::Receiver<Replacement>,
     output: publish::Sender<DataPlane>,
 ) -> Infallible {
-    let cilium = if address == Some(KUBE_PROXY) { Some(CILIUM_AGENT) } else { None };
-    let names_agent = address.is_some_and(|address| address.port() == CILIUM_AGENT.port());
+    let cilium = if address == Some(KUBE_PROXY) { CILIUM_AGENT } else { &[] };
+    let names_agent = address.is_some_and(|address| address.port() == CILIUM_PORT);
     let mut endpoints = address.map(|address| HealthEndpoints::new(address, cilium));
     loop {
         let replacement = match *replacements.get_and_update() {
@@ -216,16 +222,22 @@ async fn check_kube_proxy(prober: &mut HttpProber) -> CheckResult {
     }
 }
 
-async fn check_cilium(agent: &Client) -> Result<(), String> {
-    // Without this header the agent fails in an API outage, which all nodes share.
-    let request = Request::get("/healthz").header("require-k8s-connectivity", "false");
-    let request = request.body(Vec::new()).map_err(|error| error.to_string())?;
-    match tokio::time::timeout(INTERVAL, agent.send(request, MAX_BODY_BYTES)).await {
-        Ok(Ok(response)) if response.status == StatusCode::OK => Ok(()),
-        Ok(Ok(response)) => Err(response.status.to_string()),
-        Ok(Err(error)) => Err(error.details()),
-        Err(_) => Err("timed out".to_owned()),
+/// The first of the agent's `endpoints` that listens decides.
+async fn check_cilium(endpoints: &[Client]) -> Result<(), String> {
+    let mut errors = Vec::new();
+    for endpoint in endpoints {
+        // Without this header the agent fails in an API outage, which all nodes share.
+        let request = Request::get("/healthz").header("require-k8s-connectivity", "false");
+        let request = request.body(Vec::new()).map_err(|error| error.to_string())?;
+        match tokio::time::timeout(INTERVAL, endpoint.send(request, MAX_BODY_BYTES)).await {
+            Ok(Ok(response)) if response.status == StatusCode::OK => return Ok(()),
+            Ok(Ok(response)) => return Err(response.status.to_string()),
+            Ok(Err(error)) => errors.push(error.details()),
+            Err(_) => return Err("timed out".to_owned()),
+        }
     }
+    errors.dedup();
+    Err(errors.join("; "))
 }
 
 /// Logs the failure of a kube-proxy that was healthy, and its recovery. A node without kube-proxy logs nothing, and
@@ -288,7 +300,7 @@ mod tests {
         for (status, expected) in [("200 OK", CheckResult::Passed), ("500 Internal Server Error", failure)] {
             let (_kube_proxy, kube_proxy_address) = closed_port();
             let (agent, agent_address) = closed_port();
-            let mut endpoints = HealthEndpoints::new(kube_proxy_address, Some(agent_address));
+            let mut endpoints = HealthEndpoints::new(kube_proxy_address, &[agent_address]);
             assert!(matches!(endpoints.check(Replacement::Enabled).await, CheckResult::Unreachable(_)));
 
             let request = respond_once(agent, status);
@@ -298,10 +310,26 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn an_agent_without_ipv4_is_checked_over_ipv6() {
+        let (_closed, closed_address) = closed_port();
+        for (status, expected) in [("200 OK", [Proxy::Healthy, Proxy::Suspect]), ("503 Unavailable", [Proxy::Down; 2])]
+        {
+            let agent = TcpSocket::new_v6().unwrap();
+            agent.bind((Ipv6Addr::LOCALHOST, 0).into()).unwrap();
+            let mut endpoints = HealthEndpoints::new(closed_address, &[closed_address, agent.local_addr().unwrap()]);
+            let _request = respond_once(agent, status);
+            for state in expected {
+                endpoints.check(Replacement::Enabled).await;
+                assert_eq!(endpoints.data_plane(Replacement::Enabled).state, state);
+            }
+        }
+    }
+
+    #[tokio::test]
     async fn only_a_replacement_hides_the_death_of_kube_proxy() {
         let (kube_proxy, kube_proxy_address) = closed_port();
         let (agent, agent_address) = closed_port();
-        let mut endpoints = HealthEndpoints::new(kube_proxy_address, Some(agent_address));
+        let mut endpoints = HealthEndpoints::new(kube_proxy_address, &[agent_address]);
         let _agent = respond_once(agent, "200 OK");
         let request = respond_once(kube_proxy, "200 OK");
         assert_eq!(endpoints.check(Replacement::Enabled).await, CheckResult::Passed);

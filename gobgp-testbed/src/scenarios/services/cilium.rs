@@ -1,5 +1,6 @@
 //! Services beside Cilium without kube-proxy. Mocks stand in for its health endpoint, its interface and its ConfigMap.
 
+use std::net::Ipv6Addr;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
@@ -47,7 +48,8 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
         Ok(())
     })?;
     wait_findings(&n2, &["proxy_down"])?;
-    let _n2_agent = Healthz::start_on(&n2, AGENT_PORT, Response::Healthy)?;
+    // This agent has no IPv4.
+    let _n2_agent = Healthz::start_at(&n2, (Ipv6Addr::LOCALHOST, AGENT_PORT).into(), Response::Healthy)?;
     wait_nodes(&bird, WEB_IP, &[1, 2])?;
     wait_findings(&n2, &[])?;
 
