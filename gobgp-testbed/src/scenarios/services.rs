@@ -198,6 +198,13 @@ pub(super) const SERVICES: &[Scenario] = &[
         run: Run::Cluster(health::ecmp),
     },
     Scenario {
+        name: "80-services-local-daemon",
+        description: "behind BIRD on the node, with the default route on another link, packets for a closed port do \
+             not loop, and a pod's packets pass",
+        tags: Tags::full(Area::Services),
+        run: Run::Cluster(unbound::behind_local_daemon),
+    },
+    Scenario {
         name: "80-services-cilium",
         description: "beside an imitated Cilium, a node without an agent yields, drain --wait reports resets, and \
              settings that break egress are findings",

@@ -19,8 +19,9 @@ use crate::base::publish;
 use crate::base::vip::{Claim, Interface, Nodes, Owner, Role, Vip};
 use crate::controller::DesiredServices;
 use crate::controller::host::GATEWAY_POLL_INTERVAL;
+use crate::host::net::tcp_sockets::{self, Selector, TcpSocket, TcpState};
 use crate::host::net::{Keeper, Link, Links, LoopLinks, Pings, Ruleset, index_of, is_routable, links_towards, uplinks};
-use crate::protocols::bgp::{PeerHost, PeerKey, PeerStatus};
+use crate::protocols::bgp::{BGP_PORT, PeerHost, PeerKey, PeerStatus};
 
 /// The least time between two updates, so that a burst of changes takes few transactions.
 const UPDATE_INTERVAL: Duration = Duration::from_millis(500);
@@ -65,7 +66,7 @@ impl UnboundTask {
                 result = self.announcer.changed() => result,
                 result = self.links.changed() => result,
                 Ok(()) = self.peers.changed() => Ok(()),
-                // A routing daemon can change the default route.
+                // A routing daemon can change the default route, and its own sessions.
                 () = sleep_until(now() + GATEWAY_POLL_INTERVAL), if !unbound.guarded.is_empty() => Ok(()),
             };
             if result.is_err() {
@@ -213,9 +214,35 @@ async fn loop_links(links: &Links, lans: Vec<u32>, peers: &BTreeMap<PeerKey, Pee
             PeerHost::Interface(name) => inputs.extend(index_of(links, name)),
         }
     }
+    if addresses.iter().any(|address| is_local(links, *address)) {
+        // A routing daemon on the node advertises the addresses, so packets arrive from its peers.
+        for session in bgp_sessions().await {
+            if is_routable(&session.remote.ip()) || session.interface == 0 {
+                addresses.push(session.remote.ip());
+            } else {
+                inputs.insert(session.interface);
+            }
+        }
+    }
     let peer_links = links_towards(&addresses).await;
     inputs.extend(peer_links);
     LoopLinks { inputs: link_names(links, &inputs), outputs: link_names(links, &outputs) }
+}
+
+fn is_local(links: &Links, address: IpAddr) -> bool {
+    address.is_loopback() || links.values().any(|link| link.has(address))
+}
+
+/// The BGP connections of all processes on the node. There are none if the kernel cannot list them.
+async fn bgp_sessions() -> Vec<TcpSocket> {
+    let mut sockets = Vec::new();
+    for selector in [Selector::RemotePort(BGP_PORT), Selector::LocalPort(BGP_PORT)] {
+        if let Ok(Ok(listed)) = tokio::task::spawn_blocking(move || tcp_sockets::list(selector)).await {
+            sockets.extend(listed);
+        }
+    }
+    sockets.retain(|socket| socket.state == TcpState::Established);
+    sockets
 }
 
 fn link_names(links: &Links, indexes: &BTreeSet<u32>) -> Vec<String> {

@@ -11,13 +11,17 @@ use super::{OTHER_IP, WEB_IP, ready_service, spec};
 use crate::cluster::Cluster;
 use crate::host::Host;
 use crate::json::Lookup as _;
+use crate::lab::{NODE_AS, node_address};
 use crate::parts::probe::Probe;
 use crate::parts::router::{RouterConfig, RouterKind};
 use crate::scenarios::TIMEOUT;
 use crate::scenarios::expect::{NetworkChange, counted_packets};
+use crate::scenarios::readme::blocks;
 use crate::wait;
 
 const NODE: u8 = 2;
+/// The AS of the routing daemon in docs/configure/routers.md.
+const DAEMON_AS: u32 = 65001;
 const DISCARD_PORT: u16 = 9;
 const PING_INTERVAL: Duration = Duration::from_millis(20);
 /// How many unanswered pings show that a client is refused.
@@ -66,6 +70,52 @@ pub(super) fn check(cluster: &mut Cluster) -> Result<()> {
         Ok(())
     })?;
     service.delete()
+}
+
+/// BIRD on the node advertises the address on the data link. The default routes reach the same router on another link.
+pub(super) fn behind_local_daemon(cluster: &mut Cluster) -> Result<()> {
+    let router = cluster.site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
+    let address: IpAddr = WEB_IP.parse()?;
+    ready_service(&cluster.api(1)?, "routed", address, &[])?;
+    let node = cluster.site.node(NODE)?.clone();
+    node.sysctl(&["net.ipv4.ip_forward=1"])?;
+
+    let add_link = format!("link add exit0 up type veth peer name exit0 netns {}", router.host().namespace());
+    let _link = NetworkChange::ip(&node, &add_link, "link del exit0")?;
+    router.host().ip("link set exit0 up")?;
+    router.host().ip("address add 10.81.0.1/24 dev exit0")?;
+    node.ip("address add 10.81.0.2/24 dev exit0")?;
+    node.ip("route prepend default via 10.81.0.1")?;
+    node.ip("-6 route add default dev exit0 metric 1")?;
+
+    for peer in [Ipv4Addr::LOCALHOST.into(), node_address(NODE)] {
+        let conf = RouterConfig { text: Some(daemon_config(peer)?), ..RouterConfig::new(RouterKind::Bird) };
+        let daemon = cluster.site.router_on(&node, RouterKind::Bird, conf)?;
+        router.wait_established(node_address(NODE), TIMEOUT)?;
+        let spec = spec(cluster, NODE, &[])?.plain_peer(peer, DAEMON_AS).flag("sourceIP", "127.0.0.2");
+        let vipcast = cluster.site.vipcast(NODE, &spec)?;
+        wait_nodes(&router, WEB_IP, &[NODE])?;
+
+        wait_loop_ended(&cluster.site.lab.client, &node, address)?;
+        expect_pod_may_call(cluster, &node, address)?;
+        vipcast.terminate(TIMEOUT)?;
+        daemon.stop()?;
+    }
+    Ok(())
+}
+
+/// The manual's configuration with vipcast's peer at this address, and a session with the router.
+fn daemon_config(peer: IpAddr) -> Result<String> {
+    let example = blocks("docs/configure/routers.md", "A routing daemon on the node", "bird")?.concat();
+    let example = example.replace("127.0.0.1", &peer.to_string());
+    let own = node_address(NODE);
+    let router = RouterKind::Bird.address();
+    let asn = RouterKind::Bird.asn();
+    Ok(format!(
+        "log stderr all;\nrouter id {own};\nprotocol device {{}}\n{example}\
+         protocol bgp uplink {{ local as {NODE_AS}; neighbor {router} as {asn}; connect delay time 1;\n\
+         ipv4 {{ import none; export all; }}; }}\n"
+    ))
 }
 
 fn wait_loop_ended(client: &Host, node: &Host, address: IpAddr) -> Result<()> {
