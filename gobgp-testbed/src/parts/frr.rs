@@ -117,6 +117,20 @@ pub(super) fn set_password(host: &Host, conf: &RouterConfig, neighbor: IpAddr, p
     vty::execute(host, "bgpd", &["configure terminal", &router, &neighbor]).map(drop)
 }
 
+/// The neighbors whose sessions are up and have negotiated IPv6.
+pub(crate) fn ipv6_neighbors(host: &Host) -> Result<Vec<String>> {
+    let neighbors = query_neighbors(host)?;
+    let capability = "/neighborCapabilities/multiprotocolExtensions/ipv6Unicast/advertisedAndReceived";
+    let mut addresses = Vec::new();
+    for (address, neighbor) in neighbors.as_object().into_iter().flatten() {
+        let is_up = neighbor.get("bgpState").is_some_and(|state| state == "Established");
+        if is_up && neighbor.pointer(capability).is_some() {
+            addresses.push(address.clone());
+        }
+    }
+    Ok(addresses)
+}
+
 /// Stops offering the Graceful Restart capability to a neighbour.
 pub(crate) fn disable_graceful_restart(host: &Host, asn: u32, neighbor: IpAddr) -> Result<()> {
     let router = format!("router bgp {asn}");

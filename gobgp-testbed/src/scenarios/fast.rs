@@ -9,6 +9,7 @@ mod false_alarms;
 mod fixture;
 mod holdover;
 mod leaf_restart;
+mod linux_defaults;
 mod no_failover;
 mod racks;
 mod setups;
@@ -39,6 +40,19 @@ pub(super) const FAST: &[Scenario] = &[
         // Dual ownership is measured in milliseconds.
         tags: Tags::full(Area::Failover).exclusive(),
         run: Run::Cluster(takeover::arp),
+    },
+    Scenario {
+        name: "72-defaults-bgp",
+        description: "dual-stack BGP with FRR 10 and a distribution's sysctls: the router boots, its interface flaps, \
+             and the leader hands over, loses power and reboots",
+        tags: Tags::full(Area::Failover).one_per_cpu().needs_current_routers(),
+        run: Run::Cluster(linux_defaults::bgp),
+    },
+    Scenario {
+        name: "72-defaults-arp",
+        description: "the same in ARP mode; a VIP in another subnet works once the node has an address there",
+        tags: Tags::full(Area::Failover).one_per_cpu(),
+        run: Run::Cluster(linux_defaults::arp),
     },
     Scenario {
         name: "72-fast-with-api-server",

@@ -92,6 +92,11 @@ impl Client {
     /// Also pings the IPv6 VIP of this mode.
     pub(super) fn dual_stack(self) -> Result<Self> {
         let address = if self.is_routed() { VIP6.into() } else { lan::vip6() };
+        self.with_ipv6(address)
+    }
+
+    /// Also pings this IPv6 address.
+    pub(super) fn with_ipv6(self, address: IpAddr) -> Result<Self> {
         Ok(Self { probe6: Some(Probe::start(&self.host, address, PING_INTERVAL)?), ..self })
     }
 
