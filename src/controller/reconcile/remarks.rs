@@ -165,7 +165,10 @@ impl ServiceCache {
     fn check_routed(&self, service: ServiceContext<'_>, address: IpAddr) -> Option<Finding> {
         let (is_only_routed, alternative) = match service.advertised {
             Some(advertised) => (advertised.has_bgp() && !advertised.has_l2(), "add an L2Advertisement"),
-            None => (self.config.interface == Interface::None, "announce Services with --arp"),
+            None => (
+                self.config.interface == Interface::None,
+                "announce Services with --arp, and set --interface to the LAN interface",
+            ),
         };
         if !is_only_routed {
             return None;
