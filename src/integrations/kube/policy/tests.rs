@@ -380,6 +380,7 @@ fn a_slow_api_gets_the_copy_without_a_read() {
 fn behind_one_address_a_single_read_releases_the_copies_of_all_writes() {
     let mut f = Fixture::renewal();
     f.table.set_servers(["a"].into_iter());
+    f.answer(0, "a");
     f.next_write(0);
     let other_write = f.call.clone();
     assert_eq!(f.poll(3000), Step::Read("a".to_owned(), Connection::New));
