@@ -78,6 +78,8 @@ run_tests_before_scenarios() {
     unlock
     start_spare_job "lints" lint "$@"
     start_spare_job "simulation" simulate defects "0..$seeds"
+    # Its whole output is shown on failure, because each line is a cell that has changed.
+    failure_lines=+1 start_spare_job "outage table" simulate outages
     quiet "the demo" "$testbed" demo
 }
 
