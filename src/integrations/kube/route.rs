@@ -215,20 +215,28 @@ impl Route {
                 Ok(()) = table_changes.changed() => continue,
                 () = sleep(poll_at - now()) => continue,
             };
-            match result.map_err(classify) {
-                Ok(value) => {
-                    self.record_answer(&call, server);
-                    return Ok(value);
-                }
-                Err((CallError::Answer(rejection), _)) => {
-                    self.record_answer(&call, server);
-                    return Err(CallError::Answer(qualify_conflict(rejection, &call)));
-                }
-                Err((error, fault)) => {
-                    self.record_failure(&mut call, &server, fault);
-                    self.log_failure(&server, fault, &error.to_string());
-                    last_error = Some(error);
-                }
+            match self.record_result(&mut call, server, result) {
+                answer @ (Ok(_) | Err(CallError::Answer(_))) => return answer,
+                Err(error) => last_error = Some(error),
+            }
+        }
+    }
+
+    /// Classifies the result of one attempt, and passes it to the policy.
+    fn record_result<T>(&mut self, call: &mut Call, server: String, result: kube::Result<T>) -> Result<T, CallError> {
+        match result.map_err(classify) {
+            Ok(value) => {
+                self.record_answer(call, server);
+                Ok(value)
+            }
+            Err((CallError::Answer(rejection), _)) => {
+                self.record_answer(call, server);
+                Err(CallError::Answer(qualify_conflict(rejection, call)))
+            }
+            Err((error, fault)) => {
+                self.record_failure(call, &server, fault);
+                self.log_failure(&server, fault, &error.to_string());
+                Err(error)
             }
         }
     }
