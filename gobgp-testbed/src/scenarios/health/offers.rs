@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
+use super::shared_lack::expect_impairment;
 use crate::cluster::Cluster;
 use crate::lab::{VIP, node_address, node_numbers};
-use crate::parts::api::LEASE;
 use crate::parts::router::{Neighbor, RouterConfig, RouterKind};
 use crate::parts::vipcast::VipcastSpec;
 use crate::scenarios::TIMEOUT;
@@ -106,10 +106,7 @@ pub(super) fn missed(cluster: &mut Cluster) -> Result<()> {
 
 fn wait_degraded(cluster: &Cluster, number: u8) -> Result<()> {
     wait::until(&format!("n{number} to report that it is degraded"), TIMEOUT * 2, || {
-        let lease = cluster.api(FOLLOWER)?.lease_at(&format!("{LEASE}.n{number}"))?.context("no candidate Lease")?;
-        let impairment = lease.annotation("vipcast.io/impairment").unwrap_or_default();
-        ensure!(impairment.contains("degraded"), "it reports {impairment:?}");
-        Ok(())
+        expect_impairment(cluster, number, Some("degraded"))
     })
 }
 

@@ -92,12 +92,18 @@ fn start_nodes(cluster: &mut Cluster, router: &Router, configure: impl Fn(Vipcas
 fn wait_impairment(cluster: &Cluster, expected: Option<&str>) -> Result<()> {
     wait::until(&format!("all nodes to report the impairment {expected:?}"), TIMEOUT * 2, || {
         for number in node_numbers() {
-            let lease = cluster.api(number)?.lease_at(&format!("{LEASE}.n{number}"))?.context("no candidate Lease")?;
-            let stored: Value = serde_json::from_str(lease.annotation("vipcast.io/impairment").unwrap_or("null"))?;
-            ensure!(stored.get(1).and_then(Value::as_str) == expected, "n{number} reports {stored}");
+            expect_impairment(cluster, number, expected)?;
         }
         Ok(())
     })
+}
+
+/// Checks the impairment in a node's candidate Lease.
+pub(super) fn expect_impairment(cluster: &Cluster, number: u8, expected: Option<&str>) -> Result<()> {
+    let lease = cluster.api(number)?.lease_at(&format!("{LEASE}.n{number}"))?.context("no candidate Lease")?;
+    let stored: Value = serde_json::from_str(lease.annotation("vipcast.io/impairment").unwrap_or("null"))?;
+    ensure!(stored.get(1).and_then(Value::as_str) == expected, "n{number} reports {stored}");
+    Ok(())
 }
 
 fn expect_leader_stays(cluster: &Cluster, leader: u8) -> Result<()> {
