@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
+use super::candidate_lease::{Health, expect_health};
 use super::shared_lack::expect_impairment;
 use crate::cluster::Cluster;
 use crate::lab::{VIP, node_address, node_numbers};
@@ -70,14 +71,18 @@ fn restart_server_of_only_session(
     while_down(cluster)?;
     cluster.server(LEADER)?.restart()?;
     cluster.server(LEADER)?.wait_ready(API_START)?;
+    // A leader that is still unhealthy would hand over as soon as its session ends.
+    wait::until("the leader to recover", TIMEOUT, || expect_health(&cluster.api(FOLLOWER)?, LEADER, Health::Healthy))?;
     let after = cluster.lease()?.context("there is no Lease")?;
     ensure!(after.transitions() == before.transitions(), "the lease has moved to a node without a session");
     cluster.https(VIP.into())?;
 
     bird.kill();
     wait_degraded(cluster, LEADER)?;
-    cluster.server(LEADER)?.kill();
-    expect_handover(cluster, "API server killed, without any session, to the handover")
+    expect_handover(cluster, "API server killed, without any session, to the handover", |cluster| {
+        cluster.server(LEADER)?.kill();
+        Ok(())
+    })
 }
 
 /// Two nodes are live. The follower's watches have moved to the leader's API server, which then freezes.
@@ -98,10 +103,7 @@ pub(super) fn missed(cluster: &mut Cluster) -> Result<()> {
     cluster.server(FOLLOWER)?.wait_ready(API_START)?;
     // The follower's requests return to its own server meanwhile, and its watches do not.
     sleep(Duration::from_secs(40));
-    cluster.wait_holder("n1", Duration::ZERO)?;
-
-    cluster.server(LEADER)?.process()?.freeze()?;
-    expect_handover(cluster, "API server frozen to the handover")
+    expect_handover(cluster, "API server frozen to the handover", |cluster| cluster.server(LEADER)?.process()?.freeze())
 }
 
 fn wait_degraded(cluster: &Cluster, number: u8) -> Result<()> {
@@ -110,8 +112,10 @@ fn wait_degraded(cluster: &Cluster, number: u8) -> Result<()> {
     })
 }
 
-fn expect_handover(cluster: &Cluster, label: &str) -> Result<()> {
+fn expect_handover(cluster: &mut Cluster, label: &str, fault: fn(&mut Cluster) -> Result<()>) -> Result<()> {
+    cluster.wait_holder("n1", Duration::ZERO)?;
     let start = clock::now();
+    fault(cluster)?;
     wait::promptly("another leader", HANDOVER_BOUND, || {
         let lease = cluster.api(FOLLOWER)?.lease()?.context("there is no Lease")?;
         ensure!(lease.holder_node()? != LEADER, "the holder has not changed");
