@@ -14,6 +14,8 @@ use crate::base::time::Instant;
 
 /// A lease request is late after this fraction of its timeout, unless its server has been slow before.
 const LATE_DIVISOR: u32 = 9;
+/// A read precedes the copy of a write only if the API usually answers within this fraction of the timeout.
+const READ_DIVISOR: u32 = 30;
 /// A request is not late before this many times its server's usual latency.
 const LATENCY_FACTOR: u32 = 2;
 /// A lease request that takes this fraction of its timeout limits the background requests.
@@ -269,9 +271,7 @@ impl Call {
         let server = match &self.read {
             Read::Answered(name) => table.server(name)?,
             // Only one call at a time gets a new connection to the only server, and with it a read.
-            Read::Unsent if self.is_prompt(table.latency()) => {
-                table.reconnected_server(&write.server, write.sent_at)?
-            }
+            Read::Unsent if self.can_afford_read(table) => table.reconnected_server(&write.server, write.sent_at)?,
             Read::Needless | Read::Unsent | Read::InFlight(_) | Read::Spent => return None,
         };
         self.read = Read::Spent;
@@ -281,8 +281,8 @@ impl Call {
     /// Copies the request to `target`, or first reads from it.
     fn start_copy(&mut self, now: Instant, table: &Table, target: &Server, connection: Connection) -> Step {
         // Such a probe has waited for the election already, or its server is slow.
-        let has_passed_slowly = target.is_confirmed() && !self.is_prompt(target.probe_time);
-        if self.read == Read::Unsent && self.is_prompt(table.latency()) && !has_passed_slowly {
+        let has_passed_slowly = target.is_confirmed() && target.probe_time > self.timeout / LATE_DIVISOR;
+        if self.read == Read::Unsent && self.can_afford_read(table) && !has_passed_slowly {
             self.read = Read::InFlight(target.name.clone());
             return Step::Read(target.name.clone(), connection);
         }
@@ -293,9 +293,9 @@ impl Call {
         }
     }
 
-    /// Whether a write has time for one more round trip of this length. With a slow API, that would cost the lease.
-    fn is_prompt(&self, round_trip: Duration) -> bool {
-        round_trip <= self.timeout / LATE_DIVISOR
+    /// At the end of a stall, the read and the copy each take a turn in a queue. With a slow API, that costs the lease.
+    fn can_afford_read(&self, table: &Table) -> bool {
+        table.latency() <= self.timeout / READ_DIVISOR
     }
 
     /// Finds another server for a late request.

@@ -366,7 +366,7 @@ fn a_write_moves_if_its_server_and_that_of_its_read_have_failed() {
 
 #[test]
 fn a_slow_api_gets_the_copy_without_a_read() {
-    for (latency, probe_time, expected) in [(1000, 1000, read("c")), (1001, 10, send("c")), (10, 1001, send("c"))] {
+    for (latency, probe_time, expected) in [(300, 1000, read("c")), (301, 10, send("c")), (10, 1001, send("c"))] {
         let mut f = Fixture::renewal();
         f.answer(latency, "a");
         f.next_write(10_000);
