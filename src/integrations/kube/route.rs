@@ -177,9 +177,9 @@ impl Route {
                 in_flight.clear();
                 reads.clear();
             }
-            let connection = if matches!(step, Step::Reconnect(_)) { Connection::New } else { Connection::Open };
+            let connection = if let Step::Send(_, connection) = step { connection } else { Connection::Open };
             let poll_at = match step {
-                Step::Send(server) | Step::Move(server) | Step::Reconnect(server) => {
+                Step::Send(server, _) | Step::Move(server) => {
                     match self.servers.endpoint(&server) {
                         Some(endpoint) => {
                             let response = CONNECTION.scope(connection, request(endpoint.client));

@@ -60,7 +60,7 @@ impl RunningCall {
             self.call.record_read(now, table, caller, result);
         }
         let server = match self.call.poll(now, table, caller) {
-            Step::Send(server) | Step::Reconnect(server) => server,
+            Step::Send(server, _) => server,
             Step::Move(server) => {
                 self.attempts.clear();
                 self.read = None;

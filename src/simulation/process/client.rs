@@ -142,7 +142,7 @@ impl Client {
         let route = self.routes.get_mut(&caller).unwrap();
         while let Some(running) = &mut route.running {
             let server = match running.call.poll(context.now, &mut self.table, &mut route.caller) {
-                Step::Send(server) | Step::Reconnect(server) => server,
+                Step::Send(server, _) => server,
                 Step::Move(server) => {
                     running.attempts.clear();
                     server

@@ -52,9 +52,7 @@ pub(crate) enum Connection {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Step {
     /// Send the request to this server.
-    Send(String),
-    /// Send the request to this server on a new connection.
-    Reconnect(String),
+    Send(String, Connection),
     /// Cancel what is in flight, and send the request to this server.
     Move(String),
     /// Read the written object from this server, and pass the result to [`Call::record_read`].
@@ -157,7 +155,7 @@ impl Call {
         }
         table.suspect(now);
         if let Some(server) = self.proven_server(table, &oldest) {
-            return Step::Send(self.add_attempt(now, server));
+            return Step::Send(self.add_attempt(now, server), Connection::Open);
         }
         if now >= strain_at
             && self.may_start_copy()
@@ -242,7 +240,7 @@ impl Call {
         if self.last_fault == Some(Fault::Other)
             && let Some(server) = self.reconnect(now, table)
         {
-            return Step::Reconnect(self.add_attempt(now, &server));
+            return Step::Send(self.add_attempt(now, &server), Connection::New);
         }
         let Some(server) = self.best_untried(now, table, caller, |server| server.tier() <= worst_tier) else {
             return Step::GiveUp;
@@ -252,9 +250,9 @@ impl Call {
         // A watcher that has to return to the server that it has left avoids at least the connection.
         let is_returning = self.operation != Operation::Object && caller.failed_at(now, &server).is_some();
         if is_returning && table.try_reconnect(now, &server, LIST_RECONNECT_INTERVAL) {
-            return Step::Reconnect(server);
+            return Step::Send(server, Connection::New);
         }
-        Step::Send(server)
+        Step::Send(server, Connection::Open)
     }
 
     /// The last server, if there is no other and the copy may take a new connection to it.
@@ -286,11 +284,7 @@ impl Call {
             self.read = Read::InFlight(target.name.clone());
             return Step::Read(target.name.clone(), connection);
         }
-        let server = self.add_attempt(now, target);
-        match connection {
-            Connection::Open => Step::Send(server),
-            Connection::New => Step::Reconnect(server),
-        }
+        Step::Send(self.add_attempt(now, target), connection)
     }
 
     /// At the end of a stall, the read and the copy each take a turn in a queue. With a slow API, that costs the lease.

@@ -11,7 +11,7 @@ fn at(millis: u64) -> Instant {
 }
 
 fn send(server: &str) -> Step {
-    Step::Send(server.to_owned())
+    Step::Send(server.to_owned(), Connection::Open)
 }
 
 /// One caller, and the servers `a`, `b` and `c`.
@@ -222,7 +222,7 @@ fn the_backoff_doubles_and_starts_again_after_a_calm_period() {
 }
 
 fn reconnect() -> Step {
-    Step::Reconnect("a".to_owned())
+    Step::Send("a".to_owned(), Connection::New)
 }
 
 #[test]
