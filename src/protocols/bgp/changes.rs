@@ -74,13 +74,7 @@ pub(super) fn classify_change(
     new_peer: &PeerSettings,
 ) -> Effect {
     let is_same_speaker = has_same_session_parameters(&old_config.for_peer(old_peer), &new_config.for_peer(new_peer));
-    if !is_same_speaker || !old_peer.has_same_session_settings(new_peer) {
-        Effect::Restarted
-    } else if old_peer.has_same_live_settings(new_peer) {
-        Effect::Nothing
-    } else {
-        Effect::Adjusted
-    }
+    if is_same_speaker { old_peer.effect_of_change(new_peer) } else { Effect::Restarted }
 }
 
 /// Whether the speaker settings that every session depends on are equal. The listen port is not among them.

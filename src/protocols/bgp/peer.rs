@@ -406,27 +406,56 @@ impl Peer {
 
     /// Applies the settings that a running session can change. The supervisor replaces the task for any other.
     fn apply_settings(&mut self, settings: PeerSettings) {
-        if let (Some(bfd), Some(timers)) = (&self.bfd, settings.bfd) {
-            bfd.set_timers(timers);
-        }
+        // The pattern is exhaustive, so that a new field does not compile until it is classified.
+        let PeerSettings {
+            description,
+            avoid_source,
+            attributes,
+            bfd,
+            shutdown_text,
+            graceful_shutdown,
+            connect_retry,
+            names,
+            // Passwords have their own channel.
+            password: _,
+            password_file: _,
+            // These need a new session.
+            host: _,
+            port: _,
+            asn: _,
+            hops: _,
+            connect: _,
+            source: _,
+            families: _,
+            has_default_families: _,
+            require_families: _,
+            extended_next_hop: _,
+            next_hop_v4: _,
+            next_hop_v6: _,
+            loopback_next_hop: _,
+            vrf: _,
+            overrides: _,
+        } = settings;
 
-        let PeerSettings { description, avoid_source, attributes, shutdown_text, graceful_shutdown, .. } = settings;
+        if let (Some(session), Some(timers)) = (&self.bfd, bfd) {
+            session.set_timers(timers);
+        }
         for side in Side::ALL {
             if let Some(adj_out) = self.links[side].adj_out_mut() {
                 adj_out.set_attributes(attributes.clone());
-                adj_out.set_names(settings.names.clone());
+                adj_out.set_names(names.clone());
             }
         }
 
-        self.fsm.set_connect_retry(settings.connect_retry);
-        self.settings.connect_retry = settings.connect_retry;
-        self.settings.names = settings.names;
+        self.fsm.set_connect_retry(connect_retry);
+        self.settings.connect_retry = connect_retry;
+        self.settings.names = names;
         self.settings.description = description;
         self.settings.shutdown_text = shutdown_text;
         self.settings.graceful_shutdown = graceful_shutdown;
         self.settings.avoid_source = avoid_source;
         self.settings.attributes = attributes;
-        self.settings.bfd = settings.bfd;
+        self.settings.bfd = bfd;
         self.routes_changed = true;
         // The next hops depend on `avoid_source`.
         self.update_next_hops();

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use secrecy::{ExposeSecret, SecretString};
 
+use super::changes::Effect;
 pub(crate) use crate::base::peer::PeerSettings;
 use crate::base::peer::SpeakerOverrides;
 pub use crate::base::peer::{Connect, Hops, LocalEnd, PeerKey};
@@ -52,14 +53,14 @@ impl PeerSettings {
         self.overrides.is_some_and(|overrides| overrides.graceful_restart)
     }
 
-    /// Whether all settings that require a session reset are equal.
-    pub(super) fn has_same_session_settings(&self, other: &Self) -> bool {
+    /// What a change to `other` means for the session. `avoid_source` and `names` are derived, and so are ignored.
+    pub(super) fn effect_of_change(&self, other: &Self) -> Effect {
         // The pattern is exhaustive, so that a new field does not compile until it is classified.
         let Self {
             host,
             port,
             asn,
-            description: _,
+            description,
             password,
             password_file: _,
             hops,
@@ -72,12 +73,12 @@ impl PeerSettings {
             extended_next_hop,
             next_hop_v4,
             next_hop_v6,
-            attributes: _,
+            attributes,
             bfd,
-            shutdown_text: _,
-            graceful_shutdown: _,
+            shutdown_text,
+            graceful_shutdown,
             loopback_next_hop,
-            connect_retry: _,
+            connect_retry,
             vrf,
             names: _,
             // Apart from Graceful Restart, these are compared as speaker settings.
@@ -103,21 +104,18 @@ impl PeerSettings {
             && *loopback_next_hop == other.loopback_next_hop;
         // BFD renegotiates its timers in place.
         let has_same_bfd_mode = bfd.map(|bfd| bfd.strict) == other.bfd.map(|bfd| bfd.strict);
+        if !(is_same_connection && is_same_open && has_same_next_hops && has_same_bfd_mode) {
+            return Effect::Restarted;
+        }
 
-        is_same_connection && is_same_open && has_same_next_hops && has_same_bfd_mode
-    }
-
-    /// Whether the settings applied in place are equal. `avoid_source` and `names` are derived, and so are ignored.
-    pub(super) fn has_same_live_settings(&self, other: &Self) -> bool {
-        let password = self.password.as_ref().map(ExposeSecret::expose_secret);
         let other_password = other.password.as_ref().map(ExposeSecret::expose_secret);
-
-        self.description == other.description
-            && self.attributes == other.attributes
-            && self.shutdown_text == other.shutdown_text
-            && self.graceful_shutdown == other.graceful_shutdown
-            && self.bfd == other.bfd
-            && self.connect_retry == other.connect_retry
-            && password == other_password
+        let has_same_live_settings = *description == other.description
+            && *attributes == other.attributes
+            && *shutdown_text == other.shutdown_text
+            && *graceful_shutdown == other.graceful_shutdown
+            && *bfd == other.bfd
+            && *connect_retry == other.connect_retry
+            && password.as_ref().map(ExposeSecret::expose_secret) == other_password;
+        if has_same_live_settings { Effect::Nothing } else { Effect::Adjusted }
     }
 }
