@@ -58,7 +58,9 @@ pub(crate) mod store;
 pub(crate) use candidacy::{Candidacy, CandidateOutputs};
 pub(crate) use grant::{AnnounceRule, grant_without_election};
 #[cfg(feature = "daemon")]
-pub(crate) use lease::{ElectionInputs, LeaseElection, Releaser, Report, ShutdownCommand, Withdrawal, moment};
+pub(crate) use lease::{
+    ElectionInputs, FailoverInputs, LeaseElection, Releaser, Report, ShutdownCommand, Withdrawal, moment,
+};
 
 use crate::base::time::Instant;
 use crate::base::vip::Condition;

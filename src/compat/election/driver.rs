@@ -24,6 +24,7 @@ use crate::compat::convert::Released;
 use crate::compat::publish::set;
 use crate::compat::vip::Condition;
 use crate::integrations::kube::Endpoints;
+use crate::ownership::election::policy::Policy;
 use crate::ownership::election::store::OpenError;
 use crate::ownership::election::store::kubernetes::KubernetesStore;
 use crate::ownership::election::{self, CandidateOutputs, ElectionInputs, Report, ShutdownCommand, Withdrawal};
@@ -82,8 +83,10 @@ impl LeaseElection {
         inputs: Circumstances,
     ) -> (Self, Releaser) {
         let store = Arc::new(KubernetesStore::new(endpoints));
+        let policy = Policy::plain(identity, &config);
+        let failover = election::FailoverInputs::default();
         let (election, releaser) =
-            election::LeaseElection::new(config, identity, instance, store, inputs.into_internal());
+            election::LeaseElection::new(config, identity, instance, store, inputs.into_internal(), failover, policy);
         (Self { election, history: watch::Sender::default(), access: watch::Sender::default() }, Releaser(releaser))
     }
 

@@ -20,7 +20,7 @@
 //! leader's routes. A leader is *fenced* while its successors may take over.
 //!
 //! Every input is processed in three steps: [`Elector::apply_elapsed_time`], the input itself (`responses`), and
-//! [`Elector::advance`], which queues the next request (`requests`).
+//! [`Elector::advance`], which queues the next request (`requests`). A [`Situation`] is a single input.
 //!
 //! The elector does no I/O and reads no clock. After losing the lease it campaigns again. Early or repeated calls have
 //! no effect.
@@ -35,7 +35,6 @@ mod tracker;
 mod types;
 mod view;
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use self::damping::Damping;
@@ -45,18 +44,17 @@ use self::draft::Author;
 use self::failover::Failover;
 use self::handover::{Offers, Overlap, Shutdown};
 use self::tracker::RequestTracker;
-pub(crate) use self::types::{Action, Event, Input, Loss, ReadFailed, WriteError};
+pub(crate) use self::types::{Action, ElectorPolicy, Event, Input, Loss, ReadFailed, Situation, WriteError};
 pub use self::types::{Attempt, Moment};
 use self::types::{Freshness, Outbox};
 use self::view::{Holding, View};
 pub use crate::base::time::DWELL;
 use crate::base::time::Instant;
-use crate::base::vip::{Grant, Impairment, NodeHealth, Tenure};
+use crate::base::vip::{Grant, NodeHealth, Tenure};
+use crate::ownership::election::Leadership;
 use crate::ownership::election::fence::Fence;
-use crate::ownership::election::priority::Ranking;
 use crate::ownership::election::record::{Record, Version};
-use crate::ownership::election::{Leadership, OtherCandidates};
-use crate::ownership::liveness::{AnnounceMode, Contact, Evidence, Interest, Protection};
+use crate::ownership::liveness::{Interest, Protection};
 use crate::ownership::session::{HoldoverPolicy, Session};
 use crate::settings::LeaseConfig;
 
@@ -80,17 +78,9 @@ pub(crate) struct Elector {
     shutdown: Shutdown,
 
     // This node and the other candidates.
-    /// This node's health, which decides whether it campaigns, and whether it hands over as leader.
-    health: NodeHealth,
-    impairment: Option<Impairment>,
+    situation: Situation,
     /// Whether this node has given the lease up during its current fault, for candidates that it cannot see.
     has_yielded: bool,
-    /// Whether this node runs no API server for the VIP's clients.
-    is_worker: bool,
-    /// Whether another node may be serving in the initial holdover, before the Lease exists.
-    may_have_incumbent: bool,
-    /// The candidates that could receive a handover.
-    others: OtherCandidates,
 
     // Changes of leader.
     /// The handover offers made so far.
@@ -103,10 +93,6 @@ pub(crate) struct Elector {
     failover: Failover,
     /// Delays handovers that would repeat.
     damping: Damping,
-    /// From when a healthy leader hands over, because the best candidate has more BGP sessions or families.
-    outranked_at: Option<Instant>,
-    /// The candidates that outrank this node by priority.
-    ranking: Ranking,
     /// When standby routes expire: see [`super::Leadership::Follower`].
     standby_until: Option<Instant>,
     /// Until when a sibling may be serving under the lease.
@@ -127,27 +113,28 @@ pub(crate) struct Elector {
 
 impl Elector {
     /// A candidate named `identity` (converted to lower case, as kube-vip does). `instance` is this process's ID.
-    pub(crate) fn new(config: LeaseConfig, identity: &str, instance: String) -> Self {
+    pub(crate) fn new(
+        config: LeaseConfig,
+        identity: &str,
+        instance: String,
+        fence: Fence,
+        policy: ElectorPolicy,
+    ) -> Self {
+        let holdover = if policy.wants_holdover { HoldoverPolicy::ArpOnly } else { HoldoverPolicy::Off };
         Self {
             author: Author::new(&config, identity, instance),
-            session: Session::new(config.clone(), AnnounceMode::default(), HoldoverPolicy::Off),
+            session: Session::new(config.clone(), policy.announce_mode, holdover),
             config,
             view: View::Unknown,
             is_leader: false,
             shutdown: Shutdown::Running,
-            health: NodeHealth::Unknown,
-            impairment: None,
+            situation: Situation::default(),
             has_yielded: false,
-            is_worker: false,
-            may_have_incumbent: false,
-            others: OtherCandidates::default(),
             offers: Offers::default(),
             overlap: None,
-            fence: Fence::default(),
-            failover: Failover::default(),
+            fence,
+            failover: Failover::new(policy.grants_head_start),
             damping: Damping::default(),
-            outranked_at: None,
-            ranking: Ranking::default(),
             standby_until: None,
             sibling_serves_until: None,
             requests: RequestTracker::new(),
@@ -187,48 +174,57 @@ impl Elector {
         self.outbox.pop()
     }
 
-    /// Updates this node's health. The elector claims nothing before the first call.
-    pub(crate) fn set_health(&mut self, at: Moment, health: NodeHealth) {
-        self.apply_elapsed_time(at.now);
-        self.health = health;
-        if health != NodeHealth::Unhealthy {
-            self.has_yielded = false;
+    /// Replaces the situation, and then acts once. The elector claims nothing before the first call.
+    pub(crate) fn observe(&mut self, at: Moment, situation: Situation) {
+        if situation.others != self.situation.others {
+            self.offers.retain(&situation.others);
         }
-        // A leader that has recovered is no longer a last resort, and yields again after its next failure.
-        if let View::Ours(holding) = &mut self.view
-            && health != NodeHealth::Unhealthy
+        self.fence.update(at.now, &situation.routers);
+        self.session.set_has_addresses(!situation.is_withdrawn);
+        self.session.set_candidates(situation.contacts.clone());
+        self.session.set_evidence(at.now, situation.evidence.clone());
+        self.situation = situation;
+
+        // The new evidence may have fenced this node.
+        self.apply_elapsed_time(at.now);
+        self.apply_own_state(at.now);
+        self.failover.detect_failed_leader(at.now, &mut self.view, self.session.evidence());
+        if self.failover.is_claim_early()
+            && let Some(group) = self.failover.group()
         {
-            holding.is_last_resort = false;
+            self.session.record_alarm(group);
         }
         self.advance(at);
     }
 
-    /// Qualifies the next call of [`Self::set_health`].
-    #[cfg(any(feature = "daemon", test))]
-    pub(crate) const fn set_impairment(&mut self, impairment: Option<Impairment>) {
-        self.impairment = impairment;
+    /// Applies this node's health and the state of its VIPs.
+    fn apply_own_state(&mut self, now: Instant) {
+        let Situation { health, fault, announced, is_withdrawn, .. } = self.situation;
+        let is_new_fault = self.damping.set_fault(now, fault);
+        if health != NodeHealth::Unhealthy {
+            self.has_yielded = false;
+        }
+
+        let View::Ours(holding) = &mut self.view else { return };
+        // A renewal tests whether the store has failed too, even if no offer is due yet.
+        if is_new_fault {
+            holding.renew_at = holding.renew_at.min(now);
+        }
+        // A leader that has recovered is no longer a last resort, and yields again after its next failure.
+        if health != NodeHealth::Unhealthy {
+            holding.is_last_resort = false;
+        }
+        if announced == Some(holding.term) {
+            holding.announced = true;
+        }
+        if is_withdrawn {
+            self.apply_withdrawal(now);
+        }
     }
 
-    /// Records whether this node runs no API server. It takes effect with the next input.
-    #[cfg(any(feature = "daemon", test))]
-    pub(crate) const fn set_worker(&mut self, is_worker: bool) {
-        self.is_worker = is_worker;
-    }
-
-    /// Records whether another node may be serving in the initial holdover. It takes effect with the next input.
-    #[cfg(feature = "daemon")]
-    pub(crate) const fn set_may_have_incumbent(&mut self, may_have_incumbent: bool) {
-        self.may_have_incumbent = may_have_incumbent;
-    }
-
-    /// Sets the fence. Call it before the first input; otherwise no fencing state is recorded and nothing is prepended.
-    pub(crate) fn set_fence(&mut self, fence: Fence) {
-        self.fence = fence;
-    }
-
-    /// Sets how long routers may keep this node's routes after it fails. The next write records the value.
-    pub(crate) const fn set_stale_bound(&mut self, stale_bound: Duration) {
-        self.fence.set_stale_bound(stale_bound);
+    /// The last observed situation.
+    pub(crate) const fn situation(&self) -> &Situation {
+        &self.situation
     }
 
     #[cfg(feature = "daemon")]
@@ -236,8 +232,7 @@ impl Elector {
         &self.fence
     }
 
-    /// For the caller to update before the next input.
-    #[cfg(feature = "daemon")]
+    /// Only for the released API, which can replace the fence at any time.
     pub(crate) const fn fence_mut(&mut self) -> &mut Fence {
         &mut self.fence
     }
@@ -368,27 +363,6 @@ impl Elector {
 /// heartbeats. In *holdover*, a leader keeps serving beyond its entitlement while the lease store is down.
 #[cfg_attr(not(feature = "daemon"), expect(dead_code, reason = "only the daemon sends heartbeats"))]
 impl Elector {
-    /// Enables the head start and, if requested, holdover. Call it before the first input.
-    pub(crate) fn set_announce_mode(&mut self, announce_mode: AnnounceMode, wants_holdover: bool) {
-        let policy = if wants_holdover { HoldoverPolicy::ArpOnly } else { HoldoverPolicy::Off };
-        self.session = Session::new(self.config.clone(), announce_mode, policy);
-        self.failover.grants_head_start = true;
-    }
-
-    /// Updates the detector's evidence, and the candidates that receive heartbeats, best first.
-    pub(crate) fn set_evidence(&mut self, at: Moment, evidence: Arc<Evidence>, candidates: Vec<Contact>) {
-        self.session.set_candidates(candidates);
-        self.session.set_evidence(at.now, evidence);
-        self.apply_elapsed_time(at.now);
-        self.failover.detect_failed_leader(at.now, &mut self.view, self.session.evidence());
-        if self.failover.is_claim_early()
-            && let Some(group) = self.failover.group()
-        {
-            self.session.record_alarm(group);
-        }
-        self.advance(at);
-    }
-
     /// Which heartbeats this election needs from the failure detector. A follower passes on the leader's group.
     pub(crate) fn interest(&self, now: Instant) -> Interest {
         if self.is_holder() {
@@ -430,11 +404,6 @@ impl Elector {
         let is_holding_over = !self.is_leader && self.holdover(now).is_some();
         let obstacle = if self.is_shared(now) { Some(SHARED_REASON.to_owned()) } else { None };
         Some(self.session.protection(now, is_holding_over, obstacle))
-    }
-
-    /// Records whether any VIP of the lease is on this node. The Services lease may only elect a coordinator.
-    pub(crate) const fn set_has_addresses(&mut self, has_addresses: bool) {
-        self.session.set_has_addresses(has_addresses);
     }
 
     /// When [`Self::interest`] or [`Self::holdover`] next changes, if [`Self::handle_timeout`] is called then.

@@ -79,6 +79,19 @@ struct OwnTerm {
     is_beating: bool,
 }
 
+/// What a node knows about the routers, apart from the Lease.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub(crate) struct Routers {
+    /// How long they may keep this node's routes after it fails. `None` keeps the last value.
+    pub(crate) stale_bound: Option<Duration>,
+    /// Whether they have just the routes that this node currently advertises.
+    pub(crate) is_synced: bool,
+    /// The nodes that confirm a withdrawal, each with the term before which its routes are gone.
+    pub(crate) withdrawals: Vec<(String, u64)>,
+    /// Whether a candidate is in another AS, so that they do not compare its MED with this node's.
+    pub(crate) needs_origin_fence: bool,
+}
+
 /// What a write stores of the fence.
 #[derive(Debug, Default)]
 pub(crate) struct Stored {
@@ -103,6 +116,23 @@ impl Fence {
         Self { asn: Some(asn), fences, ..Self::default() }
     }
 
+    /// Applies what the node currently knows about the routers.
+    pub(crate) fn update(&mut self, now: Instant, routers: &Routers) {
+        self.stale_bound = routers.stale_bound.or(self.stale_bound);
+        self.set_synced(now, routers.is_synced);
+        for (node, term) in &routers.withdrawals {
+            self.record_withdrawal(now, node, *term);
+        }
+        if routers.needs_origin_fence {
+            self.require_origin();
+        }
+    }
+
+    #[cfg(feature = "daemon")]
+    pub(crate) const fn fences(&self) -> Fences {
+        self.fences
+    }
+
     /// Turns an automatic ORIGIN fence on for good, also in the current term. Returns whether that is a change.
     pub(crate) const fn require_origin(&mut self) -> bool {
         self.fences.require_origin()
@@ -114,14 +144,12 @@ impl Fence {
     }
 
     /// Sets whether this node's routers have just the routes that it currently advertises.
-    #[cfg(feature = "daemon")]
-    pub(crate) fn set_synced(&mut self, now: Instant, is_synced: bool) {
+    fn set_synced(&mut self, now: Instant, is_synced: bool) {
         self.synced_since = if is_synced { self.synced_since.or(Some(now)) } else { None };
     }
 
     /// Applies another node's confirmation that its routers have none of its routes from before `term`.
-    #[cfg(feature = "daemon")]
-    pub(crate) fn record_withdrawal(&mut self, now: Instant, node: &str, term: u64) {
+    fn record_withdrawal(&mut self, now: Instant, node: &str, term: u64) {
         self.routes.limit(now + SPREAD_TIME, |route| route.node == node && route.term < term);
     }
 

@@ -20,7 +20,7 @@ use crate::base::time::Instant;
 use crate::base::vip::Grant;
 use crate::integrations::kube::Endpoints;
 use crate::ownership::election::access::Access;
-use crate::ownership::election::directory::{Confirmation, Rivals};
+use crate::ownership::election::directory::Confirmation;
 use crate::ownership::election::elector::{Action, Event, Input, Moment};
 use crate::ownership::election::participant::{Observation, Participant};
 use crate::ownership::election::policy::Policy;
@@ -63,7 +63,6 @@ pub(crate) struct LeaseElection {
 }
 
 impl LeaseElection {
-    /// Creates the election without heartbeats or standby routes: see [`Self::with_failover`].
     /// `identity` is the node's name, and `instance` is this process's ID.
     pub(crate) fn new(
         config: LeaseConfig,
@@ -71,11 +70,12 @@ impl LeaseElection {
         instance: String,
         store: SharedStore,
         inputs: ElectionInputs,
+        failover: FailoverInputs,
+        policy: Policy,
     ) -> (Self, Releaser) {
         let (releaser, shutdown) = Releaser::new();
         let identity = identity.to_lowercase();
-        let participant = Participant::new(config.clone(), &identity, instance, inputs.fence.clone());
-        let failover = FailoverInputs::default();
+        let participant = Participant::new(config.clone(), &identity, instance, inputs.fence.clone(), policy);
         let election = Self {
             detector: failover.liveness.client(config.lease().to_string()),
             config,
@@ -88,14 +88,6 @@ impl LeaseElection {
             shutdown,
         };
         (election, releaser)
-    }
-
-    /// Connects the election to the failure detector and to the other candidates' sessions.
-    pub(crate) fn with_failover(mut self, policy: Policy, inputs: FailoverInputs) -> Self {
-        self.participant.set_policy(policy);
-        self.detector = inputs.liveness.client(self.config.lease().to_string());
-        self.failover = inputs;
-        self
     }
 
     /// Campaigns until the [`Releaser`] ends the election, and calls `publish` after each step.
@@ -176,8 +168,8 @@ impl LeaseElection {
         let condition = self.inputs.condition.get_and_update();
         let others = self.inputs.others.get_and_update();
         let rivals = self.failover.rivals.get_and_update();
-        self.update_fence(&rivals);
-
+        let is_synced = *self.failover.is_synced.get_and_update();
+        let peering = self.failover.peering.get_and_update();
         let api_health = self.failover.api_health.as_mut().map(|health| health.get_and_update());
         let survey = self.failover.survey.as_mut().map(|survey| survey.get_and_update());
         let observation = Observation {
@@ -188,20 +180,14 @@ impl LeaseElection {
             others: &others,
             rivals: &rivals,
             evidence: self.failover.liveness.evidence.get_and_update(),
+            peering: Option::as_ref(&peering),
+            is_synced,
             stale: *self.inputs.stale_bound.get_and_update(),
             is_withdrawn: self.inputs.withdrawal.is_complete(),
             announced: *self.inputs.announced_term.get_and_update(),
             survey: survey.as_deref(),
         };
-        self.participant.observe(moment(), observation);
-    }
-
-    /// Updates the route fence, and logs if that turns the ORIGIN fence on.
-    fn update_fence(&mut self, rivals: &Rivals) {
-        let is_synced = *self.failover.is_synced.get_and_update();
-        let peering = self.failover.peering.get_and_update();
-        let Some(own_peering) = &*peering else { return };
-        if let Some(node) = self.participant.update_fence(clock::now(), own_peering, is_synced, rivals) {
+        if let Some(node) = self.participant.observe(moment(), &observation) {
             log::fence_enabled(&self.config.lease().to_string(), node);
         }
     }

@@ -6,23 +6,22 @@ use std::time::Duration;
 
 use super::access::Access;
 use super::directory::{Confirmation, Rival, Rivals};
-use super::elector::{Action, Elector, Event, Fault, Input, Loss, Moment};
-use super::fence::Fence;
+use super::elector::{Action, Elector, Event, Fault, Input, Loss, Moment, Situation};
+use super::fence::{Fence, Routers};
 use super::history::History;
 use super::holder::HolderTracker;
-use super::initial_holdover::InitialHoldover;
 use super::lapse::LapseTracker;
 use super::policy::Policy;
-use super::priority::HealthyCandidate;
+use super::priority::{HealthyCandidate, Ranking};
 use super::record::UNSERVED;
 use super::recovery::{HealthReport, Recovery};
 use super::response::{FailedCall, Response};
 use super::rivalry::{FamilyComparison, FamilyLack, SessionComparison};
-use super::{AnnounceRule, Candidate, Leadership, OtherCandidates};
+use super::{Candidate, Leadership, OtherCandidates};
 use crate::base::time::Instant;
 use crate::base::vip::{Condition, Grant, Impairment, NodeHealth, Peering, Tenure};
 use crate::ownership::legacy::Holder;
-use crate::ownership::liveness::{AnnounceMode, Contact, Evidence, Interest};
+use crate::ownership::liveness::{Contact, Evidence, Interest};
 use crate::ownership::paxos::survey::Survey;
 use crate::settings::LeaseConfig;
 
@@ -44,6 +43,10 @@ pub(crate) struct Observation<'a> {
     pub(crate) rivals: &'a Rivals,
     /// What the failure detector has concluded from heartbeats.
     pub(crate) evidence: Arc<Evidence>,
+    /// This node's AS and those of its routers. `None` without BGP.
+    pub(crate) peering: Option<&'a Peering>,
+    /// Whether this node's routers have just the routes that it advertises.
+    pub(crate) is_synced: bool,
     /// How long routers may keep this node's routes after it fails.
     pub(crate) stale: Duration,
     /// Whether all of the lease's VIPs are withdrawn and unbound on this node.
@@ -54,7 +57,22 @@ pub(crate) struct Observation<'a> {
     pub(crate) survey: Option<&'a Survey>,
 }
 
-impl Observation<'_> {
+impl<'a> Observation<'a> {
+    fn fault(&self) -> Option<Fault> {
+        if self.condition.health != NodeHealth::Unhealthy {
+            return None;
+        }
+        let are_reports_current = self.rivals.values().all(|rival| rival.is_current_at_own_fault);
+        Some(Fault { refused_at: self.refused_at, are_reports_current })
+    }
+
+    /// The first rival for which `differs` holds between this node's peering and its own.
+    fn rival_by_peering(&self, differs: fn(&Peering, &Peering) -> bool) -> Option<&'a str> {
+        let own = self.peering?;
+        let mut peerings = self.rivals.iter().filter_map(|(node, rival)| Some((node, rival.peering.as_ref()?)));
+        peerings.find(|(_, theirs)| differs(own, theirs)).map(|(node, _)| node.as_str())
+    }
+
     fn lacks_family(&self) -> bool {
         self.condition.impairment == Some(Impairment::MissingFamily)
     }
@@ -73,8 +91,7 @@ pub(crate) struct Participant {
     /// This node's name in the Lease.
     identity: String,
     elector: Elector,
-    rule: AnnounceRule,
-    health: NodeHealth,
+    policy: Policy,
     /// Whether this account may read the lease.
     access: Access,
     /// Why the store has rejected the last request, if it has.
@@ -89,36 +106,21 @@ pub(crate) struct Participant {
     recovery: Recovery,
     /// The same for a handover to a degraded candidate, whose degradation outlasts the fault.
     degraded_recovery: Recovery,
-    announce_mode: AnnounceMode,
-    /// `None` unless [`Policy::compares_sessions`] is set.
-    session_comparison: Option<SessionComparison>,
+    session_comparison: SessionComparison,
     family_comparison: FamilyComparison,
-    /// This node's priority, if priorities apply to the lease.
-    priority: Option<u8>,
-    /// See [`Policy::initial_holdover`].
-    initial_holdover: Option<InitialHoldover>,
-    /// See [`Policy::expects_incumbent`].
-    expects_incumbent: bool,
     /// A candidate whose MED routers cannot compare with this node's.
     incomparable_node: Option<String>,
 }
 
 impl Participant {
-    /// A participant without heartbeats, holdover, standby routes or priority. `identity` is the node's name in lower
-    /// case, and `instance` is this process's ID.
-    pub(crate) fn new(config: LeaseConfig, identity: &str, instance: String, fence: Fence) -> Self {
-        let lease = config.lease().to_string();
-        let standby_prepend = None;
-        let rule = AnnounceRule::new(identity.to_owned(), standby_prepend, config.renew_deadline);
+    /// `identity` is the node's name in lower case, and `instance` is this process's ID.
+    pub(crate) fn new(config: LeaseConfig, identity: &str, instance: String, fence: Fence, policy: Policy) -> Self {
         let lapses = LapseTracker::new(config.retry_period);
-        let mut elector = Elector::new(config, identity, instance);
-        elector.set_fence(fence);
         Self {
-            lease,
+            lease: config.lease().to_string(),
             identity: identity.to_owned(),
-            elector,
-            rule,
-            health: NodeHealth::Unknown,
+            elector: Elector::new(config, identity, instance, fence, policy.elector),
+            policy,
             access: Access::Unknown,
             rejection: None,
             failure: None,
@@ -127,25 +129,10 @@ impl Participant {
             holder: HolderTracker::default(),
             recovery: Recovery::default(),
             degraded_recovery: Recovery::default(),
-            announce_mode: AnnounceMode::default(),
-            session_comparison: None,
+            session_comparison: SessionComparison::default(),
             family_comparison: FamilyComparison::default(),
-            priority: None,
-            initial_holdover: None,
-            expects_incumbent: false,
             incomparable_node: None,
         }
-    }
-
-    /// Applies the failover policy. Call it before the first input.
-    pub(crate) fn set_policy(&mut self, policy: Policy) {
-        self.elector.set_announce_mode(policy.announce_mode, policy.wants_holdover);
-        self.announce_mode = policy.announce_mode;
-        self.rule = policy.rule;
-        self.session_comparison = if policy.compares_sessions { Some(SessionComparison::default()) } else { None };
-        self.priority = policy.priority;
-        self.initial_holdover = policy.initial_holdover;
-        self.expects_incumbent = policy.expects_incumbent;
     }
 
     pub(crate) const fn elector(&self) -> &Elector {
@@ -197,66 +184,64 @@ impl Participant {
         interest
     }
 
-    /// Passes the withdrawals that the rivals confirm to the route fence. `is_synced` is whether this node's routers
-    /// have just the routes that it advertises. Returns the rival's node if an automatic ORIGIN fence has just been turned on.
-    pub(crate) fn update_fence<'a>(
-        &mut self,
-        now: Instant,
-        own_peering: &Peering,
-        is_synced: bool,
-        rivals: &'a Rivals,
-    ) -> Option<&'a str> {
-        let fence = self.elector.fence_mut();
-        fence.set_synced(now, is_synced);
-        for (node, rival) in rivals {
-            if let Some(term) = rival.withdrawn.get(&self.lease) {
-                fence.record_withdrawal(now, node, *term);
-            }
+    /// Passes the node's state to the elector. If that turns an automatic ORIGIN fence on, returns the rival that needs it.
+    pub(crate) fn observe<'a>(&mut self, at: Moment, observation: &Observation<'a>) -> Option<&'a str> {
+        if let Some(holdover) = &mut self.policy.initial_holdover
+            && let Some(survey) = observation.survey
+        {
+            holdover.observe(at.now, survey, observation.condition.health, observation.is_withdrawn);
         }
+        let in_other_as = observation.rival_by_peering(Peering::needs_origin_fence);
+        let behind_other_routers = observation.rival_by_peering(Peering::has_other_routers);
+        self.incomparable_node = in_other_as.or(behind_other_routers).map(str::to_owned);
 
-        let peerings = || rivals.iter().filter_map(|(node, rival)| Some((node, rival.peering.as_ref()?)));
-        let in_other_as = peerings().find(|(_, peering)| own_peering.needs_origin_fence(peering));
-        let behind_other_routers = peerings().find(|(_, peering)| own_peering.has_other_routers(peering));
-        self.incomparable_node = in_other_as.or(behind_other_routers).map(|(node, _)| node.clone());
-        let (node, _) = in_other_as?;
-        if fence.require_origin() { Some(node) } else { None }
+        let situation = self.assess(at.now, observation);
+        let previous_fences = self.elector.fence().fences();
+        self.elector.observe(at, situation);
+        if self.elector.fence().fences() == previous_fences { None } else { in_other_as }
     }
 
-    /// Passes the node's state to the elector.
-    pub(crate) fn observe(&mut self, at: Moment, observation: Observation<'_>) {
-        self.update_recovery(at.now, &observation);
-        self.apply_survey(at.now, &observation);
-        let successors = self.possible_successors(&observation);
-
-        self.health = observation.condition.health;
-        self.elector.set_impairment(observation.condition.impairment);
-        self.elector.set_worker(observation.is_worker);
-        self.elector.set_has_addresses(!observation.is_withdrawn);
-        self.elector.set_stale_bound(observation.stale);
+    /// Updates the comparisons with the other candidates, and derives the elector's situation.
+    fn assess(&mut self, now: Instant, observation: &Observation<'_>) -> Situation {
+        let grace_until = self.update_recovery(now, observation);
+        let healthy = self.possible_successors(observation);
+        let outranked_at = self.compare_sessions(now, observation, &healthy);
         // If this node runs the only API server, yielding the lease cannot help.
         let are_unknown = observation.others.are_unknown && observation.has_other_servers;
-        let degraded = self.degraded_candidates(&observation);
-        self.elector.replace_candidates(OtherCandidates { healthy: successors.clone(), degraded, are_unknown });
-        // The elector acts only now, so the grace period, the candidates and the health are of the same moment.
-        self.elector.set_health(at, self.health);
-
-        if observation.is_withdrawn {
-            self.elector.record_withdrawal(at);
+        let may_have_incumbent = observation.survey.is_some_and(Survey::may_have_incumbent);
+        Situation {
+            health: observation.condition.health,
+            impairment: observation.condition.impairment,
+            fault: observation.fault(),
+            is_worker: observation.is_worker,
+            is_withdrawn: observation.is_withdrawn,
+            announced: observation.announced,
+            routers: self.routers(observation),
+            ranking: self.compare_priorities(now, observation, &healthy),
+            contacts: self.successor_contacts(observation, &healthy),
+            others: OtherCandidates { healthy, degraded: self.degraded_candidates(observation), are_unknown },
+            outranked_at,
+            grace_until,
+            may_have_incumbent: self.policy.expects_incumbent && may_have_incumbent,
+            evidence: observation.evidence.clone(),
         }
-        if let Some(term) = observation.announced {
-            self.elector.record_announcement(at, term);
+    }
+
+    fn routers(&self, observation: &Observation<'_>) -> Routers {
+        let stale_bound = Some(observation.stale);
+        if observation.peering.is_none() {
+            return Routers { stale_bound, ..Routers::default() };
         }
-
-        self.compare_sessions(at.now, &observation, &successors);
-        self.compare_priorities(at.now, &observation, &successors);
-
-        let contacts = self.successor_contacts(&observation, &successors);
-        self.elector.set_evidence(at, observation.evidence, contacts);
+        let terms =
+            observation.rivals.iter().filter_map(|(node, rival)| Some((node, rival.withdrawn.get(&self.lease)?)));
+        let withdrawals = terms.map(|(node, term)| (node.clone(), *term)).collect();
+        let needs_origin_fence = observation.rival_by_peering(Peering::needs_origin_fence).is_some();
+        Routers { stale_bound, is_synced: observation.is_synced, withdrawals, needs_origin_fence }
     }
 
     /// Whether a node with this many BGP sessions gets the clients' traffic when it leads.
     fn attracts_traffic(&self, sessions: usize) -> bool {
-        self.announce_mode.uses_arp() || sessions > 0
+        self.policy.elector.announce_mode.uses_arp() || sessions > 0
     }
 
     /// The degraded candidates that may get an offer. A leader that clients reach keeps the VIP from a node that they
@@ -282,17 +267,8 @@ impl Participant {
         rivals.into_iter().filter_map(|rival| rival.contact.clone()).collect()
     }
 
-    /// Updates this node's initial holdover, and whether another node may be in its own.
-    fn apply_survey(&mut self, now: Instant, observation: &Observation<'_>) {
-        let Some(survey) = observation.survey else { return };
-        self.elector.set_may_have_incumbent(self.expects_incumbent && survey.may_have_incumbent());
-        if let Some(holdover) = &mut self.initial_holdover {
-            holdover.observe(now, survey, observation.condition.health, observation.is_withdrawn);
-        }
-    }
-
-    /// Records which nodes are failing, and gives the elector a grace period if they share this node's fault.
-    fn update_recovery(&mut self, now: Instant, observation: &Observation<'_>) {
+    /// Records which nodes are failing. Returns the end of the grace period if they share this node's fault.
+    fn update_recovery(&mut self, now: Instant, observation: &Observation<'_>) -> Option<Instant> {
         let Observation { condition, rivals, others, .. } = observation;
         let own = HealthReport { health: condition.health, sessions: condition.established_sessions };
         let reports = rivals.values().map(|rival| {
@@ -309,19 +285,11 @@ impl Participant {
         self.degraded_recovery.update(now, own, reports);
 
         let has_healthy_candidate = others.healthy.iter().any(|other| !self.recovery.is_failing(&other.instance));
-        let grace_until = if has_healthy_candidate {
+        if has_healthy_candidate {
             self.recovery.grace_until(others.healthy.iter().map(|other| other.instance.as_str()))
         } else {
             self.degraded_recovery.grace_until(others.degraded.iter().map(|other| other.instance.as_str()))
-        };
-        self.elector.set_grace_until(grace_until);
-
-        let mut fault = None;
-        if condition.health == NodeHealth::Unhealthy {
-            let are_reports_current = rivals.values().all(|rival| rival.is_current_at_own_fault);
-            fault = Some(Fault { refused_at: observation.refused_at, are_reports_current });
         }
-        self.elector.set_fault(now, fault);
     }
 
     /// The candidates that report good health and have no fault, most preferred first.
@@ -337,9 +305,17 @@ impl Participant {
         candidates
     }
 
-    /// Schedules a handover if this node has lost BGP sessions, or lacks a family, that the best candidate has.
-    fn compare_sessions(&mut self, now: Instant, observation: &Observation<'_>, successors: &[Candidate]) {
-        let Some(comparison) = &mut self.session_comparison else { return };
+    /// When to hand over if this node has lost BGP sessions, or lacks a family, that the best candidate has.
+    fn compare_sessions(
+        &mut self,
+        now: Instant,
+        observation: &Observation<'_>,
+        successors: &[Candidate],
+    ) -> Option<Instant> {
+        if !self.policy.compares_sessions {
+            return None;
+        }
+        let comparison = &mut self.session_comparison;
         let best_rival = successors.first().and_then(|candidate| observation.rivals.get(&candidate.node));
         let best_rival = best_rival.filter(|rival| !observation.has_more_families_than(rival));
         let best_sessions = best_rival.map_or(0, |rival| rival.sessions);
@@ -352,12 +328,12 @@ impl Participant {
             Some(_) => FamilyLack::OnlyThisNode,
         };
         let for_family = self.family_comparison.update(now, lack, comparison);
-        self.elector.set_outranked_at([for_sessions, for_family].into_iter().flatten().min());
+        [for_sessions, for_family].into_iter().flatten().min()
     }
 
-    /// Updates which candidates claim before this node, and to which it fails back.
-    fn compare_priorities(&mut self, now: Instant, observation: &Observation<'_>, successors: &[Candidate]) {
-        let Some(own_priority) = self.priority else { return };
+    /// Which candidates claim before this node, and to which it fails back.
+    fn compare_priorities(&self, now: Instant, observation: &Observation<'_>, successors: &[Candidate]) -> Ranking {
+        let Some(own_priority) = self.policy.priority else { return Ranking::default() };
         // A candidate has a promise in force for as long as it acknowledges this node's heartbeats.
         let promises = &observation.evidence.promises;
         let mut candidates = Vec::new();
@@ -376,7 +352,8 @@ impl Participant {
                 lease_written_at: rival.written_at,
             });
         }
-        self.elector.ranking_mut().update(now, own_priority, observation.condition.established_sessions, &candidates);
+        let previous = &self.elector.situation().ranking;
+        previous.updated(now, own_priority, observation.condition.established_sessions, &candidates)
     }
 
     /// Processes the result of a request. Returns the store's rejection, unless it repeats the previous one.
@@ -437,14 +414,14 @@ impl Participant {
     /// Processes the deadlines that have passed at `at`.
     pub(crate) fn handle_timeout(&mut self, at: Moment) {
         self.elector.handle_timeout(at);
-        if let Some(holdover) = &mut self.initial_holdover {
+        if let Some(holdover) = &mut self.policy.initial_holdover {
             holdover.handle_timeout(at.now);
         }
     }
 
     /// When to call [`Self::handle_timeout`] next, after a call at `now`.
     pub(crate) fn next_deadline(&self, now: Instant) -> Option<Instant> {
-        let holdover_deadline = self.initial_holdover.as_ref().and_then(|holdover| holdover.deadline(now));
+        let holdover_deadline = self.policy.initial_holdover.as_ref().and_then(|holdover| holdover.deadline(now));
         [self.elector.next_deadline(), self.elector.failover_deadline(now), holdover_deadline]
             .into_iter()
             .flatten()
@@ -458,14 +435,15 @@ impl Participant {
             return grant;
         }
         let tenure = self.tenure();
-        let lease_grant = self.rule.grant(now, &leadership, self.health, self.access).at(tenure);
+        let health = self.elector.situation().health;
+        let lease_grant = self.policy.rule.grant(now, &leadership, health, self.access).at(tenure);
         let lease_grant = self.elector.fence().apply(lease_grant);
         self.elector.holdover(now).unwrap_or(lease_grant)
     }
 
     /// The grant of the initial holdover, which the first holder of the Lease ends.
     fn initial_grant(&mut self, leadership: &Leadership) -> Option<Grant> {
-        let holdover = self.initial_holdover.as_mut()?;
+        let holdover = self.policy.initial_holdover.as_mut()?;
         match leadership {
             Leadership::Held { .. } | Leadership::Follower { holder: Some(_), .. } => holdover.end(),
             Leadership::Follower { holder: None, .. } => {}

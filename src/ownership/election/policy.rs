@@ -1,6 +1,7 @@
 //! Derives from the configuration how each election fails over. Pure.
 
 use super::AnnounceRule;
+use super::elector::ElectorPolicy;
 use super::fence::Fence;
 use super::initial_holdover::{self, InitialHoldover};
 use crate::ownership::liveness::AnnounceMode;
@@ -22,9 +23,7 @@ pub(crate) enum LeaseKind {
 pub(crate) struct Policy {
     /// Converts the leadership into a grant.
     pub(crate) rule: AnnounceRule,
-    pub(crate) announce_mode: AnnounceMode,
-    /// Whether the leader keeps serving while the lease store is down.
-    pub(crate) wants_holdover: bool,
+    pub(crate) elector: ElectorPolicy,
     /// `None` unless this node may serve before the first quorum of the member election.
     pub(crate) initial_holdover: Option<InitialHoldover>,
     /// Whether another node may do so.
@@ -36,6 +35,19 @@ pub(crate) struct Policy {
 }
 
 impl Policy {
+    /// An election without holdover, head start, standby routes or priority.
+    pub(crate) fn plain(node: &str, lease: &LeaseConfig) -> Self {
+        let standby_prepend = None;
+        Self {
+            rule: AnnounceRule::new(node.to_lowercase(), standby_prepend, lease.renew_deadline),
+            elector: ElectorPolicy::default(),
+            initial_holdover: None,
+            expects_incumbent: false,
+            compares_sessions: false,
+            priority: None,
+        }
+    }
+
     /// `lease` gives the timers.
     pub(crate) fn of(config: &Config, kind: LeaseKind, lease: &LeaseConfig) -> Self {
         let bgp = &config.bgp;
@@ -43,16 +55,16 @@ impl Policy {
         let rule = AnnounceRule::new(config.node_name.clone(), standby_prepend, lease.renew_deadline);
         let is_control_plane = kind == LeaseKind::ControlPlane;
         let starts_in_holdover = is_control_plane && initial_holdover::is_enabled(config);
+        let wants_holdover = match kind {
+            LeaseKind::ControlPlane => config.preserves_vip,
+            // With placement, the main lease only elects the coordinator.
+            LeaseKind::Services => config.services_holdover && !config.places_services(),
+            LeaseKind::PerService => config.services_holdover,
+        };
         Self {
             // kubeadm needs only the control-plane VIP to create a cluster.
             rule: if is_control_plane { rule } else { rule.without_bootstrap() },
-            announce_mode: AnnounceMode::of(config),
-            wants_holdover: match kind {
-                LeaseKind::ControlPlane => config.preserves_vip,
-                // With placement, the main lease only elects the coordinator.
-                LeaseKind::Services => config.services_holdover && !config.places_services(),
-                LeaseKind::PerService => config.services_holdover,
-            },
+            elector: ElectorPolicy { announce_mode: AnnounceMode::of(config), wants_holdover, grants_head_start: true },
             initial_holdover: if starts_in_holdover { Some(InitialHoldover::new(lease.duration)) } else { None },
             expects_incumbent: is_control_plane && initial_holdover::is_possible(config),
             compares_sessions: is_control_plane,
@@ -85,7 +97,7 @@ mod tests {
 
         let policies = [LeaseKind::ControlPlane, LeaseKind::Services, LeaseKind::PerService].map(|kind| {
             let policy = Policy::of(&config, kind, config.election.as_ref().unwrap());
-            (policy.wants_holdover, policy.compares_sessions, policy.priority)
+            (policy.elector.wants_holdover, policy.compares_sessions, policy.priority)
         });
         assert_eq!(policies, [(true, true, Some(config.priority.value)), (false, false, None), (true, false, None)]);
     }

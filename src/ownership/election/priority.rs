@@ -58,9 +58,9 @@ pub(crate) struct Ranking {
 }
 
 impl Ranking {
-    /// Recomputes the ranking. `priority` and `sessions` are this node's, and `others` are the healthy candidates, most
+    /// The next ranking. `priority` and `sessions` are this node's, and `others` are the healthy candidates, most
     /// preferred first.
-    pub(crate) fn update(&mut self, now: Instant, priority: u8, sessions: usize, others: &[HealthyCandidate<'_>]) {
+    pub(crate) fn updated(&self, now: Instant, priority: u8, sessions: usize, others: &[HealthyCandidate<'_>]) -> Self {
         // If all priorities are equal, the feature is not in use, and session counts alone delay no claim.
         let has_priorities = others.iter().any(|other| other.priority.value != priority);
         let mut ahead = Vec::new();
@@ -78,8 +78,7 @@ impl Ranking {
                 failback_targets.push(self.failback_target(now, other, delay));
             }
         }
-        self.ahead = ahead;
-        self.failback_targets = failback_targets;
+        Self { ahead, failback_targets }
     }
 
     /// The new state of a fail-back target. Its delay restarts whenever it starts or stops acknowledging heartbeats.
@@ -148,7 +147,7 @@ mod tests {
 
     /// Applies `others`, and returns the node and the second of the pending fail-back.
     fn failback_after(ranking: &mut Ranking, now: u64, others: &[HealthyCandidate<'_>]) -> Option<(String, u64)> {
-        ranking.update(at(now), OWN_PRIORITY, OWN_SESSIONS, others);
+        *ranking = ranking.updated(at(now), OWN_PRIORITY, OWN_SESSIONS, others);
         ranking.failback(at(ACQUIRED_AT)).map(|failback| (failback.to.node, failback.at.since_boot().as_secs()))
     }
 

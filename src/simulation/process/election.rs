@@ -99,8 +99,8 @@ impl Election {
             Purpose::Services => LeaseKind::Services,
         };
         let instance = identity.instance(purpose);
-        let mut participant = Participant::new(lease.clone(), &config.node_name, instance, initial_fence(config));
-        participant.set_policy(Policy::of(config, kind, lease));
+        let policy = Policy::of(config, kind, lease);
+        let participant = Participant::new(lease.clone(), &config.node_name, instance, initial_fence(config), policy);
         Self {
             purpose,
             nodes: Nodes::Holder(lease.lease()),
@@ -202,7 +202,6 @@ impl Election {
         }
         if std::mem::take(&mut self.is_outdated) {
             self.presence.update(facts, announcer);
-            self.update_fence(at.now);
             self.update_inputs(context, health, heartbeats);
         }
 
@@ -239,11 +238,6 @@ impl Election {
             self.prolonged = Grant::Advertise { until: Until::At(end + extension), term, tenure, preference };
         }
         if self.prolonged.is_active(now) { self.prolonged } else { self.grant }
-    }
-
-    fn update_fence(&mut self, now: Instant) {
-        let Some(peering) = &self.peering else { return };
-        self.participant.update_fence(now, peering, self.is_synced, self.candidacy.directory.rivals());
     }
 
     fn are_vips_gone(&self) -> bool {
@@ -283,12 +277,14 @@ impl Election {
             others: &self.candidacy.others,
             rivals: self.candidacy.directory.rivals(),
             evidence: heartbeats.evidence.clone(),
+            peering: self.peering.as_ref(),
+            is_synced: self.is_synced,
             stale: self.stale_route_time,
             is_withdrawn: self.are_vips_gone(),
             announced: self.announced_term,
             survey: self.survey.as_ref(),
         };
-        self.participant.observe(context.moment(), observation);
+        self.participant.observe(context.moment(), &observation);
     }
 
     fn execute_actions(&mut self, context: &mut Context<'_>) {

@@ -34,8 +34,7 @@ const PATH_RECOVERY_INTERVALS: u32 = 3;
 const MAX_WATCH_DELAY: Duration = Duration::from_secs(20);
 
 /// What an unhealthy node knows about its fault, apart from the lease store.
-#[cfg(any(feature = "daemon", test))]
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Fault {
     /// When the last failed health check ended, if its connection was refused.
     pub(crate) refused_at: Option<Instant>,
@@ -44,7 +43,6 @@ pub(crate) struct Fault {
 }
 
 /// Whether the fault that makes this node unhealthy is its own.
-#[cfg_attr(not(any(feature = "daemon", test)), expect(dead_code, reason = "only the daemon reports faults"))]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum FaultScope {
     /// No write has succeeded that was sent since the fault began.
@@ -68,8 +66,6 @@ pub(super) struct Damping {
     recovered_at: Option<Instant>,
     /// Whether the last write took [`STALL_THRESHOLD`] or longer.
     was_slow: bool,
-    /// The end of the grace period after a fault that the other candidates shared.
-    pub(super) grace_until: Option<Instant>,
     /// Whether a request has failed since the last successful write.
     has_failed_request: bool,
     /// `None` unless this node is unhealthy.
@@ -124,7 +120,6 @@ impl Damping {
     }
 
     /// Applies this node's fault, if it is unhealthy. Returns whether the fault is new.
-    #[cfg(any(feature = "daemon", test))]
     pub(super) fn set_fault(&mut self, now: Instant, fault: Option<Fault>) -> bool {
         let Some(Fault { refused_at, are_reports_current }) = fault else {
             self.fault_scope = None;
@@ -180,8 +175,8 @@ impl Damping {
     }
 
     /// Like [`Self::earliest_handover_at`], for a leader that is unhealthy or has no BGP session.
-    pub(super) fn unhealthy_handover_at(&self, holding: &Holding) -> Instant {
-        let grace_periods = [self.recovered_at, self.grace_until, self.fault_grace_until()].into_iter().flatten();
+    pub(super) fn unhealthy_handover_at(&self, holding: &Holding, grace_until: Option<Instant>) -> Instant {
+        let grace_periods = [self.recovered_at, grace_until, self.fault_grace_until()].into_iter().flatten();
         grace_periods.fold(self.earliest_handover_at(holding), Instant::max)
     }
 }

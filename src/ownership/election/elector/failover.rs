@@ -11,6 +11,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::requests::Request;
+use super::types::Situation;
 use super::view::{Provenance, View};
 use crate::base::time::Instant;
 use crate::base::vip::{Impairment, NodeHealth};
@@ -108,6 +109,10 @@ pub(super) struct Failover {
 }
 
 impl Failover {
+    pub(super) fn new(grants_head_start: bool) -> Self {
+        Self { grants_head_start, ..Self::default() }
+    }
+
     /// The successors that the leader has named.
     pub(super) fn group(&self) -> Option<&Group> {
         self.leader.as_ref()?.group.as_ref()
@@ -153,8 +158,7 @@ impl Failover {
         record: &Record,
         identity: &str,
         lifetime: Duration,
-        health: NodeHealth,
-        impairment: Option<Impairment>,
+        situation: &Situation,
     ) {
         let FailoverNotice { group, holdover, .. } = FailoverNotice::of(record);
         let has_leader = record.spec.holder().is_some_and(|holder| holder != identity);
@@ -167,8 +171,8 @@ impl Failover {
             // There is no other leader, or head starts are off.
             ClaimGate::Open
         };
-        let was_failing = matches!(health, NodeHealth::Disconnected | NodeHealth::Unhealthy);
-        let was_degraded = impairment == Some(Impairment::Degraded);
+        let was_failing = matches!(situation.health, NodeHealth::Disconnected | NodeHealth::Unhealthy);
+        let was_degraded = situation.impairment == Some(Impairment::Degraded);
         self.leader = Some(WatchedLeader { seen_at: now, group, gate, was_failing, was_degraded });
     }
 

@@ -11,17 +11,13 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::Elector;
-#[cfg(feature = "daemon")]
-use super::damping::Fault;
 use super::damping::STALL_THRESHOLD;
 use super::tracker::WriteKind;
-use super::types::{Event, Loss, Moment};
+use super::types::{Event, Loss, Moment, Situation};
 use super::view::{Holding, Provenance, View};
 use crate::base::time::{DWELL, Instant};
 use crate::base::vip::{Impairment, NodeHealth};
 use crate::ownership::election::priority::Failback;
-#[cfg(any(feature = "daemon", test))]
-use crate::ownership::election::priority::Ranking;
 use crate::ownership::election::record::Record;
 use crate::ownership::election::{Candidate, OtherCandidates};
 use crate::ownership::session::{is_same_holder, overlap_end};
@@ -40,6 +36,14 @@ pub(super) struct Offers {
     retry_at: Option<Instant>,
     /// The deadline for writing an offer during shutdown.
     give_up_at: Option<Instant>,
+}
+
+impl Offers {
+    /// Forgets the offers to candidates that can no longer serve. The offers to the others must not repeat.
+    pub(super) fn retain(&mut self, others: &OtherCandidates) {
+        let candidates = others.healthy.iter().chain(&others.degraded);
+        self.tried.retain(|tried| candidates.clone().any(|other| other.instance == *tried));
+    }
 }
 
 /// The old leader's state during the overlap.
@@ -94,81 +98,32 @@ pub(super) enum ReleaseOutcome {
 }
 
 impl Elector {
-    /// Updates the other candidates, and acts on them.
-    pub(crate) fn set_candidates(&mut self, at: Moment, others: OtherCandidates) {
-        self.apply_elapsed_time(at.now);
-        self.replace_candidates(others);
-        self.advance(at);
-    }
-
-    /// Updates the other candidates, and forgets the offers to those that can no longer serve. It takes effect with
-    /// the next input.
-    pub(crate) fn replace_candidates(&mut self, others: OtherCandidates) {
-        if self.others != others {
-            self.others = others;
-            // A change to one candidate must not repeat the offers to the others.
-            let candidates = self.others.healthy.iter().chain(&self.others.degraded);
-            self.offers.tried.retain(|tried| candidates.clone().any(|other| other.instance == *tried));
-        }
-    }
-
-    /// Sets from when a healthy leader hands over to the most preferred candidate.
-    #[cfg(feature = "daemon")]
-    pub(crate) const fn set_outranked_at(&mut self, at: Option<Instant>) {
-        self.outranked_at = at;
-    }
-
-    /// Sets until when a leader with a fault keeps the lease, because the other candidates had the fault too.
-    #[cfg(feature = "daemon")]
-    pub(crate) const fn set_grace_until(&mut self, until: Option<Instant>) {
-        self.damping.grace_until = until;
-    }
-
-    /// Sets the fault that makes this node unhealthy, if any. Call it before [`Self::set_health`].
-    #[cfg(feature = "daemon")]
-    pub(crate) fn set_fault(&mut self, now: Instant, fault: Option<Fault>) {
-        let is_new = self.damping.set_fault(now, fault);
-        // A renewal tests whether the store has failed too, even if no offer is due yet.
-        if is_new && let View::Ours(holding) = &mut self.view {
-            holding.renew_at = holding.renew_at.min(now);
-        }
-    }
-
     /// Whether a handover waits for the result of the next health check.
     #[cfg(feature = "daemon")]
     pub(crate) const fn awaits_check(&self) -> bool {
         self.is_holder() && self.damping.awaits_check()
     }
 
-    /// The comparison of priorities, for the caller to update before the next input.
-    #[cfg(any(feature = "daemon", test))]
-    pub(crate) const fn ranking_mut(&mut self) -> &mut Ranking {
-        &mut self.ranking
-    }
-
     /// The pending fail-back of a healthy leader. A handover to a candidate with more sessions takes precedence.
     pub(crate) fn failback(&self) -> Option<Failback> {
         let View::Ours(holding) = &self.view else { return None };
-        if !self.is_leader || !self.is_healthy_and_running() || self.outranked_at.is_some() {
+        if !self.is_leader || !self.is_healthy_and_running() || self.situation.outranked_at.is_some() {
             return None;
         }
 
-        let Failback { to, at } = self.ranking.failback(holding.acquired_at)?;
-        // The ranking is updated after the candidates, and may still have one that is no longer healthy.
-        if !self.others.healthy.contains(&to) {
-            return None;
-        }
+        let Failback { to, at } = self.situation.ranking.failback(holding.acquired_at)?;
         Some(Failback { to, at: at.max(self.damping.earliest_handover_at(holding)) })
     }
 
     fn is_healthy_and_running(&self) -> bool {
-        self.shutdown == Shutdown::Running && self.health == NodeHealth::Healthy
+        self.shutdown == Shutdown::Running && self.situation.health == NodeHealth::Healthy
     }
 
     /// The healthy candidates. Without any, a degraded node serves better than a leader whose health check fails.
     fn eligible_candidates(&self) -> &[Candidate] {
-        let is_check_failing = matches!(self.impairment, Some(Impairment::CheckTimedOut | Impairment::CheckFailed));
-        if is_check_failing && self.others.healthy.is_empty() { &self.others.degraded } else { &self.others.healthy }
+        let Situation { impairment, others, .. } = &self.situation;
+        let is_check_failing = matches!(impairment, Some(Impairment::CheckTimedOut | Impairment::CheckFailed));
+        if is_check_failing && others.healthy.is_empty() { &others.degraded } else { &others.healthy }
     }
 
     /// The candidates that may receive an offer, most preferred first.
@@ -219,14 +174,14 @@ impl Elector {
 
     /// When to make the next offer, if a handover is needed and a candidate exists.
     fn offer_at(&self, holding: &Holding) -> Option<Instant> {
-        let earliest = match (self.shutdown, self.health) {
+        let earliest = match (self.shutdown, self.situation.health) {
             // Shutdown and drain skip the delays that damp flapping.
             (Shutdown::HandingOver, _) | (Shutdown::Running, NodeHealth::Drained) => holding.acquired_at,
             (Shutdown::Running, NodeHealth::Unhealthy | NodeHealth::Disconnected) => {
-                self.damping.unhealthy_handover_at(holding)
+                self.damping.unhealthy_handover_at(holding, self.situation.grace_until)
             }
             // A healthy leader makes way only for a candidate with more sessions, or else with a higher priority.
-            (Shutdown::Running, NodeHealth::Healthy) => match self.outranked_at {
+            (Shutdown::Running, NodeHealth::Healthy) => match self.situation.outranked_at {
                 Some(at) => at.max(self.damping.earliest_handover_at(holding)),
                 None => self.failback()?.at,
             },
@@ -243,7 +198,7 @@ impl Elector {
         }
         // The clients are waiting. A candidate whose watch hangs on this node's API server sees an offer only if that
         // is in the record that it happens to read.
-        if self.health == NodeHealth::Unhealthy {
+        if self.situation.health == NodeHealth::Unhealthy {
             return Some(earliest);
         }
         Some(self.offers.retry_at?.max(earliest))
@@ -255,7 +210,7 @@ impl Elector {
 
         // A stalled store fails the health check on every node, and the candidates cannot report it.
         let has_fault = self.shutdown == Shutdown::Running
-            && matches!(self.health, NodeHealth::Unhealthy | NodeHealth::Disconnected);
+            && matches!(self.situation.health, NodeHealth::Unhealthy | NodeHealth::Disconnected);
         let is_store_stalled = self.session.store().waited(now) >= STALL_THRESHOLD || self.damping.is_store_in_doubt();
         if !self.is_leader || (has_fault && is_store_stalled) {
             return None;
@@ -286,9 +241,9 @@ impl Elector {
             View::Theirs { provenance: Provenance::RolledBack, .. } => false,
             View::Theirs { record, .. } => {
                 // An offer that arrived during a fault was based on this node's outdated health.
-                let is_healthy = self.health == NodeHealth::Healthy && !self.failover.was_failing_when_seen();
+                let is_healthy = self.situation.health == NodeHealth::Healthy && !self.failover.was_failing_when_seen();
                 let is_degraded =
-                    self.impairment == Some(Impairment::Degraded) && self.failover.was_degraded_when_seen();
+                    self.situation.impairment == Some(Impairment::Degraded) && self.failover.was_degraded_when_seen();
                 let can_accept = is_healthy || (is_degraded && record.has_degraded_offer());
                 can_accept && record.offered_to() == Some(&self.author.instance)
             }
@@ -302,18 +257,6 @@ impl Elector {
 ///
 /// The successor acknowledges in a renewal that it advertises the VIPs, and the old leader stops shortly afterwards.
 impl Elector {
-    /// Records that the VIPs are bound and advertised to every established peer in `term`, so that the previous leader
-    /// can withdraw.
-    pub(crate) fn record_announcement(&mut self, at: Moment, term: u64) {
-        self.apply_elapsed_time(at.now);
-        if let View::Ours(holding) = &mut self.view
-            && holding.term == term
-        {
-            holding.announced = true;
-        }
-        self.advance(at);
-    }
-
     /// Whether `record` accepts the offer that this leader, or a sibling, made in `term`.
     pub(super) fn accepts_own_offer(&self, record: &Record, term: u64) -> bool {
         let names_successor = record.spec.holder().is_some() && record.instance().is_some();
@@ -372,17 +315,18 @@ impl Elector {
 /// nodes can take over only after a release. This node remains a candidate, and claims the lease again when it
 /// recovers or if no other node does.
 impl Elector {
-    /// Records that all VIPs are withdrawn and unbound, so that a pending release need not wait for its timeout.
-    pub(crate) fn record_withdrawal(&mut self, at: Moment) {
-        self.apply_elapsed_time(at.now);
-        if let View::Ours(Holding { release_at: Some(release_at), .. }) = &mut self.view {
-            *release_at = at.now.min(*release_at);
+    /// Applies that all VIPs are withdrawn and unbound, so that a release need not wait for its timeout.
+    pub(super) fn apply_withdrawal(&mut self, now: Instant) {
+        // A leader that yields now has nothing to withdraw, so no later observation would end its wait.
+        if !self.requests.is_busy() {
+            self.yield_if_due(now);
         }
-        self.advance(at);
+        if let View::Ours(Holding { release_at: Some(release_at), .. }) = &mut self.view {
+            *release_at = now.min(*release_at);
+        }
     }
 
-    /// Whether the release waits for [`Self::record_withdrawal`].
-    #[cfg(feature = "daemon")]
+    /// Whether the release waits for [`Situation::is_withdrawn`].
     pub(crate) const fn awaits_withdrawal(&self) -> bool {
         matches!(self.view, View::Ours(Holding { release_at: Some(_), .. }))
     }
@@ -392,11 +336,11 @@ impl Elector {
     pub(super) fn yield_at(&self) -> Option<Instant> {
         let View::Ours(holding) = &self.view else { return None };
         // Only a failed health check is a reason to yield. A drain or lost BGP sessions are not.
-        if !self.is_leader || self.shutdown != Shutdown::Running || self.health != NodeHealth::Unhealthy {
+        if !self.is_leader || self.shutdown != Shutdown::Running || self.situation.health != NodeHealth::Unhealthy {
             return None;
         }
         // A known candidate gets an offer instead. A last resort stays, because no other node wanted the lease.
-        let knows_no_candidate = self.others.are_unknown && self.others.healthy.is_empty();
+        let knows_no_candidate = self.situation.others.are_unknown && self.situation.others.healthy.is_empty();
         if !knows_no_candidate || holding.offer.is_some() || holding.is_last_resort {
             return None;
         }

@@ -9,7 +9,7 @@ use super::draft::{Author, Origin};
 use super::failover::FailoverNotice;
 use super::handover::{ReleaseOutcome, Shutdown};
 use super::tracker::{Write, WriteKind};
-use super::types::{Action, Moment};
+use super::types::{Action, Moment, Situation};
 use super::view::{Provenance, View};
 use crate::base::time::Instant;
 use crate::base::vip::{Impairment, NodeHealth};
@@ -155,7 +155,7 @@ impl Elector {
             (Request::Renew, View::Ours(holding)) => {
                 let acknowledges = holding.is_acknowledgement_due();
                 let offer = self.next_offer(at.now);
-                let is_for_degraded_node = offer.as_ref().is_some_and(|to| self.others.degraded.contains(to));
+                let is_for_degraded_node = offer.as_ref().is_some_and(|to| self.situation.others.degraded.contains(to));
                 let kind = WriteKind::Renewal { term: holding.term, acknowledges, offer };
                 let mut record = self.author.draft_renewal(holding, &kind, Moment { wall, ..at });
                 if is_for_degraded_node {
@@ -189,7 +189,7 @@ impl Elector {
         };
 
         let record = self.author.draft_claim(previous, term, wall, &origin);
-        let is_last_resort = self.health == NodeHealth::Unhealthy;
+        let is_last_resort = self.situation.health == NodeHealth::Unhealthy;
         (record, WriteKind::Claim { term, origin, is_last_resort })
     }
 
@@ -246,13 +246,13 @@ impl Elector {
     /// How much longer a worker waits than other unhealthy nodes. It refuses all clients, while a node whose API server
     /// is merely slow still serves them.
     const fn worker_delay(&self) -> Duration {
-        if self.is_worker { self.config.duration } else { Duration::ZERO }
+        if self.situation.is_worker { self.config.duration } else { Duration::ZERO }
     }
 
     /// How long this node leaves the creation of the Lease to a node that already serves its VIPs, so that they stay.
     const fn incumbent_delay(&self) -> Duration {
         let is_absent = matches!(self.view, View::Absent { .. });
-        if is_absent && self.may_have_incumbent { self.config.duration } else { Duration::ZERO }
+        if is_absent && self.situation.may_have_incumbent { self.config.duration } else { Duration::ZERO }
     }
 
     /// How long this node leaves a free lease to candidates with a higher priority. It is less than the retry period
@@ -262,9 +262,9 @@ impl Elector {
             // Successors claim in the order that the leader gave them.
             View::Theirs { .. } if self.failover.is_claim_early() => 0,
             View::Theirs { record, provenance: Provenance::Regular | Provenance::RolledBack, .. } => {
-                self.ranking.count_ahead(record.spec.holder())
+                self.situation.ranking.count_ahead(record.spec.holder())
             }
-            View::Absent { .. } => self.ranking.count_ahead(None),
+            View::Absent { .. } => self.situation.ranking.count_ahead(None),
             // This node already has the lease, or there is nothing to claim.
             View::Theirs { provenance: Provenance::Predecessor | Provenance::Sibling, .. }
             | View::Unknown
@@ -277,17 +277,18 @@ impl Elector {
     /// Whether any candidate but the holder is healthy. A failed holder's candidate Lease outlasts its lease.
     fn has_healthy_follower(&self) -> bool {
         let holder = self.view.record().and_then(Record::instance);
-        self.others.healthy.iter().any(|other| Some(other.instance.as_str()) != holder)
+        self.situation.others.healthy.iter().any(|other| Some(other.instance.as_str()) != holder)
     }
 
     /// When this node may claim a lease that is vacant from `free_at`. `None` if it is not eligible.
     fn claim_at(&self, free_at: Instant) -> Option<Instant> {
         let period = self.config.retry_period;
-        let is_slow = self.impairment == Some(Impairment::CheckTimedOut) && !self.has_yielded;
-        let is_degraded = self.impairment == Some(Impairment::Degraded);
+        let Situation { health, impairment, others, .. } = &self.situation;
+        let is_slow = *impairment == Some(Impairment::CheckTimedOut) && !self.has_yielded;
+        let is_degraded = *impairment == Some(Impairment::Degraded);
         let has_healthy_candidate =
-            if is_slow || is_degraded { self.has_healthy_follower() } else { !self.others.healthy.is_empty() };
-        let delay = match self.health {
+            if is_slow || is_degraded { self.has_healthy_follower() } else { !others.healthy.is_empty() };
+        let delay = match health {
             NodeHealth::Healthy | NodeHealth::Starting => self.priority_delay(),
             // Nothing shows yet that this node could serve.
             NodeHealth::Unknown => return None,

@@ -333,7 +333,7 @@ impl Elector {
         match (&write.kind, &self.view) {
             (WriteKind::Claim { origin, is_last_resort, .. }, _) => {
                 // The node may have recovered while the claim was in flight.
-                holding.is_last_resort = *is_last_resort && self.health == NodeHealth::Unhealthy;
+                holding.is_last_resort = *is_last_resort && self.situation.health == NodeHealth::Unhealthy;
                 if matches!(origin, Origin::Offer { .. }) {
                     // The previous leader keeps serving until this one acknowledges that it advertises.
                     holding.ack_pending = true;
@@ -404,7 +404,7 @@ impl Elector {
     fn follow_record(&mut self, now: Instant, record: Record, is_rolled_back: bool) {
         self.fence.observe(now, &record);
         let lifetime = self.lifetime_of(&record);
-        self.failover.watch_leader(now, &record, &self.author.identity, lifetime, self.health, self.impairment);
+        self.failover.watch_leader(now, &record, &self.author.identity, lifetime, &self.situation);
         if let Some(patience) = FailoverNotice::of(&record).patience {
             self.session.adopt_patience(now, patience);
         }

@@ -11,10 +11,11 @@ mod yielding;
 use std::time::Duration;
 
 use super::*;
+use crate::base::vip::Impairment;
 use crate::ownership::election::record::{
     ACKNOWLEDGED, FROM, INSTANCE, LAST_TERM, MicroTime, OFFER, RESUMED, Spec, TERM,
 };
-use crate::ownership::election::{Candidate, Leadership};
+use crate::ownership::election::{Candidate, Leadership, OtherCandidates};
 
 /// The wall clock, in seconds, when the virtual clock starts.
 const EPOCH: u64 = 1_700_000_000;
@@ -55,9 +56,28 @@ fn elector() -> Elector {
 }
 
 fn elector_with(config: LeaseConfig) -> Elector {
-    let mut elector = Elector::new(config, "Node-A", "a1".to_owned());
-    elector.health = NodeHealth::Healthy;
+    let mut elector = Elector::new(config, "Node-A", "a1".to_owned(), Fence::default(), ElectorPolicy::default());
+    elector.situation.health = NodeHealth::Healthy;
     elector
+}
+
+/// Observations in which one value changes.
+impl Elector {
+    fn set_health(&mut self, at: Moment, health: NodeHealth) {
+        self.observe(at, Situation { health, ..self.situation.clone() });
+    }
+
+    fn set_candidates(&mut self, at: Moment, others: OtherCandidates) {
+        self.observe(at, Situation { others, ..self.situation.clone() });
+    }
+
+    fn record_announcement(&mut self, at: Moment, term: u64) {
+        self.observe(at, Situation { announced: Some(term), ..self.situation.clone() });
+    }
+
+    fn record_withdrawal(&mut self, at: Moment) {
+        self.observe(at, Situation { is_withdrawn: true, ..self.situation.clone() });
+    }
 }
 
 /// A record as client-go or another vipcast writes it.

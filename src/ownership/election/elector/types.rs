@@ -2,10 +2,16 @@
 
 use std::collections::VecDeque;
 use std::fmt;
+use std::sync::Arc;
 
+use super::damping::Fault;
 use crate::base::time::Instant;
-use crate::ownership::election::fence::Notice;
+use crate::base::vip::{Impairment, NodeHealth};
+use crate::ownership::election::OtherCandidates;
+use crate::ownership::election::fence::{Notice, Routers};
+use crate::ownership::election::priority::Ranking;
 use crate::ownership::election::record::{MicroTime, Record, Version};
+use crate::ownership::liveness::{AnnounceMode, Contact, Evidence};
 
 /// The current monotonic and wall-clock time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -14,6 +20,52 @@ pub struct Moment {
     pub now: Instant,
     /// The wall-clock time, used for record timestamps and as the term's lower bound, never for expiry.
     pub wall: MicroTime,
+}
+
+/// The rules that are fixed for an elector's lifetime. The default has no holdover and no head start.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct ElectorPolicy {
+    pub(crate) announce_mode: AnnounceMode,
+    /// Whether the leader keeps serving while the lease store is down.
+    pub(crate) wants_holdover: bool,
+    /// Whether a leader gets time to renew after an outage of the lease store.
+    pub(crate) grants_head_start: bool,
+}
+
+/// Everything that changes for an elector, apart from the Lease. All values belong to one moment.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub(crate) struct Situation {
+    // This node.
+    /// Decides whether this node campaigns, and whether it hands over as leader.
+    pub(crate) health: NodeHealth,
+    pub(crate) impairment: Option<Impairment>,
+    /// The fault that makes this node unhealthy, if any.
+    pub(crate) fault: Option<Fault>,
+    /// Whether this node runs no API server for the VIP's clients.
+    pub(crate) is_worker: bool,
+
+    // Its VIPs and routes.
+    /// Whether all VIPs are withdrawn and unbound. It may change unreported, so no later input relies on it.
+    pub(crate) is_withdrawn: bool,
+    /// The term in which the VIPs are bound and advertised to every established peer.
+    pub(crate) announced: Option<u64>,
+    pub(crate) routers: Routers,
+
+    // The other candidates.
+    /// The candidates that could receive a handover.
+    pub(crate) others: OtherCandidates,
+    /// Those of the healthy `others` that outrank this node by priority.
+    pub(crate) ranking: Ranking,
+    /// From when a healthy leader hands over, because the best candidate has more BGP sessions or families.
+    pub(crate) outranked_at: Option<Instant>,
+    /// Until when a leader with a fault keeps the lease, because the other candidates had the fault too.
+    pub(crate) grace_until: Option<Instant>,
+    /// Whether another node may be serving in the initial holdover, before the Lease exists.
+    pub(crate) may_have_incumbent: bool,
+    /// The candidates that receive heartbeats, best first.
+    pub(crate) contacts: Vec<Contact>,
+    /// What the failure detector has concluded from heartbeats.
+    pub(crate) evidence: Arc<Evidence>,
 }
 
 /// A request ID.

@@ -195,9 +195,9 @@ impl Supervisor {
             api_health: group.api_health.clone(),
             survey: node.survey.clone(),
         };
+        let policy = group.policy(name);
         let (election, releaser) =
-            LeaseElection::new(config, &node.name, node.instance.clone(), node.store.clone(), inputs);
-        let election = election.with_failover(group.policy(name), failover);
+            LeaseElection::new(config, &node.name, node.instance.clone(), node.store.clone(), inputs, failover, policy);
         let publisher = Publisher::new(name.clone(), node.outputs.clone());
         tasks.spawn(run_election(election, publisher, is_held, self.failure_tx.clone()));
         RunningElection { releaser, withdrawal, eligible, tasks }

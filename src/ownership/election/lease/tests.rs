@@ -50,7 +50,15 @@ impl Candidate {
         };
         let id = crate::ownership::election::instance(name, "1");
         let store = Arc::new(KubernetesStore::new(endpoints));
-        let (election, releaser) = LeaseElection::new(config(), name, id, store, inputs);
+        let (election, releaser) = LeaseElection::new(
+            config(),
+            name,
+            id,
+            store,
+            inputs,
+            FailoverInputs::default(),
+            Policy::plain(name, &config()),
+        );
         tokio::spawn(election.run(move |report| _ = tx.set(report.state.leadership)));
         Self { leadership, releaser }
     }

@@ -3,6 +3,7 @@ use crate::base::time::Until;
 use crate::base::vip::Preference;
 use crate::integrations::kube::{CallError, Rejection};
 use crate::ownership::election::record::{MicroTime, Record, Version};
+use crate::settings::Priority;
 
 /// A healthy node, and the time.
 struct Node {
@@ -20,8 +21,9 @@ impl Node {
             retry_period: Duration::from_secs(1),
         };
         let at = Moment { now: Instant::from_boot(Duration::from_secs(100)), wall: MicroTime(0) };
-        let mut participant = Participant::new(config, "n1", "n1/a".to_owned(), Fence::default());
-        participant.elector_mut().set_health(at, NodeHealth::Healthy);
+        let policy = Policy { priority: Some(100), ..Policy::plain("n1", &config) };
+        let mut participant = Participant::new(config, "n1", "n1/a".to_owned(), Fence::default(), policy);
+        participant.elector_mut().observe(at, Situation { health: NodeHealth::Healthy, ..Situation::default() });
         Self { participant, at }
     }
 
@@ -60,6 +62,40 @@ impl Node {
         stored
     }
 
+    /// Observes a healthy rival with this priority. Returns the actions.
+    fn observe(&mut self, priority: Priority, announced: Option<u64>) -> Vec<Action> {
+        let candidate = Candidate { node: "n2".to_owned(), instance: "n2/b".to_owned() };
+        let rival = Rival {
+            instance: candidate.instance.clone(),
+            contact: None,
+            peering: None,
+            withdrawn: [].into(),
+            health: NodeHealth::Healthy,
+            impairment: None,
+            sessions: 0,
+            priority,
+            written_at: Some(self.at.now),
+            is_current_at_own_fault: false,
+        };
+        let observation = Observation {
+            condition: &Condition { health: NodeHealth::Healthy, ..Condition::default() },
+            is_worker: false,
+            refused_at: None,
+            has_other_servers: true,
+            rivals: &Rivals::from([(candidate.node.clone(), rival)]),
+            others: &OtherCandidates { healthy: vec![candidate], ..OtherCandidates::default() },
+            evidence: Arc::default(),
+            peering: None,
+            is_synced: false,
+            stale: Duration::ZERO,
+            is_withdrawn: false,
+            announced,
+            survey: None,
+        };
+        self.participant.observe(self.at, &observation);
+        std::iter::from_fn(|| self.participant.poll_action(self.at.now)).collect()
+    }
+
     /// Whether the heartbeats report a failing store, once the last failure is no longer new.
     fn reports_failing_store(&self) -> bool {
         self.participant.interest(self.at.now + Duration::from_secs(5)).is_store_failing
@@ -68,6 +104,25 @@ impl Node {
 
 fn rejected() -> CallError {
     CallError::Answer(Rejection::Other { code: 400, reason: "BadRequest".to_owned(), message: "webhook".to_owned() })
+}
+
+/// A renewal and a fail-back are due at the moment of an observation, which reports the announcement and may lower the
+/// rival's priority. The one request reflects both.
+#[test]
+fn an_observation_acts_on_none_of_the_previous_values() {
+    let delay = Duration::from_secs(1);
+    let priority = |value| Priority { value, failback: Some(delay) };
+    for (new_priority, expected_offer) in [(200, Some("n2/b")), (50, None)] {
+        let mut node = Node::new();
+        let term = node.acquire().term().unwrap();
+        node.at.now = node.at.now + Duration::from_millis(100);
+        assert_eq!(node.observe(priority(200), None), [Action::Report(Event::BecameHolder { term })]);
+
+        node.at.now = node.at.now + delay;
+        let actions = node.observe(priority(new_priority), Some(term));
+        let [Action::Update { record, .. }] = &actions[..] else { panic!("{actions:?}") };
+        assert_eq!((record.offered_to(), record.is_unserved()), (expected_offer, false));
+    }
 }
 
 #[test]

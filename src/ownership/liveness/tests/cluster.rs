@@ -9,7 +9,10 @@ use super::network::{GATEWAY, Network};
 use crate::base::time::Instant;
 use crate::base::vip::{Grant, NodeHealth, Tenure};
 use crate::ownership::election::Leadership;
-use crate::ownership::election::elector::{Action, Elector, Input, Moment, ReadFailed, WriteError};
+use crate::ownership::election::elector::{
+    Action, Elector, ElectorPolicy, Input, Moment, ReadFailed, Situation, WriteError,
+};
+use crate::ownership::election::fence::Fence;
 use crate::ownership::election::record::{MicroTime, Record, Version};
 use crate::settings::LeaseConfig;
 
@@ -111,9 +114,10 @@ impl Cluster {
         let [duration, renew_deadline, retry_period] = [5, 3, 1].map(Duration::from_secs);
         let config =
             LeaseConfig { name: "lock".into(), namespace: "ns".into(), duration, renew_deadline, retry_period };
-        let mut elector = Elector::new(config, &format!("n{index}"), format!("n{index}/{:?}", self.now));
-        elector.set_announce_mode(self.announce_mode, true);
-        elector.set_health(self.moment(), NodeHealth::Healthy);
+        let policy = ElectorPolicy { announce_mode: self.announce_mode, wants_holdover: true, grants_head_start: true };
+        let instance = format!("n{index}/{:?}", self.now);
+        let mut elector = Elector::new(config, &format!("n{index}"), instance, Fence::default(), policy);
+        elector.observe(self.moment(), Situation { health: NodeHealth::Healthy, ..Situation::default() });
         self.nodes[index] =
             Node { elector: Some(elector), is_cut_off: self.nodes[index].is_cut_off, ..Node::default() };
         self.network.start(self.now, index);
@@ -176,7 +180,8 @@ impl Cluster {
             node.evidence = Arc::new(evidence);
         }
 
-        elector.set_evidence(at, node.evidence.clone(), peers.clone());
+        let evidence = node.evidence.clone();
+        elector.observe(at, Situation { evidence, contacts: peers.clone(), ..elector.situation().clone() });
         for input in node.inputs.drain(..) {
             elector.handle(at, input);
         }

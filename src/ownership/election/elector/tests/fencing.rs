@@ -10,8 +10,8 @@ const BOUND: u64 = 18;
 
 fn fenced() -> Elector {
     let mut e = elector();
-    e.set_fence(Fence::new(65000, Fences { step: Some(3), ..Fences::default() }));
-    e.set_stale_bound(Duration::from_secs(BOUND));
+    e.fence = Fence::new(65000, Fences { step: Some(3), ..Fences::default() });
+    e.fence.set_stale_bound(Duration::from_secs(BOUND));
     e
 }
 

@@ -425,7 +425,7 @@ fn last_resorts_claim_in_order_disconnected_drained_unhealthy() {
 /// A follower of node-b, whose lease expires at 15 s.
 fn impaired_follower(health: NodeHealth, impairment: Option<Impairment>) -> Elector {
     let mut e = elector();
-    e.set_impairment(impairment);
+    e.situation.impairment = impairment;
     e.set_health(at(0), health);
     actions(&mut e);
     handle(&mut e, 0, read_response(1, Some(marked(record(10, "node-b", 15, 0), "b1", 7))));
@@ -452,7 +452,7 @@ fn a_node_that_has_only_timed_out_claims_after_five_retry_periods() {
 fn a_worker_claims_one_lease_duration_after_an_unhealthy_control_plane_node() {
     for (is_worker, from) in [(false, 45_000), (true, 60_000)] {
         let mut e = elector();
-        e.set_worker(is_worker);
+        e.situation.is_worker = is_worker;
         e.set_health(at(0), NodeHealth::Unhealthy);
         actions(&mut e);
         handle(&mut e, 0, read_response(1, Some(record(10, "node-b", 15, 0))));
@@ -515,7 +515,7 @@ fn rank(e: &mut Elector, when: u64, all: &[(&Candidate, u8)], failback: &[&str])
             lease_written_at: None,
         }
     });
-    e.ranking_mut().update(ms(when), 100, 0, &contenders.collect::<Vec<_>>());
+    e.situation.ranking = e.situation.ranking.updated(ms(when), 100, 0, &contenders.collect::<Vec<_>>());
     e.set_candidates(at(when), healthy_candidates(&all.iter().map(|(one, _)| (*one).clone()).collect::<Vec<_>>()));
 }
 
@@ -577,7 +577,7 @@ fn only_a_leader_whose_check_fails_offers_the_lease_to_a_degraded_node() {
         let mut e = holder();
         let degraded = vec![candidate("node-b", "b1")];
         e.set_candidates(at(1500), OtherCandidates { healthy, degraded, are_unknown: false });
-        e.set_impairment(impairment);
+        e.situation.impairment = impairment;
         e.set_health(at(2000), health);
         assert_eq!(actions(&mut e), expected, "{health:?} {impairment:?}");
     }
@@ -604,7 +604,7 @@ fn a_degraded_node_accepts_only_an_offer_that_is_meant_for_one() {
         let mut e = impaired_follower(health, impairment);
         assert_eq!(handle(&mut e, 3000, watch_event(offer.clone())), expected, "{health:?} {impairment:?}");
         // An offer that arrived during a worse fault stays declined.
-        e.set_impairment(degraded);
+        e.situation.impairment = degraded;
         e.set_health(at(3100), NodeHealth::Disconnected);
         assert_eq!(actions(&mut e), []);
     }

@@ -341,11 +341,11 @@ fn removed_annotations_do_not_end_the_leadership() {
 
 #[test]
 fn the_first_leader_holds_over_once_it_has_announced_even_if_the_lease_does_not_say_so() {
+    let policy = ElectorPolicy { announce_mode: AnnounceMode::Arp, wants_holdover: true, grants_head_start: true };
     for has_announced in [false, true] {
         // The notice of holdover counts only in a record whose instance ID names the node.
-        let mut e = Elector::new(config(), "node-a", "node-a/1".to_owned());
-        e.health = NodeHealth::Healthy;
-        e.set_announce_mode(AnnounceMode::Arp, true);
+        let mut e = Elector::new(config(), "node-a", "node-a/1".to_owned(), Fence::default(), policy);
+        e.situation.health = NodeHealth::Healthy;
         timeout(&mut e, 900);
         let request = handle(&mut e, 1000, read_response(1, None)).pop();
         let Some(Action::Create { record: mut claim, .. }) = request else { panic!("no claim") };

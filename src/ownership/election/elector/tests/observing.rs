@@ -184,7 +184,7 @@ fn standby_routes_outlast_a_release_or_deletion() {
     let released = record(11, "", 1, 4000);
     for after in [watch_event(released), deletion(11)] {
         let mut e = elector();
-        e.health = NodeHealth::Unknown;
+        e.situation.health = NodeHealth::Unknown;
         assert_eq!(timeout(&mut e, 0), [get(1)]);
         handle(&mut e, 100, read_response(1, Some(record(10, "node-b", 15, 0))));
         // The lease of 15 s, and one attempt.
@@ -194,7 +194,7 @@ fn standby_routes_outlast_a_release_or_deletion() {
     }
     // A lease that was vacant when first seen had no live holder.
     let mut e = elector();
-    e.health = NodeHealth::Unknown;
+    e.situation.health = NodeHealth::Unknown;
     timeout(&mut e, 0);
     handle(&mut e, 100, read_response(1, Some(record(10, "", 1, 0))));
     assert_eq!(e.leadership(ms(100)), no_leader());

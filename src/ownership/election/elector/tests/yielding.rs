@@ -135,7 +135,7 @@ fn after_an_outage_of_the_store_the_other_candidates_get_time_to_reappear() {
 #[test]
 fn a_node_that_has_yielded_keeps_the_long_delay_until_it_recovers() {
     let mut e = unhealthy_leader();
-    e.set_impairment(Some(Impairment::CheckTimedOut));
+    e.situation.impairment = Some(Impairment::CheckTimedOut);
     timeout(&mut e, 11_200);
     timeout(&mut e, 12_200);
     assert_eq!(handle(&mut e, 12_300, write_response(8, emptied(16, 12_200))), [report(Event::Yielded)]);
@@ -143,4 +143,15 @@ fn a_node_that_has_yielded_keeps_the_long_delay_until_it_recovers() {
     e.set_health(at(13_000), NodeHealth::Disconnected);
     e.set_health(at(14_000), NodeHealth::Unhealthy);
     assert_eq!(e.next_deadline(), Some(ms(22_300)));
+}
+
+#[test]
+fn a_withdrawal_counts_in_the_observation_that_yields_but_not_before() {
+    let mut e = unhealthy_leader();
+    e.record_withdrawal(at(11_200));
+    assert_eq!(actions(&mut e), [yields(), update(8, emptied(15, 12_200))]);
+
+    let mut e = unhealthy_leader();
+    e.record_withdrawal(at(11_100));
+    assert_eq!((timeout(&mut e, 11_200), e.next_deadline()), (vec![yields()], Some(ms(12_200))));
 }
