@@ -431,6 +431,7 @@ impl Process {
             is_synced,
             is_leaving: self.shutdown.is_some(),
             served: &self.announcer.state,
+            services: &self.settings.reconciled,
         };
         placement.poll(context, &inputs, &mut self.heartbeats);
         let has_new_facts = placement.publish(context.now, &mut self.facts);

@@ -17,6 +17,7 @@ use crate::controller::placement::placer::{Placer, PlacerInputs};
 use crate::controller::placement::profile::ProfileInputs;
 use crate::controller::placement::proxy::Proxy;
 use crate::controller::placement::settings::PlacementSettings;
+use crate::controller::reconciled::Reconciled;
 use crate::host::net::Links;
 use crate::integrations::kube::inventory::Inventory;
 use crate::ownership::election::record::MicroTime;
@@ -44,6 +45,7 @@ pub(super) struct NodeInputs<'a> {
     pub(super) is_synced: bool,
     pub(super) is_leaving: bool,
     pub(super) served: &'a AnnouncerState,
+    pub(super) services: &'a Arc<Reconciled>,
 }
 
 /// The step of a command that is in flight.
@@ -78,8 +80,7 @@ impl Placement {
         let config = settings.node_config(identity.node);
         let PlacementSettings { agent, static_profile, standby } =
             PlacementSettings::of(&config, settings.services(), settings.lease(Purpose::Services), INTERFACE);
-        let mut placer = Placer::new(AgentSettings { instance: identity.instance(Purpose::Services), ..agent });
-        placer.set_services(&Arc::new(settings.reconciled.clone()));
+        let placer = Placer::new(AgentSettings { instance: identity.instance(Purpose::Services), ..agent });
         Self {
             settings: settings.clone(),
             placer,
@@ -160,6 +161,7 @@ impl Placement {
         self.placer.agent.set_evidence(now, heartbeats.evidence.clone());
         self.placer.agent.set_synced(node.is_synced);
         self.health = node.condition.health;
+        self.is_outdated |= self.placer.set_services(node.services);
         self.placer.set_announced(node.served, &BTreeMap::new());
         if std::mem::take(&mut self.is_outdated) {
             let profile = self.current_profile(context, node, &inventory);

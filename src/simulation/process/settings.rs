@@ -2,6 +2,7 @@
 
 use std::net::IpAddr;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use serde_json::json;
@@ -25,7 +26,7 @@ pub(in crate::simulation) struct Settings {
     pub(super) topology: Topology,
     pub(super) config: Config,
     /// The Services, which never change.
-    pub(super) reconciled: Reconciled,
+    pub(super) reconciled: Arc<Reconciled>,
 }
 
 impl Settings {
@@ -64,7 +65,7 @@ impl Settings {
         let flags = flags.into_iter().map(|(name, value)| (options::named(name).unwrap(), value.to_owned()));
         let raw = RawConfig::new(flags, []);
         let config = settings::check(&raw, Command::Manager, &settings::HostFacts::elsewhere(&raw)).unwrap().config;
-        let reconciled = config.services.clone().map(reconcile).unwrap_or_default();
+        let reconciled = Arc::new(config.services.clone().map(reconcile).unwrap_or_default());
         Rc::new(Self { topology: *topology, config, reconciled })
     }
 
