@@ -5,16 +5,17 @@ mod rules;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::time::Duration;
 
 use serde_json::Value;
 
+use super::churn::Services;
 use super::fault::{Fault, FaultKind};
 use super::scenario::{CONTROL_PLANE, Protocol, Schedule, Topology};
 pub(super) use exception::Exception;
-use rules::Rules;
+use rules::{Deadline, Rules};
 
 /// The state of one address. Each `usize` is the index of a node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -85,6 +86,8 @@ pub(super) enum Property {
     NewestRouteWins,
     /// Flapping health moves the lease no more often than the dwell time allows.
     MovesAreDamped,
+    /// A node stops announcing an address once its watch has delivered the deletion of the Service or of its last pod.
+    DeletionTakesEffect,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -108,6 +111,17 @@ struct Breach {
     exception: Option<Exception>,
 }
 
+/// What the edits of Services have done to an address.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum Demand {
+    #[default]
+    Undisturbed,
+    /// It has no Service, or that has no pod.
+    Absent,
+    /// It has been absent, or policy `Local` has excluded a node.
+    Disturbed,
+}
+
 /// What has been observed about one address so far.
 #[derive(Default)]
 struct AddressHistory {
@@ -122,6 +136,11 @@ struct AddressHistory {
     term: Option<(u64, usize)>,
     /// When the term has passed to another node.
     takeovers: Vec<Duration>,
+    demand: Demand,
+    /// The nodes that have it bound for ARP or advertise a route to it, whether or not clients reach them.
+    announcers: Vec<usize>,
+    /// The nodes whose process has been told that the demand is absent, and since when.
+    deletions: BTreeMap<usize, Duration>,
 }
 
 /// Follows the observations of every address, and records the first violation of a property.
@@ -179,6 +198,40 @@ impl Checker {
         self.sightings[node] = now;
     }
 
+    /// Records the Services that the API has from now on.
+    pub(super) fn note_edit(&mut self, services: &Services) {
+        for (address, history) in self.addresses.iter_mut().enumerate() {
+            // An owner that cannot reach a pod has cause to lose the address.
+            history.owner.take_if(|owner| !services.reaches_pod(address, *owner));
+            // A move that is under way can lead to any node.
+            let excludes_node = (0..self.topology.nodes).any(|node| !services.reaches_pod(address, node));
+            if !services.is_wanted(address) {
+                history.demand = Demand::Absent;
+            } else if excludes_node || history.demand == Demand::Absent {
+                history.demand = Demand::Disturbed;
+            }
+        }
+    }
+
+    /// Records the Services that a node's watch has delivered. `None` if its process has ended.
+    pub(super) fn note_delivery(&mut self, now: Duration, node: usize, services: Option<&Services>) {
+        for address in 0..self.addresses.len() {
+            self.check_deletions(now, address);
+            let deletions = &mut self.addresses[address].deletions;
+            if services.is_some_and(|services| !services.is_wanted(address)) {
+                deletions.entry(node).or_insert(now);
+            } else {
+                deletions.remove(&node);
+            }
+        }
+    }
+
+    /// Records the nodes that announce an address from `now` on.
+    pub(super) fn observe_announcers(&mut self, now: Duration, address: usize, announcers: Vec<usize>) {
+        self.check_deletions(now, address);
+        self.addresses[address].announcers = announcers;
+    }
+
     pub(super) fn add_fault(&mut self, fault: Fault) {
         self.faults.push(fault);
     }
@@ -197,9 +250,12 @@ impl Checker {
         self.addresses.iter().filter_map(|history| history.current.serving).collect()
     }
 
-    /// Whether every address has exactly one node.
+    /// Whether every address has exactly one node, or none if it has no Service with a pod.
     pub(super) fn is_settled(&self) -> bool {
-        self.addresses.iter().all(|history| history.current.serving.is_some() && history.current.responders.len() == 1)
+        self.addresses.iter().all(|AddressHistory { demand, current, .. }| match demand {
+            Demand::Absent => current.responders.is_empty(),
+            Demand::Undisturbed | Demand::Disturbed => current.serving.is_some() && current.responders.len() == 1,
+        })
     }
 
     /// Records the state of an address from `now` on.
@@ -231,7 +287,7 @@ impl Checker {
             history.takeovers.push(now);
         }
         history.term = term.or(history.term);
-        if observation.serving.is_some() {
+        if observation.serving.is_some() || history.demand == Demand::Absent {
             history.unserved_since = None;
         } else {
             history.unserved_since.get_or_insert(now);
@@ -269,6 +325,19 @@ impl Checker {
         }
     }
 
+    /// Checks the nodes that have announced the address in the period that ends at `now`. No exception applies.
+    fn check_deletions(&mut self, now: Duration, address: usize) {
+        let history = &self.addresses[address];
+        for (&node, &delivered) in &history.deletions {
+            let at = self.rules(address).withdrawal_deadline(node, delivered);
+            if now > at && history.announcers.contains(&node) {
+                let description = format!("is on n{node}, which received its deletion at {delivered:.3?}");
+                let property = Property::DeletionTakesEffect;
+                self.violation.get_or_insert(Violation { property, address, at, description });
+            }
+        }
+    }
+
     fn check_takeover(&self, next: &LeaseRecord) -> Option<Breach> {
         let rules = self.rules(CONTROL_PLANE);
         let previous = self.record.as_ref()?;
@@ -301,7 +370,12 @@ impl Checker {
     fn check_outage(&self, now: Duration, rules: &Rules<'_>) -> Option<Breach> {
         let history = &self.addresses[rules.address];
         let since = history.unserved_since?;
-        let (at, exception) = rules.recovery_deadline(since, history.owner).missed_at(now)?;
+        let deadline = match history.demand {
+            Demand::Undisturbed => rules.recovery_deadline(since, history.owner),
+            // An edit can precede the storm's first fault.
+            Demand::Absent | Demand::Disturbed => Deadline::Strict(rules.deadline_in_storm(since)),
+        };
+        let (at, exception) = deadline.missed_at(now)?;
         let description = format!("is unserved since {since:.3?}");
         Some(breach(Property::ServedAgain, at, rules, description, exception))
     }

@@ -10,8 +10,8 @@ use super::scenario::Scenario;
 use super::trace::Level;
 use super::{outages, parallel_map, run, shrink, summary};
 
-const USAGE: &str =
-    "usage: simulate N | FIRST..END | trace N | defects [FIRST..END] | outages [update | TIMERS STATE EVENT COLUMN]";
+const USAGE: &str = "usage: simulate N | [churn] FIRST..END | trace N | defects [FIRST..END] | \
+    outages [update | TIMERS STATE EVENT COLUMN]";
 /// The seeds among which each defect must show.
 const DEFECT_SEEDS: Range<u64> = 0..20_000;
 
@@ -34,10 +34,8 @@ pub(crate) fn execute(args: &[&str]) -> Result<(), String> {
             print!("{}{}", run.trace, summary(seed, &run));
             Ok(())
         }
-        [seeds] => match seeds.split_once("..") {
-            Some((first, end)) => check_seeds(parse_seed(first)?..parse_seed(end)?),
-            None => check_seeds(parse_seed(seeds)?..parse_seed(seeds)?.saturating_add(1)),
-        },
+        ["churn", seeds] => check_seeds(parse_seeds(seeds)?, |seed| Scenario::new(*seed).topology.has_churn),
+        [seeds] => check_seeds(parse_seeds(seeds)?, |_| true),
         _ => Err(USAGE.to_owned()),
     }
 }
@@ -46,12 +44,20 @@ fn parse_seed(text: &str) -> Result<u64, String> {
     text.parse().map_err(|_| format!("invalid seed '{text}'; {USAGE}"))
 }
 
-/// Runs the seeds on all CPUs.
-fn check_seeds(seeds: Range<u64>) -> Result<(), String> {
-    if seeds.is_empty() {
-        return Err(format!("the range {seeds:?} is empty"));
+fn parse_seeds(text: &str) -> Result<Range<u64>, String> {
+    match text.split_once("..") {
+        Some((first, end)) => Ok(parse_seed(first)?..parse_seed(end)?),
+        None => Ok(parse_seed(text)?..parse_seed(text)?.saturating_add(1)),
     }
-    let verdicts = parallel_map(&Vec::from_iter(seeds.clone()), |seed| check_seed(*seed));
+}
+
+/// Runs the selected seeds on all CPUs.
+fn check_seeds(seeds: Range<u64>, is_selected: fn(&u64) -> bool) -> Result<(), String> {
+    let selected: Vec<u64> = seeds.clone().filter(is_selected).collect();
+    if selected.is_empty() {
+        return Err(format!("the range {seeds:?} has no seed to run"));
+    }
+    let verdicts = parallel_map(&selected, |seed| check_seed(*seed));
 
     let failed = verdicts.iter().filter(|verdict| **verdict == Verdict::Failed).count();
     println!("seeds {seeds:?}: {} passed, {failed} failed", verdicts.len() - failed);

@@ -31,11 +31,13 @@ pub(super) enum Defect {
     NoLifetime,
     /// A restarted member votes at once.
     HastyMember,
+    /// A deleted Service stays in the cache until the next list.
+    IgnoredDeletion,
 }
 
 impl Defect {
     /// Each defect, and the property that it must break.
-    pub(super) const ALL: [(Self, Property); 14] = [
+    pub(super) const ALL: [(Self, Property); 15] = [
         (Self::NoMedFence, Property::NewestRouteWins),
         (Self::NoOriginFence, Property::NewestRouteWins),
         (Self::NoPathFence, Property::NewestRouteWins),
@@ -50,6 +52,7 @@ impl Defect {
         (Self::NoDwell, Property::MovesAreDamped),
         (Self::NoLifetime, Property::OneOwner),
         (Self::HastyMember, Property::OneOwner),
+        (Self::IgnoredDeletion, Property::DeletionTakesEffect),
     ];
 
     /// Whether a cluster is worth running in the search for this defect.
@@ -69,6 +72,7 @@ impl Defect {
             Self::NoDwell => topology.schedule == Schedule::Flapping,
             Self::NoLifetime => topology.protocol == Protocol::Arp,
             Self::HastyMember => topology.store == LeaseStore::Members,
+            Self::IgnoredDeletion => topology.has_churn,
         }
     }
 }

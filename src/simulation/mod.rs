@@ -15,6 +15,7 @@ mod bootstrap;
 #[cfg(test)]
 mod capacity;
 mod checker;
+mod churn;
 mod clock;
 pub(crate) mod command;
 mod defect;
@@ -98,9 +99,15 @@ fn simulate(seed: u64, topology: Topology, level: Level, faults: impl FnOnce(Dur
         world.add_fault(*fault);
     }
 
+    let mut calm_from = faults.iter().map(Fault::end).max().unwrap_or_default();
+    for edit in churn::edits(seed, &topology, world.now.since_boot()) {
+        calm_from = calm_from.max(edit.at);
+        world.add_edit(edit);
+    }
+
     // The checker's deadlines end a run whose addresses never settle.
     let cool_down = topology.timers.lease_duration() + topology.timers.retry_period() * 2;
-    let end = faults.iter().map(Fault::end).max().unwrap_or_default() + cool_down;
+    let end = calm_from + cool_down;
     while world.checker.violation.is_none() && (world.now.since_boot() < end || !world.checker.is_settled()) {
         world.run_for(CHECK_INTERVAL);
     }
@@ -166,7 +173,14 @@ fn the_first_seeds_and_those_that_have_found_a_fault_pass() {
         ["20221", "24963", "29791", "29806", "44970", "51902", "52444", "52560", "55277", "66001", "71373", "78665"];
     for seeds in [&["0..60"][..], &services, &control_plane, &terms, &fences, &dead_links].concat() {
         assert_eq!(command::execute(&[seeds]), Ok(()));
+        // Edits of Services would change the course of the seed.
+        assert!(!seeds.parse().is_ok_and(|seed| Scenario::new(seed).topology.has_churn), "{seeds}");
     }
+}
+
+#[test]
+fn the_first_seeds_with_churn_pass() {
+    assert_eq!(command::execute(&["churn", "0..150"]), Ok(()));
 }
 
 #[test]

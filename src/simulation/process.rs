@@ -20,6 +20,7 @@ mod heartbeats;
 mod kube_vip;
 mod member;
 mod placement;
+mod services;
 mod settings;
 mod shutdown;
 mod survey;
@@ -51,6 +52,8 @@ use member::Member;
 pub(super) use member::Message;
 pub(super) use placement::MemberLease;
 use placement::Placement;
+pub(super) use services::ServiceEvent;
+use services::ServiceView;
 pub(super) use settings::Settings;
 use shutdown::Shutdown;
 use sync::SyncTracker;
@@ -103,6 +106,7 @@ pub(super) enum Input {
     Response(Caller, Response),
     Answer(Stream, Answer),
     Watch(Selector, WatchEvent),
+    Services(ServiceEvent),
     /// The carrier, the BGP session, the drain marker or the set of bound addresses has changed.
     KernelChanged,
     /// A message from the member on this node.
@@ -194,6 +198,7 @@ struct Process {
     sync: SyncTracker,
     /// The election for the control plane, and that for Services if there are any.
     elections: Vec<Election>,
+    services: Option<ServiceView>,
     placement: Option<Placement>,
     /// The claims and grants, from which the announcer derives the addresses to serve.
     facts: Facts,
@@ -266,6 +271,7 @@ impl Process {
             health: HealthMonitor::new(now, settings),
             sync: SyncTracker::new(now, settings),
             elections: purposes.map(|purpose| Election::new(now, identity, purpose, settings)).collect(),
+            services: has_services.then(|| ServiceView::new(identity.node, settings)),
             placement: has_services.then(|| Placement::new(now, identity, settings)),
             facts: Facts {
                 control_plane: vec![settings.control_plane_claim()].into(),
@@ -338,6 +344,10 @@ impl Process {
             Input::Watch(Selector::Election(purpose), event) => self.election(purpose).handle_watch_event(now, event),
             Input::Watch(Selector::Candidates(purpose), event) => {
                 self.election(purpose).candidacy.handle_watch_event(now, &event);
+            }
+            Input::Services(event) => {
+                self.services.as_mut().unwrap().handle_event(event);
+                self.placement.as_mut().unwrap().deadline = Some(now);
             }
             Input::Watch(Selector::Placement, event) => {
                 // The list of Services arrives together with the first list of Leases.
@@ -431,7 +441,7 @@ impl Process {
             is_synced,
             is_leaving: self.shutdown.is_some(),
             served: &self.announcer.state,
-            services: &self.settings.reconciled,
+            services: &self.services.as_ref().unwrap().reconciled,
         };
         placement.poll(context, &inputs, &mut self.heartbeats);
         let has_new_facts = placement.publish(context.now, &mut self.facts);

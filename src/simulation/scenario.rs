@@ -131,6 +131,8 @@ pub(super) struct Topology {
     pub(super) preferred_leaders: usize,
     pub(super) timers: Timers,
     pub(super) has_services: bool,
+    /// Whether Services are added, edited and deleted during the storm.
+    pub(super) has_churn: bool,
     pub(super) has_heartbeats: bool,
     /// `--heartbeatInterval 100`, whatever the lease.
     pub(super) has_fast_heartbeats: bool,
@@ -165,6 +167,7 @@ impl Topology {
             preferred_leaders: 0,
             timers: Timers::Default,
             has_services: true,
+            has_churn: false,
             has_heartbeats: true,
             has_fast_heartbeats: false,
             fabric: Fabric::Router,
@@ -237,7 +240,7 @@ impl Scenario {
 
     /// Draws the fabric and, except for a round, the settings that are not the default.
     fn vary(&mut self, schedule: Schedule) {
-        let Self { topology, random, .. } = self;
+        let Self { topology, random, seed } = self;
         let is_bgp = topology.protocol == Protocol::Bgp;
         topology.schedule = schedule;
         if is_bgp {
@@ -256,6 +259,8 @@ impl Scenario {
         };
         topology.has_services =
             topology.store == LeaseStore::Api && schedule != Schedule::Flapping && random.random_bool(0.5);
+        // This takes no draw, and spares the regression seeds that need constant Services.
+        topology.has_churn = topology.has_services && schedule == Schedule::Storm && *seed % 210 >= 90;
         if !topology.has_services {
             topology.nodes = 3;
             topology.has_heartbeats = random.random_bool(0.5);

@@ -4,6 +4,7 @@ mod faults;
 mod observer;
 mod requests;
 mod servers;
+mod services;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -14,6 +15,7 @@ use rand::{RngExt as _, SeedableRng as _};
 
 use super::api::{Lease, Response, Selector, Store};
 use super::checker::Checker;
+use super::churn::Services;
 use super::clock::Clock;
 use super::defect::Defect;
 use super::fault::{Fault, FaultKind};
@@ -62,6 +64,12 @@ enum Event {
         selector: Selector,
         revision: Option<usize>,
     },
+    Edit(Services),
+    /// The watch of the Services delivers the edits up to this version.
+    ServiceWatch {
+        node: usize,
+        version: usize,
+    },
 }
 
 /// A simulated machine, with its kernel and the vipcast process if that runs.
@@ -74,6 +82,8 @@ struct Node {
     /// The inputs that the process has not handled yet.
     inbox: Vec<Input>,
     watches: BTreeMap<Selector, Watch>,
+    /// The last version of the Services that has reached the process. `None` until the list.
+    service_version: Option<usize>,
     /// The last version of the control-plane Lease that has reached the process.
     seen: Option<Lease>,
     /// How often the node has rebooted.
@@ -99,6 +109,7 @@ impl Node {
             wake_at: None,
             inbox: Vec::new(),
             watches: BTreeMap::new(),
+            service_version: None,
             seen: None,
             boots: 0,
         }
@@ -125,6 +136,8 @@ pub(super) struct World {
     nodes: Vec<Node>,
     network: Network,
     store: Store,
+    /// The Services at the start and after each edit.
+    service_versions: Vec<Services>,
     /// The control-plane Lease for [`FaultKind::Restore`].
     backup: Option<Lease>,
     /// The IDs of the calls whose caller is still waiting.
@@ -172,6 +185,7 @@ impl World {
             nodes,
             network: Network::new(topology),
             store: Store::default(),
+            service_versions: vec![Services::initial()],
             backup: None,
             open_calls: BTreeSet::new(),
             arp_cache: [None; ADDRESSES],
@@ -275,6 +289,8 @@ impl World {
             Event::Exchange(exchange, stage) => self.advance_exchange(exchange, stage),
             Event::KubeletProbe(server) => self.run_kubelet_probe(server),
             Event::Watch { node, selector, revision } => self.advance_watch(node, selector, revision),
+            Event::Edit(services) => self.store_services(services),
+            Event::ServiceWatch { node, version } => self.advance_service_watch(node, version),
         }
     }
 
@@ -327,9 +343,11 @@ impl World {
         node.process = None;
         node.inbox.clear();
         node.watches.clear();
+        node.service_version = None;
         node.seen = None;
         node.host.session.close(None);
         node.host.session.sent.clear();
+        self.checker.note_delivery(self.now.since_boot(), index, None);
         self.must_observe = true;
     }
 

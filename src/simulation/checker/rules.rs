@@ -22,6 +22,9 @@ const MIN_PATH_FAULT: Duration = Duration::from_millis(300);
 /// docs/design/testing.md: a shorter API partition justifies no move.
 const MIN_API_PARTITION: Duration = Duration::from_millis(1400);
 
+/// How long a node may announce an address after its Service has gone. The unbind can wait for a conflict probe.
+const WITHDRAWAL_TIME: Duration = Duration::from_millis(100);
+
 // How long two nodes may respond for one address.
 /// With BGP, from the successor's confirmation.
 const ROUTE_OVERLAP: Duration = Duration::from_millis(1500);
@@ -193,11 +196,19 @@ impl Rules<'_> {
 
     /// Whether a standby must have withdrawn, if the last new record reached it at `seen`.
     pub(super) fn has_standby_expired(&self, now: Duration, node: usize, seen: Duration) -> bool {
-        // A process that is stuck reads the record when it resumes.
-        let stops = [FaultKind::Pause(node), FaultKind::Suspend(node), FaultKind::Hang(node)];
-        let read_at = seen.max(self.last_fault_end(|kind| stops.contains(&kind)));
         let lifetime = (self.lease_duration() + self.retry_period()).mul_f64(SLOW_SECOND);
-        self.is_lease_known() && now > read_at + lifetime
+        self.is_lease_known() && now > self.read_at(node, seen) + lifetime
+    }
+
+    /// When a node must have stopped announcing, if the deletion of the Service reached it at `delivered`.
+    pub(super) fn withdrawal_deadline(&self, node: usize, delivered: Duration) -> Duration {
+        self.read_at(node, delivered) + WITHDRAWAL_TIME
+    }
+
+    /// A process that is stuck reads what was delivered when it resumes.
+    fn read_at(&self, node: usize, delivered: Duration) -> Duration {
+        let stops = [FaultKind::Pause(node), FaultKind::Suspend(node), FaultKind::Hang(node)];
+        delivered.max(self.last_fault_end(|kind| stops.contains(&kind)))
     }
 
     pub(super) fn is_within_dwell_time(&self, now: Duration, takeovers: &[Duration]) -> bool {
@@ -283,9 +294,7 @@ impl Rules<'_> {
         }
 
         let deadline = match self.faults {
-            _ if self.topology.schedule == Schedule::Storm => {
-                self.deadline_for_any_faults(since.max(self.last_fault_end(|_| true)))
-            }
+            _ if self.topology.schedule == Schedule::Storm => self.deadline_in_storm(since),
             [fault] if self.is_quick_reboot(fault, owner) => {
                 let regular = self.deadline_for_one_fault(since, owner, fault);
                 let extended = self.lease_expiry(fault);
@@ -296,6 +305,10 @@ impl Rules<'_> {
             _ => self.deadline_for_any_faults(since),
         };
         Deadline::Strict(deadline)
+    }
+
+    pub(super) fn deadline_in_storm(&self, since: Duration) -> Duration {
+        self.deadline_for_any_faults(since.max(self.last_fault_end(|_| true)))
     }
 
     /// A kernel that is back before the takeover answers probes, as after SIGKILL.

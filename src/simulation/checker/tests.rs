@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::{Checker, Exception, LeaseRecord, Observation, Property, WrongRoute};
+use crate::simulation::churn::{Policy, Services};
 use crate::simulation::fault::{DeletedLease, Fault, FaultKind};
 use crate::simulation::scenario::{CONTROL_PLANE, Fabric, LeaseStore, Protocol, Schedule, Topology};
 
@@ -313,4 +314,52 @@ fn only_an_arp_host_that_is_back_before_the_takeover_delays_it_until_its_lease_e
     assert_eq!(served_at(ARP, 1699, 7080), Outcome::Excused(Exception::QuickReboot));
     let rejected = [served_at(ARP, 1699, 7081), served_at(ARP, 1700, 2000), served_at(BGP, 1699, 2000)];
     assert_eq!(rejected, [Outcome::Violated(Property::ServedAgain); 3]);
+}
+
+#[test]
+fn a_node_withdraws_promptly_once_its_own_process_can_read_a_deletion() {
+    let announced_until = |kind, informed_node, end| {
+        let mut checker = checker_with(ARP, &[(kind, 500, 3000)]);
+        checker.observe_announcers(Duration::ZERO, SERVICE, vec![0]);
+        // A further event does not restart the time.
+        for millis in [1000, 1050] {
+            checker.note_delivery(Duration::from_millis(millis), informed_node, Some(&Services::default()));
+        }
+        checker.observe_announcers(Duration::from_millis(end), SERVICE, Vec::new());
+        checker.violation.map(|violation| violation.property)
+    };
+    for (kind, limit) in [(FaultKind::DeadLink(0), 1100), (FaultKind::Pause(1), 1100), (FaultKind::Pause(0), 3100)] {
+        assert_eq!(announced_until(kind, 0, limit), None);
+        assert_eq!(announced_until(kind, 0, limit + 1), Some(Property::DeletionTakesEffect));
+        assert_eq!(announced_until(kind, 1, limit + 1), None);
+    }
+}
+
+#[test]
+fn an_address_that_is_used_again_must_be_served_in_time_and_in_a_higher_term() {
+    let served_at = |millis, term| {
+        let mut checker = Checker::new(Topology { schedule: Schedule::Storm, ..ARP });
+        checker.observe(Duration::ZERO, SERVICE, held_by(0, 7));
+        checker.note_edit(&Services::default());
+        checker.observe(Duration::from_secs(1), SERVICE, served_by(&[]));
+        checker.note_edit(&Services::initial());
+        outcome(checker, SERVICE, &[(60_000, served_by(&[])), (millis, held_by(1, term))])
+    };
+    assert_eq!(served_at(72_120, 8), Outcome::Passed);
+    assert_eq!(served_at(72_121, 8), Outcome::Violated(Property::ServedAgain));
+    assert_eq!(served_at(72_120, 7), Outcome::Violated(Property::TermsIncrease));
+}
+
+#[test]
+fn policy_local_justifies_a_move_only_from_a_node_without_a_pod() {
+    let moved_with = |pods: [usize; 2]| {
+        let mut checker = checker_with(ARP, &[(FaultKind::ApiStall, 1000, 2000)]);
+        checker.observe(Duration::ZERO, SERVICE, served_by(&[0]));
+        let mut services = Services::initial();
+        services.0[0].policy = Policy::Local;
+        services.0[0].pods = pods.into();
+        checker.note_edit(&services);
+        outcome(checker, SERVICE, &[(3000, served_by(&[1]))])
+    };
+    assert_eq!([[1, 2], [0, 1]].map(moved_with), [Outcome::Passed, Outcome::Violated(Property::NoMoveWithoutCause)]);
 }

@@ -1,16 +1,10 @@
-//! The configuration and the Services that all nodes share. The shipped parser supplies the defaults.
+//! The configuration that all nodes share. The shipped parser supplies the defaults.
 
 use std::net::IpAddr;
 use std::rc::Rc;
-use std::sync::Arc;
 use std::time::Duration;
 
-use serde_json::json;
-
-use crate::base::keyed::Set;
 use crate::base::vip::{Claim, Nodes, Peering, Vip};
-use crate::controller::reconciled::Reconciled;
-use crate::controller::{HostState, Readiness, ServiceCache, ServiceObject};
 use crate::settings::{self, Command, Config, LeaseConfig, LeaseStoreKind, RawConfig, ServicesConfig, options};
 use crate::simulation::api::Purpose;
 use crate::simulation::scenario::{ADDRESSES, CONTROL_PLANE, LeaseStore, Protocol, Timers, Topology};
@@ -25,8 +19,6 @@ const FIRST_VIP: usize = 100;
 pub(in crate::simulation) struct Settings {
     pub(super) topology: Topology,
     pub(super) config: Config,
-    /// The Services, which never change.
-    pub(super) reconciled: Arc<Reconciled>,
 }
 
 impl Settings {
@@ -65,8 +57,7 @@ impl Settings {
         let flags = flags.into_iter().map(|(name, value)| (options::named(name).unwrap(), value.to_owned()));
         let raw = RawConfig::new(flags, []);
         let config = settings::check(&raw, Command::Manager, &settings::HostFacts::elsewhere(&raw)).unwrap().config;
-        let reconciled = Arc::new(config.services.clone().map(reconcile).unwrap_or_default());
-        Rc::new(Self { topology: *topology, config, reconciled })
+        Rc::new(Self { topology: *topology, config })
     }
 
     pub(in crate::simulation) fn vip(index: usize) -> Vip {
@@ -136,35 +127,4 @@ fn host_address(number: usize) -> IpAddr {
     let mut octets = SUBNET;
     octets[3] = u8::try_from(number).unwrap();
     octets.into()
-}
-
-/// Runs the shipped reconciliation on the Services, which all have a ready endpoint.
-fn reconcile(config: ServicesConfig) -> Reconciled {
-    let services: Vec<ServiceObject> = (1..ADDRESSES).map(service).collect();
-    let mut readiness = Readiness::default();
-    readiness.add_endpoint(Some("n0"), true, true);
-
-    let mut cache = ServiceCache::empty(config);
-    cache.replace(services.iter().cloned());
-    cache
-        .replace_endpoints(services.iter().map(|service| (service.full_name(), "slice".to_owned(), readiness.clone())));
-    let interfaces = [INTERFACE.to_owned()].into();
-    cache.reconcile(&HostState { nodes: Some(Set::new()), interfaces, ..HostState::default() })
-}
-
-/// A Service that has been served before, so that its address is not probed.
-fn service(index: usize) -> ServiceObject {
-    let address = Settings::vip(index).address();
-    let spec = json!({"type": "LoadBalancer", "loadBalancerIP": address, "ports": [{"protocol": "TCP", "port": 80}]});
-    let status =
-        json!({"loadBalancer": {"ingress": [{"ip": address}]}, "conditions": [{"type": "vipcast.io/Assigned"}]});
-    ServiceObject {
-        name: format!("web-{index}"),
-        namespace: "default".to_owned(),
-        uid: index.to_string(),
-        annotations: [("kube-vip.io/vipHost".to_owned(), node_name(0))].into(),
-        spec: serde_json::from_value(spec).unwrap(),
-        status: serde_json::from_value(status).unwrap(),
-        ..ServiceObject::default()
-    }
 }

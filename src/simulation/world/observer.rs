@@ -25,6 +25,10 @@ impl World {
                 self.trace.write(Level::Details, self.now, format_args!("routes: {routes:?}"));
             }
             self.checker.observe(self.now.since_boot(), address, observation);
+            if self.topology.has_churn {
+                let announcers = self.nodes_where(|node| self.announces(node, vip));
+                self.checker.observe_announcers(self.now.since_boot(), address, announcers);
+            }
         }
     }
 
@@ -48,6 +52,7 @@ impl World {
                 .copied()
                 .filter(|node| self.network.connects(*node, GATEWAY) && accepts_traffic(*node)),
         };
+        let serving = serving.filter(|node| self.services().reaches_pod(address, *node));
 
         let lease_holders = self.nodes_where(|node| self.leased_term(node, vip).is_some());
         let standbys = self.nodes_where(|node| self.stands_by(node, vip));
@@ -102,6 +107,15 @@ impl World {
         let (_, process) = node.process.as_ref()?;
         let is_stuck = self.is_paused(index) || self.network.has(FaultKind::Hang(index));
         if is_stuck { None } else { process.leased_term(node.host.clock.now(self.now), vip) }
+    }
+
+    /// Whether the node would attract the address's traffic if the network worked. A standby route counts.
+    fn announces(&self, node: usize, vip: Vip) -> bool {
+        let host = &self.nodes[node].host;
+        match self.topology.protocol {
+            Protocol::Arp => host.addresses.contains_key(&vip),
+            Protocol::Bgp => host.session.sent.contains_key(&vip),
+        }
     }
 
     fn stands_by(&self, node: usize, vip: Vip) -> bool {

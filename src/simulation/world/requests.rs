@@ -41,7 +41,7 @@ pub(super) struct Watch {
 
 impl World {
     /// The time for one direction of a request.
-    fn api_delay(&mut self, node: usize) -> Duration {
+    pub(super) fn api_delay(&mut self, node: usize) -> Duration {
         if self.network.has(FaultKind::ErraticApi(node)) && self.random.random_ratio(1, 3) {
             let delay = Duration::from_millis(self.random.random_range(0..4000));
             return self.topology.timers.stretch(delay);
@@ -49,7 +49,7 @@ impl World {
         self.network.api_latency().mul_f64(self.random.random_range(ONE_WAY_SHARES))
     }
 
-    fn retry_delay(&mut self) -> Duration {
+    pub(super) fn retry_delay(&mut self) -> Duration {
         Duration::from_millis(self.random.random_range(RETRY_DELAYS))
     }
 
@@ -217,11 +217,14 @@ impl World {
         }
     }
 
+    pub(super) fn can_watch(&self, node: usize) -> bool {
+        self.network.api_state(self.now, node) == ApiState::Available && !self.network.has(FaultKind::WatchStall(node))
+    }
+
     /// Delivers a watch's events up to `revision`, or up to the latest if that is `None`. It retries while the API is
     /// down.
     pub(super) fn advance_watch(&mut self, index: usize, selector: Selector, revision: Option<usize>) {
-        let is_available = self.network.api_state(self.now, index) == ApiState::Available
-            && !self.network.has(FaultKind::WatchStall(index));
+        let is_available = self.can_watch(index);
         let node = &mut self.nodes[index];
         let Some(watch) = node.watches.get_mut(&selector) else { return };
         if watch.is_catching_up && revision.is_some() {
@@ -239,7 +242,11 @@ impl World {
             Some(from) => self.store.changes(selector, from, to),
             None => vec![self.store.list(selector)],
         };
+        let is_list = watch.revision.is_none();
         watch.revision = watch.revision.max(Some(to));
+        if is_list && selector == Selector::Placement && self.topology.has_churn {
+            self.list_services(index);
+        }
         for event in events {
             for lease in event.leases() {
                 self.note_sighting(index, lease);
