@@ -10,6 +10,7 @@ pub(crate) mod files;
 pub(crate) mod findings;
 #[cfg_attr(not(feature = "daemon"), allow(dead_code, reason = "only the daemon follows changes"))]
 pub(crate) mod keyed;
+pub(crate) mod labels;
 #[cfg(feature = "daemon")]
 pub(crate) mod memory;
 pub(crate) mod message;

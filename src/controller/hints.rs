@@ -5,8 +5,9 @@ use std::collections::BTreeSet;
 use super::annotations::Annotations;
 use super::request::{AUTO_INTERFACE, ServiceObject};
 use crate::base::annotations::{FAIL_BACK, INTERFACE, NODE_SELECTOR, PREFERRED_NODES};
+use crate::base::labels::Selector;
 use crate::base::message::Message;
-use crate::ownership::placement::hints::{Hints, MAX_ITEMS, Selector};
+use crate::ownership::placement::hints::{Hints, MAX_ITEMS};
 use crate::settings::{is_dns_subdomain, listed};
 
 /// Parses the annotations. An invalid one adds to `errors` and keeps its value from `previous`.

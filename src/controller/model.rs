@@ -8,9 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 
+use crate::base::labels::{Labels, Selector};
 use crate::base::peer::PeerName;
 use crate::base::vip::Route;
-use crate::ownership::placement::hints::{Labels, Selector};
 use crate::settings::is_valid_vip;
 use crate::wire::bgp::Communities;
 

@@ -10,10 +10,10 @@ use kube::api::ObjectMeta;
 use serde::Deserialize;
 
 pub(super) use self::endpoints::{EndpointObject, Slice};
+use crate::base::labels::Labels;
 use crate::controller::request::{ExtraSpec, or_default};
 use crate::controller::{ServiceObject, ServiceSpec, ServiceStatus};
 use crate::integrations::kube::partial::{metadata, resource};
-use crate::ownership::placement::hints::Labels;
 
 /// The finalizer that delays the deletion of a Service until a cloud provider has cleaned up.
 pub(super) const CLEANUP: &str = "service.kubernetes.io/load-balancer-cleanup";

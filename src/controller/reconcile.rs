@@ -42,6 +42,7 @@ use self::services::{ServiceOptions, ServiceTable};
 #[cfg(feature = "daemon")]
 pub(super) use self::serving::dedicated_lease;
 use crate::base::keyed::{Map, Set};
+use crate::base::labels::Labels;
 use crate::base::vip::{ObjectName, PeerHost, Vip};
 use crate::controller::admission::{Admission, ClusterReserved};
 use crate::controller::egress::Pods;
@@ -56,7 +57,6 @@ use crate::controller::request::ignored::ignored_input;
 use crate::controller::request::pooled::PooledService;
 use crate::controller::request::{ExtraSpec, ServiceObject, pooled, read};
 use crate::controller::{AddressSource, Readiness, ReservedBy, ServiceRequest};
-use crate::ownership::placement::hints::Labels;
 use crate::settings::ServicesConfig;
 
 /// The host state that reconciliation depends on. A copy is cheap.

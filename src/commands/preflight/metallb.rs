@@ -15,6 +15,7 @@ use serde_json::Value;
 
 use self::migration::Present;
 use super::{Check, lan};
+use crate::base::labels::Labels;
 use crate::controller::ipam::node_addresses::PORTS_ANNOTATION;
 use crate::controller::ipam::pools::Pools;
 use crate::controller::metallb::forecast::{self, Protocol, Snapshot};
@@ -23,7 +24,6 @@ use crate::controller::model::Model;
 use crate::integrations::kube::inventory::Inventory;
 use crate::integrations::kube::nodes::Node;
 use crate::integrations::kube::{CallError, Endpoint, WatchUpdate};
-use crate::ownership::placement::hints::Labels;
 use crate::settings::{Config, ServicesConfig, shortened};
 
 /// The timeout of one list.

@@ -19,6 +19,7 @@ use super::recording::{AllocationWrite, WriteOutcome};
 use super::renumbering::Renumbering;
 use super::source::PoolSource;
 use crate::base::clock::{Timer, now, sleep_until};
+use crate::base::labels::Labels;
 use crate::base::publish;
 use crate::base::time::{Instant, LogThrottle, Until};
 use crate::base::vip::{Facts, Grant, Nodes, ObjectName, Tenure};
@@ -31,7 +32,6 @@ use crate::integrations::kube::events::Notice;
 use crate::integrations::kube::follow::list_all;
 use crate::integrations::kube::{CallError, Rejection, Route};
 use crate::ownership::election::record::RESUMED;
-use crate::ownership::placement::hints::Labels;
 use crate::settings::ServicesConfig;
 
 /// Timeout for writing an allocation.

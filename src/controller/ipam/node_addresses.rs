@@ -8,10 +8,10 @@ use std::net::IpAddr;
 use std::num::NonZeroU16;
 
 use crate::base::keyed::Set;
+use crate::base::labels::Labels;
 use crate::base::message::Message;
 use crate::controller::ServiceRequest;
 use crate::controller::model::Model;
-use crate::ownership::placement::hints::Labels;
 use crate::settings::listed;
 #[cfg(feature = "daemon")]
 use crate::settings::shortened;

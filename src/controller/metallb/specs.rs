@@ -6,8 +6,8 @@
 use std::collections::BTreeMap;
 
 use super::schema::{Invalid, specs};
+use crate::base::labels::{Requirement, Selector};
 use crate::controller::model::AnyOf;
-use crate::ownership::placement::hints::{Requirement, Selector};
 use crate::settings::shortened;
 
 specs! {

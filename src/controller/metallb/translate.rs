@@ -18,6 +18,7 @@ use super::pools::{Overlap, ParsedPool};
 use super::schema::Invalid;
 use super::store::Store;
 use crate::base::findings::{self, Finding, Severity};
+use crate::base::labels::Labels;
 use crate::base::message::Message;
 use crate::base::peer::{BfdSettings, DeclaredPeer};
 use crate::controller::findings::{INVALID_OBJECT, POOL_MISSING, from_message};
@@ -25,7 +26,6 @@ use crate::controller::model::{
     AddressPool, BgpAdvertisement, Coverage, EXCLUDE_LABEL, L2Advertisement, Model, PoolId,
 };
 use crate::integrations::kube::inventory::Inventory;
-use crate::ownership::placement::hints::Labels;
 
 /// The label that every node implicitly has. MetalLB's speakers do not see it, so a selector can tell the two apart.
 const SPEAKER_LABEL: &str = "vipcast.io/speaker";

@@ -20,6 +20,7 @@ use super::store::Store;
 use super::translate::{Effect, NodeView, Problem, Translator};
 use crate::base::clock::{now, sleep_until};
 use crate::base::findings::{Findings, Publisher};
+use crate::base::labels::Labels;
 use crate::base::peer::{DeclaredPeer, PeerProblems};
 use crate::base::publish;
 use crate::base::tasks::Tasks;
@@ -29,7 +30,6 @@ use crate::integrations::kube::events::{Notice, Subject};
 use crate::integrations::kube::follow::ListError;
 use crate::integrations::kube::nodes::{Lookup, NodeWatch};
 use crate::integrations::kube::{CallError, Endpoints, Route, Selector, WatchScope, WatchUpdate, Watcher};
-use crate::ownership::placement::hints::Labels;
 
 /// The timeout of one API request.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);

@@ -4,15 +4,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use crate::base::labels::Labels;
 use crate::base::message::Message;
 use crate::base::vip::{Claim, Interface, ObjectName, Route};
-use crate::controller::UnservedReason;
 use crate::controller::findings::{NOT_ADVERTISED, similar};
 use crate::controller::ipam::choice::Applicant;
 use crate::controller::model::{BgpAdvertisement, Coverage, EXCLUDE_LABEL, L2Advertisement, Model, PoolId};
 use crate::controller::request::pooled::PoolRequest;
-use crate::controller::{Readiness, ServiceRequest};
-use crate::ownership::placement::hints::{Labels, NodeGroup};
+use crate::controller::{Readiness, ServiceRequest, UnservedReason};
+use crate::ownership::placement::hints::NodeGroup;
 use crate::settings::shortened;
 
 /// The name prefixes of the interfaces that lead to pods, virtual machines and overlays. An L2Advertisement covers one

@@ -6,10 +6,10 @@ use super::{AddressSource, ServiceObject, ServiceRequest, ServiceStatus, family_
 use crate::base::annotations::{
     ADDRESSES, ALLOCATED_FROM, IGNORE, OPTIONS, POOL_LABELS, REQUESTED_ADDRESSES, REQUESTED_POOL, SHARING_KEY,
 };
+use crate::base::labels::Labels;
 use crate::base::message::Message;
 use crate::controller::evidence::Mark;
 use crate::controller::model::PoolId;
-use crate::ownership::placement::hints::Labels;
 use crate::settings::{ServicesConfig, is_valid_vip, listed, shortened, virtual_ip};
 
 /// What a Service asks of the pools.

@@ -3,9 +3,9 @@
 use std::net::IpAddr;
 
 use super::demand::{Demand, History};
-use super::hints::Labels;
 use super::report::{Attachment, Impairment, Profile, Report};
 use crate::base::annotations::{INTERFACE, NODE_SELECTOR};
+use crate::base::labels::Labels;
 use crate::base::message::Message;
 
 /// How many nodes with an endpoint an explanation names.

@@ -6,7 +6,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use super::super::hints::Labels;
 use super::super::plan::{Node, Plan};
 use super::super::report::{Penalty, Progress, Subnet};
 use super::super::roster::Member;
@@ -16,6 +15,7 @@ use super::ledger::Ledger;
 use super::owners::OwnerStatus;
 use super::{Planner, PlannerInputs, Round};
 use crate::base::keyed::Map;
+use crate::base::labels::Labels;
 use crate::base::message::Message;
 use crate::base::schedule::Schedule;
 use crate::base::time::Instant;

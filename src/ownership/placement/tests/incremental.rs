@@ -8,11 +8,12 @@ use rand::seq::IndexedRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
 
 use super::super::demand::{Demand, History};
-use super::super::hints::{Hints, Selector};
+use super::super::hints::Hints;
 use super::super::report::{Impairment, OriginSource};
 use super::cluster::{Cluster, STEP, subnet};
 use super::shards::TINY;
 use super::{Strategy, address, demand, inject_fault, on};
+use crate::base::labels::Selector;
 use crate::base::vip::{ObjectName, Peering};
 use crate::integrations::kube::inventory::NodeInfo;
 
