@@ -27,11 +27,12 @@ use crate::base::vip::{Attributes, Interface, ObjectName, PeerHost, Vip};
 use crate::compat::config::ServicesConfig;
 use crate::compat::convert::{Released, convert_fields};
 use crate::compat::vip::{Claim, Nodes};
-use crate::controller::UnservedReason;
-use crate::controller::evidence::Evidence;
 use crate::controller::findings::NO_ELIGIBLE_NODE;
-use crate::controller::ipam::pool::{AddressUsers, Allocation, Pool};
-use crate::controller::{self, AddressSource, DesiredServices, DhcpRequest, HostState, ServiceRequest, ServiceVerdict};
+use crate::controller::pools::config_map::{AddressUsers, Allocation, Pool};
+use crate::controller::request::evidence::Evidence;
+use crate::controller::{
+    self, AddressSource, DesiredServices, DhcpRequest, HostState, ServiceRequest, ServiceVerdict, UnservedReason,
+};
 pub use crate::controller::{
     Ingress, LoadBalancer, Port, Readiness, ReservedBy as Whose, ServiceCache as Services, ServiceObject as Object,
     ServiceSpec as Spec, ServiceStatus as Status, StatusCondition as Condition,
@@ -52,7 +53,7 @@ pub mod ipam {
         use std::sync::Arc;
 
         use crate::compat::services::Wanted;
-        pub use crate::controller::ipam::pool::{Allocation as Grant, Pool};
+        pub use crate::controller::pools::config_map::{Allocation as Grant, Pool};
 
         /// The Services that use each address. An address with an empty list cannot be shared.
         pub type Taken = BTreeMap<IpAddr, Vec<Arc<Wanted>>>;

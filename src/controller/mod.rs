@@ -8,89 +8,37 @@
 //! These steps perform no I/O. The modules that need the `daemon` feature watch the API and act on the result, and
 //! `task` connects them. See docs/design/services.md.
 
-mod admission;
-mod annotations;
 #[cfg(feature = "daemon")]
-pub(crate) mod connections;
-#[cfg(feature = "daemon")]
-mod diagnosis;
-#[cfg(feature = "daemon")]
-pub(crate) mod effects;
-mod egress;
-#[cfg(feature = "daemon")]
-pub(crate) mod event_queue;
-#[cfg(feature = "daemon")]
-mod events;
-pub(crate) mod evidence;
+pub(crate) mod dataplane;
 #[cfg_attr(not(feature = "daemon"), expect(dead_code, reason = "only the daemon runs most checks"))]
 pub(crate) mod findings;
-#[cfg(feature = "daemon")]
-mod firewall;
-mod flush;
-#[cfg(feature = "daemon")]
-mod follow;
-mod hints;
-#[cfg(feature = "daemon")]
-mod host;
 mod index;
-pub(crate) mod ipam;
 #[cfg(feature = "daemon")]
-mod locator;
+mod inputs;
+#[cfg(feature = "daemon")]
+pub(crate) mod ipam;
 #[cfg(feature = "daemon")]
 pub(crate) mod metallb;
 #[cfg(feature = "daemon")]
-mod metrics;
-pub(crate) mod model;
-#[cfg_attr(not(feature = "daemon"), expect(dead_code, reason = "only the daemon resolves names"))]
-mod names;
-#[cfg_attr(not(feature = "daemon"), expect(dead_code, reason = "only the daemon watches endpoints"))]
-mod needs;
-#[cfg(feature = "daemon")]
-mod neighbours;
-#[cfg(feature = "daemon")]
-mod objects;
-#[cfg(feature = "daemon")]
-mod owners;
-#[cfg(feature = "daemon")]
 pub(crate) mod placement;
-mod readiness;
-mod reconcile;
-pub(crate) mod reconciled;
+pub(crate) mod pools;
+pub(crate) mod reconcile;
 #[cfg(feature = "daemon")]
-mod reporting;
-mod request;
-#[cfg(feature = "daemon")]
-mod reservations;
-#[cfg(feature = "daemon")]
-mod service_api;
-#[cfg(feature = "daemon")]
-mod status;
+pub(crate) mod report;
+pub(crate) mod request;
 #[cfg(feature = "daemon")]
 pub(crate) mod task;
-mod unserved;
 #[cfg(feature = "daemon")]
-pub(crate) mod usage;
-mod vlan;
-#[cfg(feature = "daemon")]
-mod writer;
-#[cfg(feature = "daemon")]
-mod writer_watch;
+pub(crate) mod writer;
 
-#[cfg(feature = "daemon")]
-use objects::{Service, object};
-pub use readiness::Readiness;
-pub(crate) use reconcile::HostState;
-pub use reconcile::ServiceCache;
-pub use reconciled::ReservedBy;
-pub(crate) use reconciled::{DesiredServices, ServiceVerdict};
+pub(crate) use reconcile::{DesiredServices, HostState, ServiceVerdict, UnservedReason};
+pub use reconcile::{ReservedBy, ServiceCache};
 pub(crate) use request::{AddressSource, DhcpRequest, ServiceRequest, read};
-pub use request::{Ingress, LoadBalancer, Port, ServiceObject, ServiceSpec, ServiceStatus, StatusCondition};
-pub(crate) use unserved::UnservedReason;
+pub use request::{Ingress, LoadBalancer, Port, Readiness, ServiceObject, ServiceSpec, ServiceStatus, StatusCondition};
 #[cfg(feature = "daemon")]
 pub(crate) use {
-    events::DiagnosisInputs,
-    follow::run_reconciler,
+    inputs::follow::run_reconciler,
     ipam::{Allocator, DhcpLeaser, source::watch_pool},
-    reporting::Reporting,
-    writer::ServiceWriter,
+    report::events::DiagnosisInputs,
+    writer::{ServiceWriter, reporting::Reporting},
 };

@@ -11,6 +11,7 @@ mod driver;
 mod local;
 mod log;
 pub(crate) mod output;
+pub(super) mod owners;
 pub(crate) mod placer;
 pub(crate) mod profile;
 pub(crate) mod proxy;

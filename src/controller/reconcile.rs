@@ -12,11 +12,13 @@
 //! | Replace the earlier results | [`results`] |
 
 mod addresses;
+pub(super) mod admission;
 mod advertised;
 mod allocation;
 mod endpoints;
 mod features;
 mod on_nodes;
+pub(super) mod output;
 mod overwrites;
 mod remarks;
 mod results;
@@ -24,6 +26,7 @@ mod services;
 mod serving;
 mod sharing;
 mod status;
+mod unserved;
 mod verdict;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -32,31 +35,33 @@ use std::sync::Arc;
 
 use ipnetwork::IpNetwork;
 
+use self::admission::{Admission, ClusterReserved};
 #[cfg(any(feature = "daemon", test))]
 pub(super) use self::advertised::LanInterface;
 use self::advertised::PoolObjects;
 pub(super) use self::endpoints::SliceSummary;
 use self::endpoints::{EndpointCache, EndpointSync};
+use self::output::Overwrites;
+pub use self::output::ReservedBy;
+pub(crate) use self::output::{DesiredServices, Reconciled, ServiceVerdict};
 use self::results::Results;
 use self::services::{ServiceOptions, ServiceTable};
 #[cfg(feature = "daemon")]
 pub(super) use self::serving::dedicated_lease;
+pub(crate) use self::unserved::UnservedReason;
 use crate::base::keyed::{Map, Set};
 use crate::base::labels::Labels;
 use crate::base::vip::{ObjectName, PeerHost, Vip};
-use crate::controller::admission::{Admission, ClusterReserved};
-use crate::controller::egress::Pods;
 use crate::controller::index::AddressIndex;
-use crate::controller::ipam::pools::Pools;
-use crate::controller::ipam::record::Record;
-use crate::controller::names::Names;
-use crate::controller::needs::PodCache;
-use crate::controller::readiness::API_SERVICE;
-use crate::controller::reconciled::{Overwrites, Reconciled};
+use crate::controller::pools::Pools;
+use crate::controller::request::egress::Pods;
 use crate::controller::request::ignored::ignored_input;
+use crate::controller::request::names::Names;
+use crate::controller::request::needs::PodCache;
 use crate::controller::request::pooled::PooledService;
-use crate::controller::request::{ExtraSpec, ServiceObject, pooled, read};
-use crate::controller::{AddressSource, Readiness, ReservedBy, ServiceRequest};
+use crate::controller::request::readiness::API_SERVICE;
+use crate::controller::request::record::Record;
+use crate::controller::request::{AddressSource, ExtraSpec, Readiness, ServiceObject, ServiceRequest, pooled, read};
 use crate::settings::ServicesConfig;
 
 /// The host state that reconciliation depends on. A copy is cheap.

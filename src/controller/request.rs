@@ -4,12 +4,26 @@
 //! becomes an Event. This file reads kube-vip's annotations; [`pooled`] reads MetalLB's.
 
 mod addresses;
+pub(super) mod annotations;
 mod dhcp;
+pub(super) mod egress;
+pub(crate) mod evidence;
+pub(super) mod flush;
+pub(super) mod hints;
 pub(super) mod ignored;
+#[cfg_attr(not(feature = "daemon"), expect(dead_code, reason = "only the daemon resolves names"))]
+pub(super) mod names;
+#[cfg_attr(not(feature = "daemon"), expect(dead_code, reason = "only the daemon watches endpoints"))]
+pub(super) mod needs;
 mod object;
 mod options;
 pub(crate) mod pooled;
+pub(super) mod readiness;
+pub(super) mod record;
 pub(super) mod spelling;
+pub(super) mod vlan;
+#[cfg(feature = "daemon")]
+pub(super) mod watched;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -18,14 +32,15 @@ use ipnetwork::IpNetwork;
 
 use self::addresses::{address_texts, missing_family_warning, override_warning, parse_addresses};
 use self::dhcp::extract_dhcp_requests;
+use self::evidence::Mark;
 #[cfg(feature = "daemon")]
 pub(super) use self::object::or_default;
 pub use self::object::{Ingress, LoadBalancer, Port, ServiceObject, ServiceSpec, ServiceStatus, StatusCondition};
 pub(super) use self::object::{PROTOCOLS, TCP};
 pub(crate) use self::options::KeepConnections;
 use self::options::{annotation_warnings, parse_bgp_options, parse_interface, parse_lease};
-use super::evidence::Mark;
-use super::ipam::record::Record;
+pub use self::readiness::Readiness;
+use self::record::Record;
 use crate::base::annotations::{
     ANY_NODE, IGNORE, INTERFACE, LEASE, LEASED_IPV4, LEASED_IPV6, OWN_ELECTION, SKIP_PORT_FILTER, VIP_HOST,
     WITHOUT_ENDPOINTS,

@@ -19,26 +19,25 @@ use crate::base::peer::{DeclaredPeer, PeerProblems};
 use crate::base::publish;
 use crate::base::tasks::Tasks;
 use crate::base::vip::{Facts, Interface, Nodes, ObjectName};
-use crate::controller::connections;
-use crate::controller::effects::{Effects, Reporter};
-use crate::controller::follow::run_reconciler;
-use crate::controller::host::HostWatch;
-use crate::controller::host::Prober;
+use crate::controller::dataplane::effects::{Effects, Reporter};
+use crate::controller::dataplane::locator::Locator;
+use crate::controller::dataplane::{connections, egress, firewall, flush, vlan};
+use crate::controller::inputs::follow::run_reconciler;
+use crate::controller::inputs::host::{HostWatch, Prober};
+use crate::controller::inputs::reservations;
 use crate::controller::ipam::ledger::PoolErrors;
-use crate::controller::ipam::pool::Pool;
 use crate::controller::ipam::source::{PoolSource, watch_pool};
-use crate::controller::ipam::usage;
-use crate::controller::locator::Locator;
-use crate::controller::model::PoolId;
-use crate::controller::neighbours::watch_neighbours;
+use crate::controller::ipam::{Allocator, DhcpLeaser, usage};
+use crate::controller::metallb;
 use crate::controller::placement::proxy::DataPlane;
-use crate::controller::placement::{Channels, PlacementSetup};
-use crate::controller::reconciled::Reconciled;
-use crate::controller::reporting::Reporting;
-use crate::controller::{
-    Allocator, DesiredServices, DhcpLeaser, DiagnosisInputs, HostState, ServiceCache, ServiceWriter, egress, firewall,
-    flush, metallb, owners, reservations, vlan,
-};
+use crate::controller::placement::{Channels, PlacementSetup, owners};
+use crate::controller::pools::config_map::Pool;
+use crate::controller::pools::model::PoolId;
+use crate::controller::reconcile::{DesiredServices, HostState, Reconciled, ServiceCache};
+use crate::controller::report::events::DiagnosisInputs;
+use crate::controller::report::neighbours::watch_neighbours;
+use crate::controller::writer::ServiceWriter;
+use crate::controller::writer::reporting::Reporting;
 use crate::host::net::Links;
 use crate::integrations::kube::Endpoints;
 use crate::integrations::kube::context::Kubernetes;
@@ -374,11 +373,11 @@ impl Controller<'_> {
         // Installations on one host differ in the Services that they select, so that identifies their VLAN interfaces.
         let selection = ObjectName::new(services.namespace.as_deref().unwrap_or_default(), &services.class.name);
         let instance = selection.hash_with("");
-        let vlans = vlan::task::run(instance, locator.clone(), inputs.links.clone(), reporter.clone());
+        let vlans = vlan::run(instance, locator.clone(), inputs.links.clone(), reporter.clone());
         tasks.spawn("VLANs", vlans);
-        tasks.spawn("conntrack flush", flush::task::run(locator.clone(), reporter.clone()));
+        tasks.spawn("conntrack flush", flush::run(locator.clone(), reporter.clone()));
 
-        let egress = egress::task::EgressTask {
+        let egress = egress::EgressTask {
             config: config.egress.clone(),
             locator,
             inventory: nodes.inventory(api),

@@ -2,15 +2,19 @@
 //!
 //! Every node runs these tasks. [`terms`] tells each of them whether it is the one to write.
 
+pub(crate) mod event_queue;
+pub(super) mod reporting;
+pub(super) mod service_api;
 pub(super) mod terms;
 pub(super) mod view;
+pub(super) mod watch;
 
 use tokio::sync::mpsc;
 
-use super::DesiredServices;
+use self::event_queue::enqueue;
 use crate::base::publish;
 use crate::base::vip::Facts;
-use crate::controller::event_queue::enqueue;
+use crate::controller::reconcile::DesiredServices;
 use crate::integrations::kube::Endpoints;
 use crate::integrations::kube::events::Notice;
 

@@ -5,9 +5,9 @@ use std::net::IpAddr;
 
 use serde::Serialize;
 
-use crate::controller::ipam::pool::{Pool, is_pool_key};
 use crate::controller::metallb::Object;
-use crate::controller::model::{AddressPool, Range};
+use crate::controller::pools::config_map::{Pool, is_pool_key};
+use crate::controller::pools::model::{AddressPool, Range};
 
 /// An address family, named as in the output and in the status of an IPAddressPool.
 struct Family {
@@ -117,7 +117,7 @@ fn is_dhcp(ranges: &[Range]) -> bool {
 mod tests {
     use super::*;
     use crate::controller::ServiceRequest;
-    use crate::controller::ipam::pool::AddressUsers;
+    use crate::controller::pools::config_map::AddressUsers;
 
     /// A ConfigMap with one pool.
     fn config_map(text: &str, skips_ends: bool) -> BTreeMap<String, String> {

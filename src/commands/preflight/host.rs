@@ -6,7 +6,7 @@ use std::os::unix::net::UnixStream;
 use std::path::Path;
 
 use super::{Check, Verdict};
-use crate::controller::connections;
+use crate::controller::dataplane::connections;
 use crate::daemon::checks::host::{self, read_proc_status};
 use crate::daemon::checks::network;
 use crate::daemon::control::protocol::{Command, Request};

@@ -8,9 +8,9 @@ use kube::api::{Api, ListParams};
 
 use super::Check;
 use super::permissions::{READ_VERBS, REQUEST_TIMEOUT, grant_command};
-use crate::controller::ipam::pool::Pool;
-use crate::controller::ipam::pools::Pools;
 use crate::controller::ipam::source::not_found;
+use crate::controller::pools::Pools;
+use crate::controller::pools::config_map::Pool;
 use crate::integrations::kube::rbac::Rule;
 use crate::integrations::kube::{CallError, Endpoint};
 use crate::settings::{Config, PoolName};

@@ -13,15 +13,16 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::pool::{AddressUsers, Allocation, PoolError};
-use super::pools::Pools;
 use crate::base::keyed::{Change, Map};
 use crate::base::schedule::Schedule;
 use crate::base::time::Instant;
 use crate::base::vip::ObjectName;
-use crate::controller::evidence::Mark;
 use crate::controller::index::Index;
-use crate::controller::{AddressSource, DesiredServices, ServiceRequest, ServiceVerdict};
+use crate::controller::pools::Pools;
+use crate::controller::pools::config_map::{AddressUsers, Allocation, PoolError};
+use crate::controller::reconcile::{DesiredServices, ServiceVerdict};
+use crate::controller::request::evidence::Mark;
+use crate::controller::request::{AddressSource, ServiceRequest};
 use crate::ownership::placement::demand::Age;
 
 /// How long an allocation stays reserved without appearing in the watch. It exceeds the watch's idle timeout.
@@ -385,11 +386,12 @@ fn shares_alike(a: &ServiceRequest, b: &ServiceRequest) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::controller::ipam::pool::Pool;
-    use crate::controller::model::Model;
-    use crate::controller::model::tests::pool;
+    use crate::controller::pools::config_map::Pool;
+    use crate::controller::pools::model::Model;
+    use crate::controller::pools::model::tests::pool;
+    use crate::controller::reconcile::ServiceCache;
     use crate::controller::reconcile::tests::{host, name, object, pooled, services};
-    use crate::controller::{Ingress, ServiceCache, ServiceObject};
+    use crate::controller::request::{Ingress, ServiceObject};
     use crate::settings::Election;
 
     const START: Instant = Instant::from_boot(Duration::from_secs(100));

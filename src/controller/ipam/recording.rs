@@ -13,17 +13,18 @@ use kube::api::DynamicObject;
 use serde_json::{Value, json};
 
 use super::ledger::is_same_request;
-use super::pool::Allocation;
-use super::pools::Pools;
-use super::record::Record;
 use crate::base::annotations::{ADDRESSES, ALLOCATED, ALLOCATED_FROM, INTERFACE, PINNED, POOL_LABELS, VIP_HOST};
-use crate::controller::evidence::Mark;
-use crate::controller::model::Model;
-use crate::controller::objects::WatchedService;
+use crate::controller::pools::Pools;
+use crate::controller::pools::config_map::Allocation;
+use crate::controller::pools::model::Model;
+use crate::controller::reconcile::ServiceVerdict;
+use crate::controller::report::status::set_marks;
+use crate::controller::request::evidence::Mark;
 use crate::controller::request::pooled::{self, PoolRequest};
-use crate::controller::service_api::{Part, edit_service};
-use crate::controller::status::set_marks;
-use crate::controller::{AddressSource, Service, ServiceRequest, ServiceVerdict, read};
+use crate::controller::request::record::Record;
+use crate::controller::request::watched::{Service, WatchedService};
+use crate::controller::request::{AddressSource, ServiceRequest, read};
+use crate::controller::writer::service_api::{Part, edit_service};
 use crate::integrations::kube::{CallError, Rejection, Route};
 use crate::settings::ServicesConfig;
 

@@ -7,13 +7,13 @@ use futures::StreamExt as _;
 use k8s_openapi::api::core::v1::ConfigMap;
 use tokio::sync::mpsc;
 
-use super::pool::Pool;
-use super::pools::Pools;
 use crate::base::findings::{Finding, Findings, Kind, Publisher};
 use crate::base::publish::{Closed, Receiver, Sender};
-use crate::controller::event_queue::enqueue;
 use crate::controller::findings::POOL_MISSING;
-use crate::controller::model::Model;
+use crate::controller::pools::Pools;
+use crate::controller::pools::config_map::Pool;
+use crate::controller::pools::model::Model;
+use crate::controller::writer::event_queue::enqueue;
 use crate::integrations::kube::events::{Notice, Subject};
 use crate::integrations::kube::follow::ListError;
 use crate::integrations::kube::{Endpoints, Selector, WatchScope, Watcher};

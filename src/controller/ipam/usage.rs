@@ -6,9 +6,9 @@ pub(in crate::controller) mod task;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use crate::controller::DesiredServices;
 use crate::controller::index::Index;
-use crate::controller::model::{AddressPool, PoolId};
+use crate::controller::pools::model::{AddressPool, PoolId};
+use crate::controller::reconcile::DesiredServices;
 
 /// The numbers of distinct addresses in one pool.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -101,7 +101,7 @@ impl UsageTracker {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::controller::model::tests::pool;
+    use crate::controller::pools::model::tests::pool;
     use crate::controller::reconcile::tests::{host, name, object, pooled};
 
     #[test]

@@ -14,7 +14,7 @@ use super::specs::{BgpSpec, L2Spec, LabelSelector, any_of};
 use crate::base::labels::{Labels, Selector};
 use crate::base::message::Message;
 use crate::base::peer::PeerName;
-use crate::controller::model::{AddressPool, AnyOf, BgpAdvertisement, Coverage, L2Advertisement, PoolId, Range};
+use crate::controller::pools::model::{AddressPool, AnyOf, BgpAdvertisement, Coverage, L2Advertisement, PoolId, Range};
 
 /// The prefix lengths of host routes.
 const HOST_V4: u8 = 32;

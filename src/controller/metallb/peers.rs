@@ -21,7 +21,7 @@ use crate::base::peer::{
     BGP_PORT, BfdSettings, DeclaredPeer, Hops, KEEPALIVES_PER_HOLD_TIME, LocalEnd, MIN_HOLD_SECONDS, PeerSettings,
 };
 use crate::base::vip::PeerHost;
-use crate::controller::model::AnyOf;
+use crate::controller::pools::model::AnyOf;
 use crate::settings::{is_interface_name, password_rules, shortened};
 use crate::wire::bgp::Family;
 

@@ -11,10 +11,10 @@ use super::schema::{self, Invalid, invalid};
 use super::specs::{AllocationSpec, PoolSpec, any_of};
 use crate::base::message::Message;
 use crate::controller::findings::similar;
-use crate::controller::ipam::node_addresses::{PORTS_ANNOTATION, parse_ports, ports_warning};
-use crate::controller::ipam::renumbering::RENUMBER_ANNOTATION;
-use crate::controller::model::range::{DASHES, RangeError, parse_range, size_warning};
-use crate::controller::model::{AddressPool, AnyOf, PoolId, PoolScope, Range};
+use crate::controller::pools::model::range::{DASHES, RangeError, parse_range, size_warning};
+use crate::controller::pools::model::{AddressPool, AnyOf, PoolId, PoolScope, Range};
+use crate::controller::pools::node_addresses::{PORTS_ANNOTATION, parse_ports, ports_warning};
+use crate::controller::pools::renumbering::RENUMBER_ANNOTATION;
 use crate::settings::shortened;
 
 /// The annotations of an IPAddressPool that vipcast reads.

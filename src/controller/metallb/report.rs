@@ -13,7 +13,7 @@ use crate::base::keyed::Set;
 use crate::base::peer::PeerName;
 use crate::base::vip::{Claim, Interface, ObjectName, Owner, ServiceClaims, Vip};
 use crate::controller::ipam::usage::PoolUsage;
-use crate::controller::model::PoolId;
+use crate::controller::pools::model::PoolId;
 
 /// A status object by kind and name.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -287,8 +287,7 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::base::vip::Via;
-    use crate::base::vip::{Nodes, Route};
+    use crate::base::vip::{Nodes, Route, Via};
     use crate::wire::bgp::Communities;
 
     /// Performs all writes, and returns their kinds and statuses.

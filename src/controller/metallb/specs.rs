@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use super::schema::{Invalid, specs};
 use crate::base::labels::{Requirement, Selector};
-use crate::controller::model::AnyOf;
+use crate::controller::pools::model::AnyOf;
 use crate::settings::shortened;
 
 specs! {

@@ -20,7 +20,7 @@ use crate::base::publish;
 use crate::base::time::Instant;
 use crate::base::vip::{Nodes, ObjectName};
 use crate::controller::ipam::usage::PoolUsage;
-use crate::controller::model::PoolId;
+use crate::controller::pools::model::PoolId;
 use crate::controller::writer::ServiceWriter;
 use crate::controller::writer::terms::Terms;
 use crate::integrations::kube::inventory::Inventory;

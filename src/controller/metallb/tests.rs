@@ -9,7 +9,7 @@ use super::store::Store;
 use super::translate::{NodeView, Translation, Translator};
 use crate::base::peer::{BfdSettings, Hops};
 use crate::base::time::Instant;
-use crate::controller::model::{Coverage, EXCLUDE_LABEL, PoolScope};
+use crate::controller::pools::model::{Coverage, EXCLUDE_LABEL, PoolScope};
 use crate::integrations::kube::WatchUpdate;
 use crate::integrations::kube::inventory::{HOSTNAME_LABEL, Inventory, NodeInfo};
 use crate::wire::bgp::Family;

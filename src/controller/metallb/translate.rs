@@ -22,7 +22,7 @@ use crate::base::labels::Labels;
 use crate::base::message::Message;
 use crate::base::peer::{BfdSettings, DeclaredPeer};
 use crate::controller::findings::{INVALID_OBJECT, POOL_MISSING, from_message};
-use crate::controller::model::{
+use crate::controller::pools::model::{
     AddressPool, BgpAdvertisement, Coverage, EXCLUDE_LABEL, L2Advertisement, Model, PoolId,
 };
 use crate::integrations::kube::inventory::Inventory;

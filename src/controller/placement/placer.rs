@@ -12,7 +12,7 @@ use super::profile::NamedInterfaces;
 use crate::base::observed::AnnouncerState;
 use crate::base::time::Instant;
 use crate::base::vip::{Facts, Grant, Leftovers, NodeHealth, Nodes, ObjectName, Preference, Role, RoleGrant, Tenure};
-use crate::controller::reconciled::Reconciled;
+use crate::controller::reconcile::Reconciled;
 use crate::integrations::kube::inventory::Inventory;
 use crate::ownership::election::Leadership;
 use crate::ownership::election::elector::Moment;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use super::proxy::Proxy;
 use crate::base::vip::{NodeHealth, Peering};
-use crate::controller::model::EXCLUDE_LABEL;
+use crate::controller::pools::model::EXCLUDE_LABEL;
 use crate::host::net::{Links, without_carrier};
 use crate::integrations::kube::inventory::Inventory;
 use crate::ownership::placement::demand::Demand;

@@ -9,16 +9,16 @@ use std::sync::Arc;
 
 use ipnetwork::IpNetwork;
 
-use super::ServiceCache;
+use super::admission::ClusterNetwork;
 use super::results::{AddressState, Evaluation};
 use super::sharing::{AddressUsage, AddressUsages, Holders, Occupants};
+use super::{ReservedBy, ServiceCache};
 use crate::base::annotations::OPTIONS;
 use crate::base::message::Message;
 use crate::base::vip::{Attributes, Nodes, ObjectName, Vip};
-use crate::controller::admission::ClusterNetwork;
 use crate::controller::findings::STOP_OTHER_CONTROLLER;
-use crate::controller::ipam::node_addresses::NodeRefusal;
-use crate::controller::{ReservedBy, ServiceRequest};
+use crate::controller::pools::node_addresses::NodeRefusal;
+use crate::controller::request::ServiceRequest;
 use crate::ownership::placement::demand::{History, MAX_ELECTED_ADDRESSES};
 use crate::settings::Election;
 

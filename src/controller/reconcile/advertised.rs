@@ -4,14 +4,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use super::UnservedReason;
 use crate::base::labels::Labels;
 use crate::base::message::Message;
 use crate::base::vip::{Claim, Interface, ObjectName, Route};
 use crate::controller::findings::{NOT_ADVERTISED, similar};
-use crate::controller::ipam::choice::Applicant;
-use crate::controller::model::{BgpAdvertisement, Coverage, EXCLUDE_LABEL, L2Advertisement, Model, PoolId};
+use crate::controller::pools::choice::Applicant;
+use crate::controller::pools::model::{BgpAdvertisement, Coverage, EXCLUDE_LABEL, L2Advertisement, Model, PoolId};
 use crate::controller::request::pooled::PoolRequest;
-use crate::controller::{Readiness, ServiceRequest, UnservedReason};
+use crate::controller::request::{Readiness, ServiceRequest};
 use crate::ownership::placement::hints::NodeGroup;
 use crate::settings::shortened;
 

@@ -5,9 +5,9 @@ use std::net::IpAddr;
 use super::ServiceCache;
 use crate::base::message::Message;
 use crate::base::vip::ObjectName;
-use crate::controller::ipam::choice::Applicant;
-use crate::controller::ipam::renumbering::Renumbering;
-use crate::controller::{AddressSource, ServiceRequest};
+use crate::controller::pools::choice::Applicant;
+use crate::controller::pools::renumbering::Renumbering;
+use crate::controller::request::{AddressSource, ServiceRequest};
 
 impl ServiceCache {
     /// A warning for each address that a Service keeps although no pool object contains it.

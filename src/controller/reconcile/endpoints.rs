@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use crate::base::vip::ObjectName;
-use crate::controller::Readiness;
-use crate::controller::readiness::API_SERVICE;
+use crate::controller::request::Readiness;
+use crate::controller::request::readiness::API_SERVICE;
 
 /// The endpoints of all Services, including those that vipcast does not manage.
 #[derive(Clone, Debug, Default)]

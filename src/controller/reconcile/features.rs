@@ -7,9 +7,9 @@ use super::endpoints::EndpointSync;
 use crate::base::annotations::{EGRESS, INTERFACE, VLAN};
 use crate::base::message::Message;
 use crate::base::vip::{Nodes, ObjectName};
-use crate::controller::ServiceRequest;
-use crate::controller::ipam::choice::Applicant;
-use crate::controller::needs::{Holder, ServiceNeeds};
+use crate::controller::pools::choice::Applicant;
+use crate::controller::request::ServiceRequest;
+use crate::controller::request::needs::{Holder, ServiceNeeds};
 
 impl ServiceCache {
     /// Adds the needs of one Service, and returns warnings.
@@ -85,9 +85,9 @@ impl ServiceCache {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::controller::egress::Pods;
+    use crate::controller::reconcile::Reconciled;
     use crate::controller::reconcile::tests::{host, name, object, services};
-    use crate::controller::reconciled::Reconciled;
+    use crate::controller::request::egress::Pods;
     use crate::settings::Election;
 
     /// An egress Service with an unready pod on each of these nodes.

@@ -7,14 +7,13 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::ServiceCache;
+use super::{ReservedBy, ServiceCache};
 use crate::base::annotations::{EGRESS, FLUSH, KEEP_CONNECTIONS};
 use crate::base::message::Message;
 use crate::base::vip::ObjectName;
-use crate::controller::evidence::Mark;
-use crate::controller::ipam::node_addresses::{self, NodeRefusal};
-use crate::controller::request::KeepConnections;
-use crate::controller::{ReservedBy, ServiceRequest};
+use crate::controller::pools::node_addresses::{self, NodeRefusal};
+use crate::controller::request::evidence::Mark;
+use crate::controller::request::{KeepConnections, ServiceRequest};
 
 impl ServiceCache {
     /// Whether the status of any Service records that an address is a node's.

@@ -5,9 +5,9 @@
 use std::net::IpAddr;
 
 use super::ServiceCache;
+use super::output::Overwrites;
 use crate::base::vip::ObjectName;
-use crate::controller::reconciled::Overwrites;
-use crate::controller::{AddressSource, ServiceRequest};
+use crate::controller::request::{AddressSource, ServiceRequest};
 
 impl ServiceCache {
     /// Compares a new version of a Service with the cached one.

@@ -4,19 +4,18 @@
 
 use std::net::IpAddr;
 
-use super::ServiceCache;
+use super::output::Remarks;
 use super::serving::ServiceContext;
+use super::{ServiceCache, UnservedReason};
 use crate::base::annotations::{ADDRESSES, INTERFACE, PREFERRED_NODES};
 use crate::base::findings::{Finding, Kind, Severity};
 use crate::base::message::Message;
 use crate::base::vip::{Interface, ObjectName};
-use crate::controller::UnservedReason;
 use crate::controller::findings::{
     IGNORED_INPUT, NOT_ADVERTISED, OUTSIDE_POOL, OUTSIDE_SUBNET, ROUTED_IN_SUBNET, UNKNOWN_NODE, WRONG_INTERFACE,
     from_message, service_error, service_warning,
 };
-use crate::controller::ipam::renumbering::Renumbering;
-use crate::controller::reconciled::Remarks;
+use crate::controller::pools::renumbering::Renumbering;
 
 impl ServiceCache {
     /// The remarks about a Service that has these `addresses`.

@@ -4,12 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use super::Dirty;
+use super::output::Remarks;
+use super::{Dirty, Reconciled, ServiceVerdict};
 use crate::base::vip::{Claim, ObjectName, Vip};
-use crate::controller::ServiceVerdict;
-use crate::controller::needs::NeedsTable;
-use crate::controller::needs::ServiceNeeds;
-use crate::controller::reconciled::{Reconciled, Remarks};
+use crate::controller::request::needs::{NeedsTable, ServiceNeeds};
 use crate::ownership::placement::demand::Demand;
 
 /// The result for one Service.

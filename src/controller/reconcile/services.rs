@@ -9,11 +9,10 @@ use super::results::AddressState;
 use crate::base::annotations::WEIGHTED;
 use crate::base::message::Message;
 use crate::base::vip::{Interface, ObjectName};
-use crate::controller::annotations::Annotations;
 use crate::controller::index::Index;
-use crate::controller::needs::FeatureRequests;
-use crate::controller::request::ServiceObject;
-use crate::controller::{AddressSource, Readiness, ServiceRequest, hints};
+use crate::controller::request::annotations::Annotations;
+use crate::controller::request::needs::FeatureRequests;
+use crate::controller::request::{AddressSource, Readiness, ServiceObject, ServiceRequest, hints};
 use crate::ownership::placement::hints::Hints;
 use crate::settings::ServicesConfig;
 

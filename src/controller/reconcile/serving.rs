@@ -7,16 +7,16 @@ use std::net::IpAddr;
 use std::num::NonZeroU32;
 use std::sync::Arc;
 
-use super::ServiceCache;
 use super::advertised::Advertisements;
 use super::endpoints::EndpointSync;
 use super::results::EligibleNodes;
+use super::{ServiceCache, UnservedReason};
 use crate::base::annotations::{ADDRESSES, ANY_NODE, OPTIONS, VLAN};
 use crate::base::message::Message;
 use crate::base::vip::{Claim, Interface, Nodes, ObjectName, Owner, Via, Vip};
 use crate::controller::findings::{INVALID_REQUEST, NO_ADDRESS, NO_ELIGIBLE_NODE};
-use crate::controller::readiness::local_policy_reason;
-use crate::controller::{AddressSource, Readiness, ServiceRequest, UnservedReason};
+use crate::controller::request::readiness::local_policy_reason;
+use crate::controller::request::{AddressSource, Readiness, ServiceRequest};
 use crate::ownership::placement::demand::{Age, Demand, History};
 use crate::settings::{Election, LeaseConfig};
 
@@ -406,7 +406,7 @@ pub(in crate::controller) fn dedicated_lease(service: &ObjectName) -> ObjectName
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::controller::ServiceVerdict;
+    use crate::controller::reconcile::ServiceVerdict;
     use crate::controller::reconcile::tests::{host, name, object, services};
     use crate::settings::Election;
 

@@ -11,9 +11,8 @@ use std::sync::Arc;
 
 use super::addresses::AdmittedService;
 use crate::base::vip::{Nodes, ObjectName};
-use crate::controller::ServiceRequest;
-use crate::controller::evidence::Mark;
-use crate::controller::request::Port;
+use crate::controller::request::evidence::Mark;
+use crate::controller::request::{Port, ServiceRequest};
 use crate::settings::Election;
 
 /// The Services that already use an address.

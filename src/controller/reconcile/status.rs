@@ -4,9 +4,9 @@
 
 use std::net::IpAddr;
 
-use super::ServiceCache;
+use super::{ReservedBy, ServiceCache};
 use crate::base::vip::ObjectName;
-use crate::controller::{AddressSource, ReservedBy, ServiceRequest};
+use crate::controller::request::{AddressSource, ServiceRequest};
 
 /// How the status of a Service relates to its addresses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

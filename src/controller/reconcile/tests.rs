@@ -8,15 +8,14 @@ mod tenants;
 
 use super::serving::SHARED_LEASES;
 use super::*;
+use super::{DesiredServices, Reconciled, ServiceVerdict};
 use crate::base::annotations::ADDRESSES;
 use crate::base::message::Message;
 use crate::base::vip::{Attributes, Claim, Interface, Nodes, Owner};
-use crate::controller::Readiness;
-use crate::controller::egress::Pods;
-use crate::controller::ipam::pool::Pool;
-use crate::controller::ipam::pools::Pools;
-use crate::controller::reconciled::Reconciled;
-use crate::controller::{DesiredServices, ServiceVerdict};
+use crate::controller::pools::Pools;
+use crate::controller::pools::config_map::Pool;
+use crate::controller::request::Readiness;
+use crate::controller::request::egress::Pods;
 use crate::settings::{Class, Election, LeaseConfig, PoolName};
 
 /// The desired state in lists, the oldest Service first.

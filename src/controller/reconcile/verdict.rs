@@ -7,17 +7,17 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use super::ServiceCache;
 use super::addresses::AdmittedService;
 use super::results::Evaluation;
 use super::serving::{ServiceClaimSet, ServiceContext};
 use super::status::StatusState;
+use super::{ServiceCache, ServiceVerdict};
 use crate::base::message::Message;
 use crate::base::vip::{Claim, Interface, Nodes, Vip};
-use crate::controller::evidence::{Evidence, Unannounced};
-use crate::controller::ipam::choice::Applicant;
-use crate::controller::needs::ServiceNeeds;
-use crate::controller::{AddressSource, ServiceRequest, ServiceVerdict};
+use crate::controller::pools::choice::Applicant;
+use crate::controller::request::evidence::{Evidence, Unannounced};
+use crate::controller::request::needs::ServiceNeeds;
+use crate::controller::request::{AddressSource, ServiceRequest};
 use crate::ownership::placement::demand::Demand;
 
 impl ServiceCache {

@@ -3,10 +3,10 @@
 use std::net::IpAddr;
 
 use super::pooled::{PoolRequest, RequestedAddresses, annotation};
+use super::record::Record;
 use super::{AddressSource, ServiceObject, ServiceRequest};
 use crate::base::annotations::{ADDRESSES, Kind, REQUESTED_ADDRESSES, REQUESTED_POOL, TABLE};
 use crate::base::message::Message;
-use crate::controller::ipam::record::Record;
 use crate::settings::listed;
 
 /// A message for each ignored input. `pool_request` is set if the pools are MetalLB's objects.

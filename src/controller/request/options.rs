@@ -3,11 +3,11 @@
 
 use std::time::Duration;
 
+use super::annotations::Annotations;
 use super::{AUTO_INTERFACE, ServiceObject, spelling};
 use crate::base::annotations::{INTERFACE, KEEP_CONNECTIONS, Kind, LEASE, OPTIONS, TABLE, keys_of};
 use crate::base::message::Message;
 use crate::base::vip::{Attributes, Interface, ObjectName};
-use crate::controller::annotations::Annotations;
 use crate::settings::{
     KeepConnectionsConfig, ServicesConfig, attributes, is_dns_subdomain, is_interface_name, shortened,
 };

@@ -2,14 +2,14 @@
 
 use std::net::IpAddr;
 
+use super::evidence::Mark;
 use super::{AddressSource, ServiceObject, ServiceRequest, ServiceStatus, family_name, has_family};
 use crate::base::annotations::{
     ADDRESSES, ALLOCATED_FROM, IGNORE, OPTIONS, POOL_LABELS, REQUESTED_ADDRESSES, REQUESTED_POOL, SHARING_KEY,
 };
 use crate::base::labels::Labels;
 use crate::base::message::Message;
-use crate::controller::evidence::Mark;
-use crate::controller::model::PoolId;
+use crate::controller::pools::model::PoolId;
 use crate::settings::{ServicesConfig, is_valid_vip, listed, shortened, virtual_ip};
 
 /// What a Service asks of the pools.
@@ -188,8 +188,8 @@ fn requested_addresses(object: &ServiceObject, request: &ServiceRequest) -> Resu
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::controller::Ingress;
     use crate::controller::reconcile::tests::{config, object};
+    use crate::controller::request::Ingress;
     use crate::settings::Election;
 
     fn parse(annotations: &[(&str, &str)], in_spec: Option<&str>) -> PooledService {

@@ -9,7 +9,7 @@ use std::time::Duration;
 use super::terms::Terms;
 use crate::base::vip::{Nodes, ObjectName};
 use crate::controller::index::Index;
-use crate::controller::{DesiredServices, ServiceVerdict};
+use crate::controller::reconcile::{DesiredServices, ServiceVerdict};
 use crate::ownership::placement::Placements;
 
 /// If there is no leader and the Nodes are not listed, each node delays its write by a different time below this limit,

@@ -367,7 +367,7 @@ mod tests {
     fn service(name: &str, unserved_reason: Option<&str>) -> ServiceVerdict {
         ServiceVerdict {
             pool_request: None,
-            evidence: crate::controller::evidence::Evidence::default(),
+            evidence: crate::controller::request::evidence::Evidence::default(),
             name: ObjectName::new("default", name),
             request: Arc::default(),
             addresses: vec![[10, 0, 0, 9].into()],

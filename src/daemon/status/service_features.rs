@@ -9,7 +9,7 @@ use super::features::{CONTINUATION, LabelledLine};
 #[cfg(feature = "daemon")]
 use super::timestamps::Utc;
 #[cfg(feature = "daemon")]
-use crate::controller::effects::Effects;
+use crate::controller::dataplane::effects::Effects;
 #[cfg(feature = "daemon")]
 use crate::daemon::checks::cilium::DataPlane;
 

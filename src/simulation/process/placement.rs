@@ -17,7 +17,7 @@ use crate::controller::placement::placer::{Placer, PlacerInputs};
 use crate::controller::placement::profile::ProfileInputs;
 use crate::controller::placement::proxy::Proxy;
 use crate::controller::placement::settings::PlacementSettings;
-use crate::controller::reconciled::Reconciled;
+use crate::controller::reconcile::Reconciled;
 use crate::host::net::Links;
 use crate::integrations::kube::inventory::Inventory;
 use crate::ownership::election::record::MicroTime;

@@ -7,8 +7,8 @@ use k8s_openapi::api::core::v1::ConfigMap;
 use super::options::Options;
 use super::rbac::{self, Scope, object_meta};
 use super::{Manifest, generate_workload, option_error, yaml};
-use crate::controller::ipam::pool::{Pool, entries};
-use crate::controller::model::range::{RangeError, size_warning};
+use crate::controller::pools::config_map::{Pool, entries};
+use crate::controller::pools::model::range::{RangeError, size_warning};
 use crate::settings::options::{
     ARP, BGP, CONTROL_PLANE, INTERFACE, METALLB_NAMESPACE, SERVICES, SERVICES_INTERFACE, SERVICES_POOL, Spec, TABLE,
 };

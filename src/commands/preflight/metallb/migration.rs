@@ -10,9 +10,9 @@ use serde_json::Value;
 use crate::base::annotations::INTERFACE;
 use crate::base::vip::ObjectName;
 use crate::commands::preflight::{Check, Verdict};
-use crate::controller::ipam::node_addresses::PORTS_ANNOTATION;
 use crate::controller::metallb::Object;
 use crate::controller::metallb::forecast::{self, Forecast, Outcome, Protocol, Rejection, Snapshot};
+use crate::controller::pools::node_addresses::PORTS_ANNOTATION;
 use crate::integrations::kube::inventory::Inventory;
 use crate::settings::{Config, ServicesConfig, go_bool, shortened};
 

@@ -4,14 +4,14 @@ use std::borrow::Cow;
 use std::net::IpAddr;
 
 use super::{Ledger, sharing_key_of};
-use crate::controller::ipam::choice::{Applicant, Occupancy, choose};
-use crate::controller::ipam::node_addresses::{self, NodeRefusal};
-use crate::controller::ipam::pool::{AddressUsers, Allocation, Pool, PoolError};
-use crate::controller::ipam::pools::Pools;
-use crate::controller::ipam::renumbering::{Obstacle, Renumbering};
-use crate::controller::model::Model;
-use crate::controller::request::has_family;
-use crate::controller::{AddressSource, ReservedBy, ServiceRequest, ServiceVerdict};
+use crate::controller::pools::choice::{Applicant, Occupancy, choose};
+use crate::controller::pools::config_map::{AddressUsers, Allocation, Pool, PoolError};
+use crate::controller::pools::model::Model;
+use crate::controller::pools::node_addresses::NodeRefusal;
+use crate::controller::pools::renumbering::{Obstacle, Renumbering};
+use crate::controller::pools::{Pools, node_addresses};
+use crate::controller::reconcile::{ReservedBy, ServiceVerdict};
+use crate::controller::request::{AddressSource, ServiceRequest, has_family};
 
 impl Ledger {
     /// `None` if the Service has its allocation already.

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use prometheus::{GaugeVec, Opts, Registry};
 
 use super::PoolUsage;
-use crate::controller::model::PoolId;
+use crate::controller::pools::model::PoolId;
 use crate::controller::request::{IPV4_FAMILY, IPV6_FAMILY};
 
 type Usages = BTreeMap<PoolId, PoolUsage>;

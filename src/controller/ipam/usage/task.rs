@@ -7,9 +7,9 @@ use super::metrics::PoolMetrics;
 use super::{PoolUsage, UsageTracker};
 use crate::base::publish;
 use crate::base::vip::{Nodes, ObjectName};
-use crate::controller::ipam::pools::Pools;
 use crate::controller::ipam::source::PoolSource;
-use crate::controller::model::PoolId;
+use crate::controller::pools::Pools;
+use crate::controller::pools::model::PoolId;
 use crate::controller::writer::ServiceWriter;
 
 /// Follows the pools and the Services until the process exits. `lease` is that of the allocator.

@@ -16,7 +16,7 @@ use super::{Context, InputTables, Output, RenderMode, RenderedService, ServiceOw
 use crate::base::annotations::NODE_SELECTOR;
 use crate::base::vip::{Assignment, Claim, Nodes, ObjectName, Owner, Role, Vip};
 use crate::controller::findings::NO_ELIGIBLE_NODE;
-use crate::controller::{ServiceVerdict, UnservedReason};
+use crate::controller::reconcile::{ServiceVerdict, UnservedReason};
 use crate::integrations::kube::inventory::Inventory;
 use crate::ownership::placement::agent::Agent;
 use crate::ownership::placement::demand::Demand;

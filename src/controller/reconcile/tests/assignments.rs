@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::base::annotations::{ALLOCATED, PINNED};
-use crate::controller::ipam::pool::AddressUsers;
+use crate::controller::pools::config_map::AddressUsers;
 
 pub(super) fn pool(data: &[(&str, &str)]) -> Pool {
     Pool::new(data.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect())

@@ -3,9 +3,10 @@
 use super::assignments::{assigned, pool};
 use super::*;
 use crate::base::annotations::{ALLOCATED, EGRESS, FLUSH, KEEP_CONNECTIONS};
-use crate::controller::StatusCondition;
-use crate::controller::evidence::Mark;
-use crate::controller::model::{self, AddressPool, Model, PoolScope};
+use crate::controller::pools::model;
+use crate::controller::pools::model::{AddressPool, Model, PoolScope};
+use crate::controller::request::StatusCondition;
+use crate::controller::request::evidence::Mark;
 
 const OPEN: [(&str, &str); 2] = [("range-global", "10.0.0.1-10.0.0.5"), ("node-address-ports-global", "80,443")];
 

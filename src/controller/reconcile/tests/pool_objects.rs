@@ -4,10 +4,10 @@ use super::*;
 use crate::base::annotations::{POOL_LABELS, WEIGHTED};
 use crate::base::labels::Selector;
 use crate::base::vip::Via;
-use crate::controller::Ingress;
-use crate::controller::model::tests::pool;
-use crate::controller::model::{AnyOf, BgpAdvertisement, Coverage, L2Advertisement, Model};
+use crate::controller::pools::model::tests::pool;
+use crate::controller::pools::model::{AnyOf, BgpAdvertisement, Coverage, L2Advertisement, Model};
 use crate::controller::reconcile::advertised::LanInterface;
+use crate::controller::request::Ingress;
 
 /// A node that has a BGP peer.
 fn host() -> HostState {

@@ -3,9 +3,9 @@
 use super::assignments::{assigned, pool};
 use super::*;
 use crate::base::annotations::VIP_HOST;
-use crate::controller::StatusCondition;
-use crate::controller::admission::ClusterNetwork;
-use crate::controller::evidence::Mark;
+use crate::controller::reconcile::admission::ClusterNetwork;
+use crate::controller::request::StatusCondition;
+use crate::controller::request::evidence::Mark;
 use crate::ownership::placement::demand::History;
 use crate::ownership::placement::eligibility::{Candidate, Obstacle};
 

@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use ipnetwork::IpNetwork;
 
 use crate::base::findings::{Code, Finding, Kind};
-use crate::controller::effects::{EgressState, Treatment};
+use crate::controller::dataplane::effects::{EgressState, Treatment};
 use crate::host::net::{LOOPBACK_NAME, Links, is_routable};
 
 const DROPS_REPLIES: Code = Code::new("cilium_drops_replies");

@@ -269,7 +269,7 @@ fn each_vip_follows_its_own_lease() {
 fn verdict(name: &str, created: i64) -> ServiceVerdict {
     ServiceVerdict {
         pool_request: None,
-        evidence: crate::controller::evidence::Evidence::default(),
+        evidence: crate::controller::request::evidence::Evidence::default(),
         name: ObjectName::new("a", name),
         request: Arc::new(ServiceRequest { created, ..ServiceRequest::default() }),
         addresses: vec![[10, 0, 0, 9].into()],

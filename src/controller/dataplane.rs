@@ -1,0 +1,9 @@
+//! Sets up what Services need in this node's kernel besides their addresses.
+
+pub(crate) mod connections;
+pub(crate) mod effects;
+pub(super) mod egress;
+pub(super) mod firewall;
+pub(super) mod flush;
+pub(super) mod locator;
+pub(super) mod vlan;

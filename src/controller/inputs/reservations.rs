@@ -1,0 +1,338 @@
+//! Keeps the cluster-wide list of what no Service can have.
+//!
+//! No Kubernetes object names a node's routers, its further addresses or the control-plane VIP. Each process therefore
+//! publishes its own in a Lease. Unlike a member Lease it is written rarely, so every node can watch all of them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::stream::select_all;
+use futures::{FutureExt as _, StreamExt as _};
+use ipnetwork::IpNetwork;
+use k8s_openapi::api::coordination::v1::{Lease, LeaseSpec};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
+use k8s_openapi::jiff::{SignedDuration, Timestamp};
+use kube::api::{Api, ListParams, ObjectMeta};
+use kube::{Client, ResourceExt as _};
+use serde::{Deserialize, Serialize};
+
+use super::host::GATEWAY_POLL_INTERVAL;
+use crate::base::clock::{now, sleep_until};
+use crate::base::publish;
+use crate::base::time::LogThrottle;
+use crate::base::vip::ObjectName;
+use crate::controller::reconcile::ReservedBy;
+use crate::controller::reconcile::admission::{ClusterNetwork, ClusterReserved};
+use crate::controller::task::ControllerInputs;
+use crate::controller::writer::service_api::REQUEST_TIMEOUT;
+use crate::host::net::{Link, Links, gateways, is_routable};
+use crate::integrations::kube::follow::{ListError, Updates};
+use crate::integrations::kube::inventory::Inventory;
+use crate::integrations::kube::partial::{metadata, resource};
+use crate::integrations::kube::{CallError, Endpoints, Retry, Selector, WatchScope, WatchUpdate, Watcher};
+use crate::ownership::election::names::candidate_lease;
+use crate::ownership::election::store::LeaseStore;
+use crate::ownership::election::store::kubernetes::KubernetesStore;
+use crate::ownership::election::store::owned::{OwnedStore, Owners};
+use crate::settings::{Config, LeaseConfig};
+
+/// The label of these Leases, and the annotation with their [`HostRecord`].
+const RESERVED: &str = "vipcast.io/reserved";
+/// Where static pods have their Leases. Other namespaces are not watched, because tenants can create Leases too.
+const STATIC_POD_NAMESPACE: &str = "kube-system";
+const RENEW_INTERVAL: Duration = Duration::from_secs(3600);
+/// A stopped process still has its addresses, so its record outlasts any restart or repair.
+const LIFETIME: SignedDuration = SignedDuration::from_hours(24);
+/// The minimum time between two reads of the host, whose links change with every pod.
+const MIN_INTERVAL: Duration = Duration::from_secs(1);
+/// The maximum length of each list in a record.
+const MAX_ITEMS: usize = 256;
+
+/// What one process knows about its host. Other releases read it, so the fields cannot be renamed.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+struct HostRecord {
+    addresses: BTreeSet<IpAddr>,
+    /// Host addresses beside a regular one, such as a provider's floating IP.
+    floating: BTreeSet<IpAddr>,
+    subnets: BTreeSet<(IpAddr, u8)>,
+    routers: BTreeSet<IpAddr>,
+    control_plane: BTreeSet<IpAddr>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    ipvs: bool,
+}
+
+impl HostRecord {
+    fn of_links(links: &Links) -> Self {
+        let ipvs = links.values().any(Link::is_for_ipvs);
+        let links = links.values().filter(|link| !link.is_for_ipvs());
+        let floating: BTreeSet<IpAddr> = links.clone().flat_map(Link::floating).collect();
+        let own: BTreeSet<IpAddr> = links.clone().flat_map(Link::own).filter(is_routable).collect();
+        let subnets = links.flat_map(Link::subnet_addresses);
+        Self {
+            addresses: own.difference(&floating).copied().take(MAX_ITEMS).collect(),
+            floating: own.intersection(&floating).copied().take(MAX_ITEMS).collect(),
+            subnets: subnets.map(|subnet| (subnet.network(), subnet.prefix())).take(MAX_ITEMS).collect(),
+            ipvs,
+            ..Self::default()
+        }
+    }
+}
+
+/// The Lease with the record of the process that takes part in `election` on this node.
+pub(crate) fn lease_name(election: &LeaseConfig, node: &str) -> ObjectName {
+    ObjectName::new(&election.namespace, &candidate_lease(&format!("{}-reserved", election.name), node))
+}
+
+/// Keeps the record of this process current until it exits.
+pub(crate) fn publish_host(
+    config: &Config,
+    election: &LeaseConfig,
+    api: &Endpoints,
+    mut owners: publish::Receiver<Owners>,
+    inputs: &ControllerInputs,
+) -> impl Future<Output = ()> + use<> {
+    let name = lease_name(election, &config.node_name);
+    let mut store =
+        OwnedStore::new(KubernetesStore::background_session(api.clone(), "reserved addresses"), owners.clone());
+    let mut links = inputs.links.clone();
+    let mut peers = inputs.sessions.clone();
+    let mut vips = inputs.vips.clone();
+    async move {
+        let mut stored = None;
+        let mut stored_owner = None;
+        let mut renew_at = now();
+        let mut retry = Retry::new(rand::random());
+        let mut log_throttle = LogThrottle::default();
+        let mut routers = BTreeSet::new();
+        loop {
+            let mut record = HostRecord::of_links(&links.get_and_update());
+            let peer_addresses: Vec<_> = peers.get_and_update().keys().filter_map(|key| key.host.address()).collect();
+            routers = gateways().await.unwrap_or(routers);
+            record.routers = routers.iter().chain(&peer_addresses).copied().take(MAX_ITEMS).collect();
+            record.control_plane = vips.get_and_update().iter().copied().collect();
+
+            let owner = owners.get_and_update().get(&name).cloned();
+            if stored.as_ref() != Some(&record) || stored_owner != owner || now() >= renew_at {
+                if let Err(error) = write_record(&mut store, &name, RESERVED, serde_json::json!(record)).await {
+                    // The route logs the failures of API servers.
+                    let reason = error.to_string();
+                    if !matches!(error, CallError::Failed(_)) && log_throttle.should_log(now(), &reason) {
+                        let impact = "other nodes may give this node's addresses and routers to a Service";
+                        tracing::warn!(reason, event = "reservation_failed", "cannot write Lease {name}; {impact}");
+                    }
+                    stored = None;
+                    sleep_until(retry.after_failure(now())).await;
+                    continue;
+                }
+                stored = Some(record);
+                stored_owner = owner;
+                renew_at = now() + RENEW_INTERVAL;
+            }
+
+            sleep_until(now() + MIN_INTERVAL).await;
+            tokio::select! {
+                Ok(()) = links.changed() => {}
+                Ok(_) = owners.wait_for(|all| all.get(&name) != stored_owner.as_ref()) => {}
+                Ok(()) = vips.changed() => {}
+                Ok(_) = peers.wait_for(|all| {
+                    all.keys().filter_map(|key| key.host.address()).ne(peer_addresses.iter().copied())
+                }) => {}
+                () = sleep_until(now() + GATEWAY_POLL_INTERVAL) => {}
+            }
+        }
+    }
+}
+
+/// Stores a record in the annotation `key` of a Lease, which also gets a label of that name.
+pub(crate) async fn write_record(
+    store: &mut dyn LeaseStore,
+    name: &ObjectName,
+    key: &str,
+    record: serde_json::Value,
+) -> Result<(), CallError> {
+    let mut lease = store.get(name.clone(), REQUEST_TIMEOUT).await?.unwrap_or_default();
+    let (namespace, name) = name.parts();
+    lease.metadata.namespace = Some(namespace.to_owned());
+    lease.metadata.name = Some(name.to_owned());
+    lease.labels_mut().insert(key.to_owned(), "true".to_owned());
+    lease.annotations_mut().insert(key.to_owned(), record.to_string());
+    lease.spec = Some(LeaseSpec { renew_time: Some(MicroTime(Timestamp::now())), ..LeaseSpec::default() });
+    store.put(lease, REQUEST_TIMEOUT).await.map(drop)
+}
+
+#[derive(Clone, Debug, Deserialize)]
+struct ServiceCidr {
+    #[serde(deserialize_with = "metadata")]
+    metadata: ObjectMeta,
+    #[serde(default)]
+    spec: ServiceCidrSpec,
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+struct ServiceCidrSpec {
+    cidrs: Vec<String>,
+}
+
+resource!(ServiceCidr, ClusterResourceScope, "ServiceCIDR", "networking.k8s.io", "servicecidrs");
+
+/// What one watched object adds to the list.
+enum Entry {
+    Host { record: HostRecord, renewed: Timestamp },
+    ServiceNetworks(Vec<IpNetwork>),
+}
+
+impl Entry {
+    /// A damaged Lease reserves nothing.
+    fn of_lease(lease: Lease) -> (String, Self) {
+        let record = lease.annotations().get(RESERVED).and_then(|text| serde_json::from_str(text).ok());
+        let renewed = lease.spec.and_then(|spec| spec.renew_time).map_or(Timestamp::UNIX_EPOCH, |time| time.0);
+        (lease.metadata.name.unwrap_or_default(), Self::Host { record: record.unwrap_or_default(), renewed })
+    }
+
+    fn of_service_cidr(ServiceCidr { metadata, spec }: ServiceCidr) -> (String, Self) {
+        let networks = spec.cidrs.iter().filter_map(|text| text.parse().ok());
+        (metadata.name.unwrap_or_default(), Self::ServiceNetworks(networks.collect()))
+    }
+}
+
+/// The objects of one watch by name.
+type Entries = BTreeMap<String, Entry>;
+
+/// Publishes the list until the process exits. It is `None` until the API has answered each watch.
+pub(crate) fn follow(
+    config: &Config,
+    election: &LeaseConfig,
+    api: &Endpoints,
+    mut inventory: publish::Receiver<Option<Arc<Inventory>>>,
+    output: publish::Sender<Option<ClusterReserved>>,
+) -> impl Future<Output = ()> + use<> {
+    let watches = start_watches(&election.namespace, api);
+    let watch_count = watches.len();
+    let numbered = watches.into_iter().enumerate().map(|(number, watch)| watch.map(move |update| (number, update)));
+    let mut updates = select_all(numbered);
+    let egress = config.egress.clone();
+    async move {
+        let mut answered = BTreeMap::<usize, Entries>::new();
+        loop {
+            let mut next = tokio::select! {
+                next = updates.next() => next,
+                Ok(()) = inventory.changed() => None,
+            };
+            // When all nodes start together, their records share one merge.
+            while let Some((number, update)) = next {
+                // A server that is not ready cannot confirm that it has no ServiceCIDRs, which must not block Services.
+                let is_unanswered = matches!(update, Err(ListError::Transient(CallError::Failed(_))));
+                if !is_unanswered || number == SERVICE_CIDR_WATCH {
+                    apply(answered.entry(number).or_default(), update.ok());
+                }
+                next = updates.next().now_or_never().flatten();
+            }
+            let Some(nodes) = Option::clone(&inventory.get_and_update()) else { continue };
+            if answered.len() < watch_count {
+                continue;
+            }
+
+            let mut cluster = merge(answered.values().flat_map(Entries::values), Timestamp::now());
+            let pod_cidrs = nodes.values().flat_map(|node| &node.pod_networks);
+            cluster.networks.extend(pod_cidrs.map(|network| (*network, ClusterNetwork::PodCidr)));
+            cluster.networks.extend(egress.pod_networks.iter().map(|network| (*network, ClusterNetwork::Pods)));
+            cluster.networks.extend(egress.service_networks.iter().map(|network| (*network, ClusterNetwork::Services)));
+            cluster.node_names = nodes.by_any_name().map(|(name, _)| name.clone()).collect();
+            output.set(Some(cluster));
+        }
+    }
+}
+
+/// Reads the records in the namespace of `election` once.
+pub(crate) async fn list(election: &LeaseConfig, client: Client) -> kube::Result<ClusterReserved> {
+    let leases = Api::namespaced(client, &election.namespace).list(&ListParams::default().labels(RESERVED)).await?;
+    let entries: Entries = leases.into_iter().map(Entry::of_lease).collect();
+    Ok(merge(entries.values(), Timestamp::now()))
+}
+
+/// The position of that watch in the result of [`start_watches`].
+const SERVICE_CIDR_WATCH: usize = 0;
+
+fn start_watches(own_namespace: &str, api: &Endpoints) -> Vec<Updates<WatchUpdate<(String, Entry)>>> {
+    // A denial is not logged, because it is normal: Kubernetes has ServiceCIDRs only since 1.33.
+    let service_cidrs = Watcher::of_cluster(api.background_route("servicecidrs"), Selector::All, REQUEST_TIMEOUT);
+    let mut watches = vec![service_cidrs.into_converted(None, Entry::of_service_cidr)];
+    for namespace in BTreeSet::from([own_namespace, STATIC_POD_NAMESPACE]) {
+        let scope = WatchScope { namespace: namespace.to_owned(), select: Selector::Labels(RESERVED.to_owned()) };
+        let leases = Watcher::new(api.background_route("reserved addresses"), scope, REQUEST_TIMEOUT);
+        let impact = "the addresses, routers and control-plane VIPs that vipcast publishes there are not reserved";
+        watches.push(leases.into_converted(Some(impact), Entry::of_lease));
+    }
+    watches
+}
+
+/// `update` is `None` if the list was denied, which leaves the last known objects in force.
+fn apply(entries: &mut Entries, update: Option<WatchUpdate<(String, Entry)>>) {
+    match update {
+        Some(WatchUpdate::All { items, .. }) => *entries = items.into_iter().collect(),
+        Some(WatchUpdate::New((name, entry)) | WatchUpdate::Changed((name, entry))) => {
+            entries.insert(name, entry);
+        }
+        Some(WatchUpdate::Gone((name, _))) => {
+            entries.remove(&name);
+        }
+        None => {}
+    }
+}
+
+fn merge<'a>(entries: impl Iterator<Item = &'a Entry>, now: Timestamp) -> ClusterReserved {
+    let mut cluster = ClusterReserved::default();
+    let mut all = HostRecord::default();
+    for entry in entries {
+        match entry {
+            Entry::ServiceNetworks(networks) => {
+                cluster.networks.extend(networks.iter().map(|network| (*network, ClusterNetwork::Services)));
+            }
+            Entry::Host { renewed, .. } if now.duration_since(*renewed) > LIFETIME => {}
+            Entry::Host { record, .. } => {
+                cluster.has_ipvs |= record.ipvs;
+                all.addresses.extend(&record.addresses);
+                all.floating.extend(&record.floating);
+                all.subnets.extend(&record.subnets);
+                all.routers.extend(&record.routers);
+                all.control_plane.extend(&record.control_plane);
+            }
+        }
+    }
+
+    cluster.subnets = all.subnets.iter().filter_map(|(ip, length)| IpNetwork::new(*ip, *length).ok()).collect();
+    cluster.floating = all.floating.difference(&all.addresses).copied().collect();
+    // Of several reasons, the last applies.
+    cluster.addresses.extend(all.addresses.union(&all.floating).map(|address| (*address, ReservedBy::Node)));
+    cluster.addresses.extend(all.routers.iter().map(|address| (*address, ReservedBy::Router)));
+    cluster.addresses.extend(all.control_plane.iter().map(|address| (*address, ReservedBy::ControlPlane)));
+    cluster
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_list_leaves_out_damaged_and_expired_records() {
+        let records = [
+            (r#"{"addresses": ["10.0.0.1", "10.0.0.2"], "routers": ["10.0.0.3"], "later": 1}"#, "02T01"),
+            (r#"{"controlPlane": ["10.0.0.2"], "subnets": [["10.0.0.0", 99]]}"#, "03T05"),
+            (r#"{"addresses": ["10.0.0.4"]}"#, "01T23"),
+            (r#"{"addresses": 5"#, "03T00"),
+        ];
+        let entries = records.map(|(record, day_and_hour)| {
+            let spec = serde_json::json!({"renewTime": format!("2026-01-{day_and_hour}:00:00.000000Z")});
+            let lease = serde_json::json!({"metadata": {"annotations": {RESERVED: record}}, "spec": spec});
+            Entry::of_lease(serde_json::from_value(lease).unwrap()).1
+        });
+        let reserved = [(1, ReservedBy::Node), (2, ReservedBy::ControlPlane), (3, ReservedBy::Router)];
+        let addresses = reserved.map(|(last, by)| (IpAddr::from([10, 0, 0, last]), by)).into();
+        let cluster = merge(entries.iter(), "2026-01-03T00:00:00Z".parse().unwrap());
+        assert_eq!(cluster, ClusterReserved { addresses, ..ClusterReserved::default() });
+    }
+}

@@ -1,0 +1,85 @@
+//! Names the owner of each Lease that belongs to this Node or to one Service, for garbage collection.
+
+use std::sync::Arc;
+
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
+
+use crate::base::keyed::Map;
+use crate::base::publish;
+use crate::base::vip::ObjectName;
+use crate::controller::reconcile::{DesiredServices, ServiceVerdict, dedicated_lease};
+use crate::integrations::kube::inventory::Inventory;
+use crate::ownership::election::names::candidate_lease;
+use crate::ownership::election::store::owned::Owners;
+use crate::settings::Config;
+
+/// Keeps `owners` current until the process exits. `node_leases` belong to this Node, as its candidate Leases do.
+pub(crate) fn follow(
+    config: &Config,
+    mut node_leases: Vec<ObjectName>,
+    mut inventory: publish::Receiver<Option<Arc<Inventory>>>,
+    mut desired: publish::Receiver<DesiredServices>,
+    owners: publish::Sender<Owners>,
+) -> impl Future<Output = ()> + use<> {
+    let node = config.node_name.clone();
+    node_leases.extend(candidate_leases(config));
+    async move {
+        let mut lease_owners = Owners::new();
+        let mut verdicts = Map::new();
+        loop {
+            let owner = node_reference(inventory.get_and_update().as_deref(), &node);
+            for lease in &node_leases {
+                lease_owners.put(lease.clone(), owner.clone());
+            }
+
+            let current = desired.get_and_update().verdicts.clone();
+            for change in current.changes_since(&verdicts) {
+                if let Some((lease, _)) = change.old.and_then(|verdict| owned_lease(verdict)) {
+                    lease_owners.remove(&lease);
+                }
+                lease_owners.extend(change.new.and_then(|verdict| owned_lease(verdict)));
+            }
+            verdicts = current;
+            owners.set(lease_owners.clone());
+
+            tokio::select! {
+                Ok(()) = inventory.changed() => {}
+                Ok(()) = desired.changed() => {}
+                else => return,
+            }
+        }
+    }
+}
+
+/// The Leases that make this node a candidate in its elections.
+fn candidate_leases(config: &Config) -> Vec<ObjectName> {
+    let services_lease = config.services.as_ref().and_then(|services| services.lease.as_ref());
+    let elections = config.election.iter().chain(services_lease);
+    elections.map(|lease| ObjectName::new(&lease.namespace, &candidate_lease(&lease.name, &config.node_name))).collect()
+}
+
+/// `None` if the Node is unknown.
+fn node_reference(inventory: Option<&Inventory>, node: &str) -> Option<OwnerReference> {
+    let (name, info) = inventory?.get_key_value(node)?;
+    Some(owner_reference("Node", name, &info.uid))
+}
+
+/// The dedicated lease of a Service, if it uses that, with the reference to the Service.
+fn owned_lease(verdict: &ServiceVerdict) -> Option<(ObjectName, OwnerReference)> {
+    let lease = verdict.nodes.lease()?;
+    if *lease != dedicated_lease(&verdict.name) {
+        return None;
+    }
+    let (_, name) = verdict.name.parts();
+    Some((lease.clone(), owner_reference("Service", name, &verdict.request.uid)))
+}
+
+fn owner_reference(kind: &str, name: &str, uid: &str) -> OwnerReference {
+    OwnerReference {
+        api_version: "v1".to_owned(),
+        kind: kind.to_owned(),
+        name: name.to_owned(),
+        uid: uid.to_owned(),
+        ..OwnerReference::default()
+    }
+}

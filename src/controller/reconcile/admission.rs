@@ -1,0 +1,207 @@
+//! Decides whether a Service may use an address, apart from port conflicts. Performs no I/O.
+//!
+//! A *refusal* is the reason why it may not, worded to follow the address in an Event. There are three sets of rules:
+//!
+//! - Addresses that would break the LAN or another load balancer are always refused.
+//! - A control-plane VIP may be shared only if that is enabled, and on other ports.
+//! - In *strict mode*, a key of the pool ConfigMap, an address must be in the pool of the Service's namespace, and is
+//!   shared across namespaces only with consent.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use ipnetwork::IpNetwork;
+
+use super::ReservedBy;
+use crate::base::annotations::SHARE_WITH;
+use crate::base::keyed::{Map, Set};
+use crate::base::message::Message;
+use crate::base::vip::ObjectName;
+use crate::controller::index::AddressIndex;
+use crate::controller::pools::config_map::Pool;
+use crate::controller::request::{ServiceObject, ServiceRequest, TCP};
+use crate::settings::listed;
+
+/// The prefix lengths of point-to-point subnets (RFC 3021, RFC 6164).
+const POINT_TO_POINT_V4: u8 = 31;
+const POINT_TO_POINT_V6: u8 = 127;
+
+/// What the nodes and the cluster's networks use. All nodes have the same list. A copy is cheap.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct ClusterReserved {
+    /// The addresses and routers of all nodes, and the control-plane VIPs.
+    pub(crate) addresses: Map<IpAddr, ReservedBy>,
+    /// The addresses of nodes that look like a provider's floating IP.
+    pub(crate) floating: Set<IpAddr>,
+    pub(crate) networks: Map<IpNetwork, ClusterNetwork>,
+    /// The subnets that any node is attached to.
+    pub(crate) subnets: Set<IpNetwork>,
+    /// The names and host names of the Nodes. Empty if the account cannot list them.
+    pub(crate) node_names: Set<String>,
+    /// Whether any node implements Services with IPVS.
+    pub(crate) has_ipvs: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[cfg_attr(not(feature = "daemon"), expect(dead_code, reason = "only the daemon watches the networks"))]
+pub(crate) enum ClusterNetwork {
+    /// A network that the administrator has configured.
+    Pods,
+    /// The `podCIDR` of a Node. A CNI plugin with its own ranges does not use it.
+    PodCidr,
+    Services,
+}
+
+/// The cluster and host state that restricts addresses.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Admission {
+    /// The subnets that this host is attached to.
+    pub(crate) subnets: BTreeSet<IpNetwork>,
+    /// The TCP ports in use on the control-plane VIPs, if Services may use the others.
+    pub(crate) control_plane_ports: Option<BTreeSet<u16>>,
+    /// Whether a new address has to pass a conflict probe before it appears in a status.
+    pub(crate) probes_lan: bool,
+    /// The pool ConfigMap, which enables strict mode.
+    pub(crate) pool: Pool,
+    /// Whether the first read of the pool is still outstanding.
+    pub(crate) awaits_pool: bool,
+    /// The value of the [`SHARE_WITH`] annotation of each Service that has one.
+    share_annotations: BTreeMap<ObjectName, String>,
+    /// The status addresses of Services that vipcast does not manage.
+    foreign_addresses: AddressIndex,
+}
+
+impl Admission {
+    /// Adds or updates a Service. Returns the addresses that another load balancer has gained or lost.
+    pub(crate) fn apply(&mut self, name: &ObjectName, object: &ServiceObject, is_managed: bool) -> Vec<IpAddr> {
+        match object.annotations.get(SHARE_WITH) {
+            Some(namespaces) => self.share_annotations.insert(name.clone(), namespaces.clone()),
+            None => self.share_annotations.remove(name),
+        };
+        let foreign = if is_managed { Vec::new() } else { object.ingress() };
+        self.foreign_addresses.put(name, foreign)
+    }
+
+    /// Removes a Service. Returns the addresses that another load balancer has lost.
+    pub(crate) fn remove(&mut self, name: &ObjectName) -> Vec<IpAddr> {
+        self.share_annotations.remove(name);
+        self.foreign_addresses.put(name, Vec::new())
+    }
+
+    /// The subnets that have a network and a broadcast address. Point-to-point subnets have neither.
+    fn broadcast_subnets(&self) -> impl Iterator<Item = &IpNetwork> {
+        self.subnets.iter().filter(|subnet| {
+            let point_to_point_prefix = if subnet.is_ipv4() { POINT_TO_POINT_V4 } else { POINT_TO_POINT_V6 };
+            subnet.prefix() < point_to_point_prefix
+        })
+    }
+
+    /// The broadcast addresses of this host's subnets.
+    pub(crate) fn broadcasts(&self) -> impl Iterator<Item = IpAddr> {
+        self.broadcast_subnets().filter(|subnet| subnet.is_ipv4()).map(|subnet| subnet.broadcast())
+    }
+
+    pub(crate) fn is_broadcast(&self, address: IpAddr) -> bool {
+        self.broadcasts().any(|broadcast| broadcast == address)
+    }
+
+    fn is_network_address(&self, address: IpAddr) -> bool {
+        self.broadcast_subnets().any(|subnet| subnet.network() == address)
+    }
+
+    /// The addresses that are not assigned to any further Service.
+    pub(crate) fn unavailable(&self) -> impl Iterator<Item = IpAddr> {
+        self.broadcast_subnets().map(|subnet| subnet.network()).chain(self.foreign_addresses.by_address.keys().copied())
+    }
+
+    /// Whether an address is among [`Self::unavailable`].
+    pub(crate) fn is_unavailable(&self, address: IpAddr) -> bool {
+        self.is_network_address(address) || self.foreign_addresses.by_address.contains(&address)
+    }
+
+    /// Why strict mode denies a Service a new address that `users` have, as a phrase that follows the address.
+    pub(crate) fn strict_refusal(
+        &self,
+        name: &ObjectName,
+        request: &ServiceRequest,
+        address: IpAddr,
+        users: &[&ObjectName],
+    ) -> Option<String> {
+        // An assigned address is not checked, so that an error in the ConfigMap cannot take a Service down.
+        if !self.pool.is_strict() || request.ingress.contains(&address) {
+            return None;
+        }
+
+        let (namespace, _) = name.parts();
+        if let Some(violation) = self.pool.violation(namespace, request, address) {
+            return Some(violation);
+        }
+        if users.iter().any(|user| self.shares_with(user, namespace)) {
+            return None;
+        }
+        let user = users.first()?;
+        Some(format!("is used by {user}, which does not list {namespace} in {SHARE_WITH} (strict mode)"))
+    }
+
+    /// Whether `service` lets the Services in `namespace` share its addresses.
+    fn shares_with(&self, service: &ObjectName, namespace: &str) -> bool {
+        let allowed = self.share_annotations.get(service).map_or("", String::as_str);
+        let (own_namespace, _) = service.parts();
+        own_namespace == namespace || listed(allowed).any(|entry| entry == namespace || entry == "*")
+    }
+
+    /// A warning for each address that a Service keeps although strict mode would no longer admit it.
+    pub(crate) fn warnings(&self, name: &ObjectName, request: &ServiceRequest, accepted: &[IpAddr]) -> Vec<Message> {
+        let (namespace, _) = name.parts();
+        let remedy = "add it to the pool or choose a different address";
+        let mut warnings = Vec::new();
+        for &address in accepted {
+            if let Some(violation) = self.pool.violation(namespace, request, address) {
+                warnings.push(Message::new(format!("{address} {violation} but stays assigned"), remedy));
+            }
+        }
+        warnings
+    }
+
+    /// Why a Service cannot share a control-plane VIP, as a phrase that follows the address.
+    pub(crate) fn control_plane_refusal(&self, request: &ServiceRequest) -> Option<String> {
+        let Some(used_ports) = &self.control_plane_ports else { return Some("is a control-plane VIP".to_owned()) };
+        if request.is_local {
+            return Some(
+                "is a control-plane VIP, which cannot follow the pods of externalTrafficPolicy Local".to_owned(),
+            );
+        }
+        let port = request.ports.iter().find(|port| port.protocol == TCP && used_ports.contains(&port.port))?;
+        Some(format!("is a control-plane VIP that already uses port {}/TCP", port.port))
+    }
+
+    /// The remedy for a refused address.
+    pub(crate) fn remedy(&self, reserved_by: Option<ReservedBy>, request: &ServiceRequest) -> &'static str {
+        let needs_sharing = reserved_by == Some(ReservedBy::ControlPlane) && self.control_plane_ports.is_none();
+        match (needs_sharing, request.is_local) {
+            (false, _) => "choose a different address",
+            (true, false) => "choose a different address, or set svc_share_control_plane_vip=true on all nodes",
+            (true, true) => {
+                "choose a different address, or set svc_share_control_plane_vip=true on all nodes and use \
+                 externalTrafficPolicy Cluster"
+            }
+        }
+    }
+
+    /// Why a Service cannot use an address, as a phrase that follows the address.
+    pub(crate) fn refusal(&self, request: &ServiceRequest, address: IpAddr) -> Option<String> {
+        if self.is_broadcast(address) {
+            return Some("is the broadcast address of a node's subnet".to_owned());
+        }
+
+        // The remaining rules apply only to new addresses: a Service keeps one that is already in its status.
+        if request.ingress.contains(&address) {
+            return None;
+        }
+        if self.is_network_address(address) {
+            return Some("is the network address of a node's subnet".to_owned());
+        }
+        let other = self.foreign_addresses.by_address.get(&address).first()?;
+        Some(format!("is assigned to {other} by another load balancer"))
+    }
+}

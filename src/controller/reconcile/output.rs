@@ -1,0 +1,165 @@
+//! The output of reconciliation. A copy of it is cheap.
+//!
+//! It has three readers. The announcer gets *claims*: the addresses that this node can serve. Placement gets *demands*:
+//! what each address requires of a node. The tasks that write statuses and Events get one *verdict* per Service.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use super::UnservedReason;
+use crate::base::findings::Finding;
+use crate::base::keyed::{Map, Set};
+use crate::base::message::Message;
+use crate::base::vip::{Claim, Interface, Nodes, ObjectName, Owner, ServiceClaims, Vip};
+use crate::controller::pools::node_addresses::NodeAddresses;
+use crate::controller::request::ServiceRequest;
+use crate::controller::request::evidence::Evidence;
+use crate::controller::request::needs::Needs;
+use crate::controller::request::pooled::PoolRequest;
+use crate::ownership::placement::demand::{Age, Demands};
+
+/// The complete result of one reconciliation.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Reconciled {
+    /// The result if addresses follow leases, and no node yields.
+    pub(crate) desired: DesiredServices,
+    pub(crate) demands: Demands,
+    /// The Services whose status needs an update, possibly after an address conflict probe.
+    pub(crate) outdated: Set<ObjectName>,
+    pub(crate) needs: Arc<Needs>,
+    /// The remarks of the Services that have any.
+    pub(crate) remarks: Map<ObjectName, Arc<Remarks>>,
+}
+
+/// What the diagnosis of a Service needs besides its verdict and its demands.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct Remarks {
+    pub(crate) findings: Vec<Finding>,
+    /// The nodes that should advertise it, if it has only BGPAdvertisements and policy Local.
+    pub(crate) local_advertisers: Option<BTreeSet<String>>,
+    /// Each node's address that it has, with the nodes of its endpoints, if it has policy Local.
+    pub(crate) local_endpoints: Vec<(IpAddr, BTreeSet<String>)>,
+    pub(crate) overwrites: Option<Overwrites>,
+}
+
+/// How another controller has replaced the status of a Service.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Overwrites {
+    pub(crate) count: u32,
+    /// What it wrote last. `None` if it removed all addresses.
+    pub(crate) address: Option<IpAddr>,
+}
+
+/// The desired state of all Services on this node.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct DesiredServices {
+    /// The VIPs that this node serves if it is elected.
+    pub(crate) claims: ServiceClaims,
+    /// The leases besides the global one, each with its eligible nodes; `None` if all nodes are eligible.
+    pub(crate) leases: Map<ObjectName, Option<BTreeSet<String>>>,
+    /// The result for each Service.
+    pub(crate) verdicts: Map<ObjectName, Arc<ServiceVerdict>>,
+    /// Addresses that no Service can have, as this host sees it.
+    pub(crate) reserved: Map<IpAddr, ReservedBy>,
+    /// Those of them that a pool can open to Services.
+    pub(crate) node_addresses: NodeAddresses,
+    /// Whether an initial list is still outstanding.
+    pub(crate) is_incomplete: bool,
+}
+
+impl DesiredServices {
+    /// All verdicts, the oldest Service's first.
+    pub(crate) fn by_age(&self) -> Vec<&Arc<ServiceVerdict>> {
+        let mut all: Vec<_> = self.verdicts.values().collect();
+        // The sort is stable, so Services of the same age stay in the order of their names.
+        all.sort_by_key(|verdict| verdict.request.created);
+        all
+    }
+
+    /// The claims of one Service, in the order of its addresses.
+    pub(crate) fn claims_of<'a>(&'a self, verdict: &'a ServiceVerdict) -> impl Iterator<Item = &'a Claim> {
+        let shared = verdict.request.addresses.iter().filter_map(|address| self.claims.get(&Vip::new(*address)));
+        let is_own = |claim: &&Claim| matches!(&claim.owner, Owner::Service(name) if *name == verdict.name);
+        shared.flat_map(|claims| claims.iter()).filter(is_own)
+    }
+}
+
+/// The owner of a reserved address.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ReservedBy {
+    /// An API server. All nodes know these addresses.
+    ApiServer,
+    /// A Service, as its ClusterIP. All nodes know these addresses.
+    ClusterIp,
+    /// A BGP peer or gateway of this node.
+    Router,
+    /// The control plane. Workers may not know its VIPs.
+    ControlPlane,
+    /// A node, or another host on the LAN.
+    Node,
+}
+
+impl ReservedBy {
+    /// A phrase that follows the address.
+    pub(crate) const fn phrase(self) -> &'static str {
+        match self {
+            Self::ApiServer => "belongs to an API server",
+            Self::ClusterIp => "is a Service's ClusterIP",
+            Self::Router => "belongs to a router",
+            Self::ControlPlane => "is a control-plane VIP",
+            Self::Node => "belongs to a node",
+        }
+    }
+}
+
+/// The result of reconciling one Service.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct ServiceVerdict {
+    /// The namespace and name.
+    pub(crate) name: ObjectName,
+    /// The parsed request.
+    pub(crate) request: Arc<ServiceRequest>,
+    /// What it asks of the pools, if they are declared by objects.
+    pub(crate) pool_request: Option<Arc<PoolRequest>>,
+    /// The accepted addresses.
+    pub(crate) addresses: Vec<IpAddr>,
+    /// The interface that they are bound to.
+    pub(crate) interface: Interface,
+    /// Which nodes serve it.
+    pub(crate) nodes: Nodes,
+    /// The addresses that this node is eligible to serve, before leader election.
+    pub(crate) served: Vec<IpAddr>,
+    /// Why some or all addresses are not served.
+    pub(crate) unserved_reason: Option<UnservedReason>,
+    /// Validation errors.
+    pub(crate) refusals: Vec<Message>,
+    pub(crate) evidence: Evidence,
+    /// Whether the status needs an update.
+    pub(crate) is_status_wrong: bool,
+    /// Whether all `served` addresses are bound on this node, or need no binding.
+    pub(crate) is_served_here: bool,
+    /// Whether it has policy Local, and an endpoint on this node that is serving, even if it is terminating.
+    pub(crate) has_local_endpoint: bool,
+    /// Whether the allocator has to create or update its allocation.
+    pub(crate) needs_address: bool,
+    /// Whether it is being deleted, and waits for the cloud provider that vipcast replaces.
+    pub(crate) awaits_cleanup: bool,
+}
+
+impl ServiceVerdict {
+    /// The addresses that no other Service may be given. If the status is their record, that includes refused ones.
+    #[cfg(any(feature = "daemon", test))]
+    pub(crate) fn assigned(&self) -> &[IpAddr] {
+        if self.pool_request.is_some() { &self.request.ingress } else { &self.addresses }
+    }
+
+    /// Whether `unserved_reason` applies to all nodes.
+    pub(crate) fn is_reason_cluster_wide(&self) -> bool {
+        self.unserved_reason.as_ref().is_some_and(UnservedReason::is_cluster_wide)
+    }
+
+    pub(crate) fn age(&self) -> Age {
+        Age { created: Some(self.request.created), service: self.name.clone() }
+    }
+}

@@ -1,0 +1,173 @@
+//! Explains from a list of the member Leases why no node announces a Service. Performs no I/O.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use super::{Checker, Sessions};
+use crate::base::findings::Finding;
+use crate::base::message::Message;
+use crate::base::vip::{Interface, Nodes};
+use crate::controller::findings::{NO_BGP_SESSION, NO_ELIGIBLE_NODE, service_error};
+use crate::controller::pools::Pools;
+use crate::controller::reconcile::ServiceVerdict;
+use crate::controller::request::readiness::local_policy_reason;
+use crate::ownership::placement::demand::Demand;
+use crate::ownership::placement::eligibility::{Candidate, announcement_problem, explain};
+use crate::ownership::placement::report::{Impairment, MemberState, Report};
+use crate::ownership::placement::roster::ObservedLease;
+
+/// A member Lease of this age has no running writer, even if the clocks differ by minutes.
+const ABANDONED_AFTER: Duration = Duration::from_secs(600);
+
+/// The nodes that run vipcast. Empty if they are unknown.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(in crate::controller) struct Members(pub(super) Vec<Report>);
+
+impl Members {
+    /// `now` is the time since 1970.
+    pub(in crate::controller) fn new(leases: Vec<ObservedLease>, now: Duration) -> Self {
+        let oldest = now.saturating_sub(ABANDONED_AFTER).as_secs();
+        let renewed = leases.into_iter().filter(|lease| lease.renewed.is_none_or(|time| oldest < time.seconds()));
+        Self(renewed.map(|lease| lease.report.value).collect())
+    }
+
+    pub(in crate::controller) const fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    fn running(&self) -> impl Iterator<Item = &Report> {
+        self.0.iter().filter(|report| report.state != MemberState::Revoked)
+    }
+}
+
+impl Checker<'_> {
+    /// The addresses that some node has to announce.
+    fn announced_addresses(&self) -> impl Iterator<Item = IpAddr> {
+        let ServiceVerdict { addresses, evidence, .. } = self.verdict;
+        addresses.iter().copied().filter(|address| !evidence.on_nodes.contains(address))
+    }
+
+    /// Whether this node has no evidence that any node announces the Service.
+    pub(super) fn is_in_doubt(&self) -> bool {
+        let Self { view, verdict, observed, members } = self;
+        if let Some(owner) = view.placements.services.get(&verdict.name) {
+            return !verdict.served.is_empty() && (owner.is_none() || observed.context.is_disconnected);
+        }
+        if verdict.nodes != Nodes::All || self.announced_addresses().next().is_none() {
+            return false;
+        }
+        let relies_on_others = verdict.unserved_reason.is_some();
+        observed.context.sessions.are_down()
+            || (relies_on_others && (members.is_empty() || self.explain_outage().is_some()))
+    }
+
+    /// Why no member announces the Service, if that is so.
+    pub(in crate::controller) fn explain_outage(&self) -> Option<Finding> {
+        let Self { view, verdict, .. } = self;
+        if let Some(finding) = self.announced_addresses().find_map(|address| self.explain_address(address)) {
+            return Some(finding);
+        }
+
+        // Only the coordinator knows the reasons that involve other Services.
+        view.placements.services.get(&verdict.name)?;
+        let unplaced = verdict.served.iter().find(|address| !view.placements.owners.contains_key(*address))?;
+        let message = Message::new(
+            format!("{unplaced} is assigned to no node"),
+            "run vipcast status on the holder of the Services lease",
+        );
+        Some(service_error(NO_ELIGIBLE_NODE, &verdict.name, &message))
+    }
+
+    fn explain_address(&self, address: IpAddr) -> Option<Finding> {
+        let ServiceVerdict { name, nodes, interface, .. } = self.verdict;
+        self.members.running().next()?;
+        let eligible = match self.eligible_members(address)? {
+            Ok(eligible) => eligible,
+            Err(reason) => return Some(service_error(NO_ELIGIBLE_NODE, name, &reason)),
+        };
+
+        if *nodes != Nodes::All {
+            let problems = eligible.iter().map(|report| announcement_problem(report, address));
+            let problems: Vec<Message> = problems.collect::<Option<_>>()?;
+            return Some(service_error(NO_ELIGIBLE_NODE, name, problems.first()?));
+        }
+
+        let has_advertisements = self.verdict.pool_request.is_some();
+        let lacks_session = |Report { profile, .. }: &Report| match profile.asn {
+            Some(_) => profile.impairments.contains(&Impairment::Disconnected),
+            None => has_advertisements && profile.lacks_session,
+        };
+        if !eligible.into_iter().all(lacks_session) {
+            return None;
+        }
+        let cause = format!("no node that can serve {address} has a BGP session");
+        let message = match self.observed.context.sessions {
+            _ if has_advertisements => {
+                Message::new(cause, "check that a BGPPeer selects them, and the peers in vipcast status")
+            }
+            // Without a router, a bound address is meant for the LAN.
+            Sessions::NoRouter if *interface != Interface::None => return None,
+            Sessions::NoRouter => Message::new(
+                format!("{cause}, and all peers are cluster nodes"),
+                "peer with a router, or set --bgpAttachIPToInterface to serve the address on the LAN as \
+                 kube-vip did before v1.2.2",
+            ),
+            Sessions::NoPeers | Sessions::Established | Sessions::Down => Message::new(cause, "check the peers"),
+        };
+        Some(service_error(NO_BGP_SESSION, name, &message))
+    }
+
+    /// The members that can serve an address, or why there is none. `None` if the address needs none.
+    fn eligible_members(&self, address: IpAddr) -> Option<Result<Vec<&Report>, Message>> {
+        let mut demands = self.observed.reconciled.demands.get(&address).into_iter().flat_map(|all| all.iter());
+        if let Some(demand) = demands.find(|demand| demand.service == self.verdict.name) {
+            return Some(self.members_for(demand));
+        }
+
+        // An address that has only BGPAdvertisements has no demand.
+        let remarks = self.observed.reconciled.remarks.get(&self.verdict.name);
+        let local_nodes = remarks.and_then(|remarks| remarks.local_advertisers.as_ref());
+        let selections = local_nodes.map_or_else(|| self.advertising_nodes(address), |nodes| vec![nodes]);
+        selections.first()?;
+        let is_selected = |report: &&Report| selections.iter().any(|nodes| nodes.contains(&report.node));
+        let eligible: Vec<&Report> = self.members.running().filter(is_selected).collect();
+        Some(match local_nodes {
+            _ if !eligible.is_empty() => Ok(eligible),
+            Some(nodes) => Err(Message::new(local_policy_reason(nodes), "run vipcast there, or move the pods")),
+            None => Err(Message::new(
+                "no node that its BGPAdvertisements select runs vipcast",
+                "correct their nodeSelectors",
+            )),
+        })
+    }
+
+    fn members_for(&self, demand: &Demand) -> Result<Vec<&Report>, Message> {
+        let mut links = self.members.0.iter().flat_map(|report| &report.profile.links);
+        let is_on_a_lan = std::cell::LazyCell::new(|| links.any(|link| link.contains(demand.address)));
+        let mut eligible = Vec::new();
+        let mut furthest_obstacle = None;
+        for report in self.members.running() {
+            // Most nodes of a large cluster have no endpoint, and need no lookup.
+            let node =
+                if demand.allows(&report.node) { self.observed.context.inventory.get(&report.node) } else { None };
+            let labels = node.map(|node| &node.labels);
+            let candidate = Candidate { name: &report.node, profile: &report.profile, labels };
+            match candidate.obstacle(demand, || *is_on_a_lan) {
+                None => eligible.push(report),
+                obstacle => furthest_obstacle = furthest_obstacle.max(obstacle),
+            }
+        }
+        if eligible.is_empty() { Err(explain(demand, furthest_obstacle.as_ref())) } else { Ok(eligible) }
+    }
+
+    /// The nodes of each BGPAdvertisement that covers an address.
+    fn advertising_nodes(&self, address: IpAddr) -> Vec<&BTreeSet<String>> {
+        let Some(Pools::Objects(model)) = &self.observed.context.pools else { return Vec::new() };
+        let (Some(pool), Some(request)) = (model.pool_of(address), &self.verdict.pool_request) else {
+            return Vec::new();
+        };
+        let covering = model.bgp.iter().filter(|bgp| bgp.coverage.covers(&pool.name, &request.labels));
+        covering.map(|bgp| &bgp.coverage.nodes).collect()
+    }
+}

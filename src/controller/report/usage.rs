@@ -1,0 +1,184 @@
+//! What the existing Services use and what is wrong with them, for `vipcast check`.
+
+use std::fmt::Debug;
+use std::sync::Arc;
+
+use http::StatusCode;
+use kube::api::{Api, ListParams};
+use kube::core::NamespaceResourceScope;
+use kube::{Client, Resource, ResourceExt as _};
+use serde::de::DeserializeOwned;
+
+use super::diagnosis::{Checker, Context, Members, Observations};
+use crate::base::clock::{now, wall};
+use crate::base::findings::{Finding, Severity};
+use crate::base::keyed::Set;
+use crate::controller::findings::NO_ENDPOINTS;
+use crate::controller::inputs::follow::set_links;
+use crate::controller::inputs::reservations;
+use crate::controller::ipam::ledger::initial_errors;
+use crate::controller::metallb::forecast::inventory;
+use crate::controller::pools::Pools;
+use crate::controller::reconcile::{HostState, ReservedBy, ServiceCache};
+use crate::controller::request::watched::{EndpointObject, WatchedService};
+use crate::controller::task::{lan_interface, new_cache, services_lease};
+use crate::controller::writer::view::View;
+use crate::host::net::{Link, Links};
+use crate::integrations::kube::nodes::Node;
+use crate::ownership::placement::records::Records;
+use crate::protocols::dns;
+use crate::settings::{Config, ServicesConfig};
+
+/// The features that at least one Service requests, and the findings about all Services.
+#[derive(Debug)]
+pub(crate) struct Usage {
+    pub(crate) has_egress: bool,
+    /// Whether any Service forwards pods on other nodes.
+    pub(crate) forwards: bool,
+    pub(crate) has_flush: bool,
+    /// The name and the parent of each VLAN interface.
+    pub(crate) vlans: Vec<(String, String)>,
+    /// The DNS names that Services request in place of addresses.
+    pub(crate) names: Vec<String>,
+    pub(crate) findings: Vec<Finding>,
+}
+
+/// What the daemon on this host would start with.
+pub(crate) struct Inspection<'a> {
+    pub(crate) config: &'a Config,
+    pub(crate) services: &'a ServicesConfig,
+    pub(crate) client: Client,
+    /// `None` if there are none, or they cannot be read.
+    pub(crate) pools: Option<Pools>,
+    pub(crate) links: &'a Links,
+    /// The default interface.
+    pub(crate) interface: &'a str,
+}
+
+impl Inspection<'_> {
+    /// Lists the objects, and runs the daemon's reconciliation and checks once.
+    pub(crate) async fn run(self) -> kube::Result<Usage> {
+        let mut cache = self.read_services().await?;
+        let nodes = unless_denied(list_all(Api::<Node>::all(self.client.clone())).await)?.unwrap_or_default();
+        let records = Records::new(&services_lease(self.config, self.services), self.services);
+        let leases = unless_denied(records.list_members(self.client.clone()).await)?;
+        let members = Members::new(leases.unwrap_or_default(), wall());
+        let host = self.read_host(&nodes, &members).await?;
+
+        let reconciled = cache.reconcile(&host);
+        let needs = reconciled.needs.clone();
+        let mut view = View::new(host.node);
+        view.desired = reconciled.desired.clone();
+        // Without MetalLB's objects, every Service would seem to be outside the pools.
+        let can_diagnose = self.pools.is_some() || self.config.metallb_namespace.is_none();
+        let pool_errors = self.pools.as_ref().map(|pools| initial_errors(now(), &view.desired, pools));
+        let context = Context {
+            pools: self.pools,
+            pool_name: self.services.pool.clone(),
+            inventory: Arc::new(inventory(&nodes)),
+            nodes: Arc::new(Some(nodes.iter().map(|node| (node.name_any(), node.addresses())).collect())),
+            ..Context::default()
+        };
+        let observed = Observations { reconciled, pool_errors: pool_errors.unwrap_or_default(), context };
+
+        Ok(Usage {
+            has_egress: !needs.egress.is_empty(),
+            forwards: needs.egress.iter().any(|assignment| assignment.request.covers_all_nodes),
+            has_flush: !needs.flushes.is_empty(),
+            vlans: needs.vlans.iter().map(|need| (need.vlan.name().to_string(), need.vlan.parent.clone())).collect(),
+            names: cache.names.all(),
+            findings: if can_diagnose { diagnose(&view, &observed, &members) } else { Vec::new() },
+        })
+    }
+
+    async fn read_services(&self) -> kube::Result<ServiceCache> {
+        let mut cache = new_cache(self.config, self.services);
+        cache.lan_interface = lan_interface(self.config, self.interface);
+        set_links(&mut cache, self.links);
+        if let Some(pools) = &self.pools {
+            cache.set_pools(pools);
+        }
+
+        let services = self.list().await?.into_iter().map(WatchedService::with_labels);
+        cache.replace_labelled(services.map(|service| (service.object, service.labels, service.extra)));
+        let names = cache.names.all();
+        let answers = futures::future::join_all(names.iter().map(|name| dns::lookup(name))).await;
+        for object in cache.names.update(now(), names.into_iter().zip(answers).collect()) {
+            cache.apply(&object);
+        }
+
+        // Without this permission, the checks that need endpoints find nothing.
+        let slices = unless_denied(self.list().await)?.unwrap_or_default();
+        cache.replace_endpoints(std::iter::empty());
+        for slice in slices.into_iter().filter_map(EndpointObject::of_slice) {
+            cache.apply_slice(slice.service, slice.summary);
+        }
+        Ok(cache)
+    }
+
+    async fn read_host(&self, nodes: &[Node], members: &Members) -> kube::Result<HostState> {
+        let lease = services_lease(self.config, self.services);
+        let mut cluster = unless_denied(reservations::list(&lease, self.client.clone()).await)?.unwrap_or_default();
+        cluster.node_names = inventory(nodes).by_any_name().map(|(name, _)| name.clone()).collect();
+
+        cluster.has_ipvs |= self.links.values().any(Link::is_for_ipvs);
+
+        // Until the nodes have published their subnets, this host's stand for them if all nodes share one with it.
+        if members.is_empty() {
+            cluster.subnets.extend(self.links.values().flat_map(Link::subnet_addresses));
+            let is_attached = |address| cluster.subnets.iter().any(|subnet| subnet.contains(address));
+            if !nodes.iter().all(|node| node.addresses().into_iter().any(is_attached)) {
+                cluster.subnets = Set::new();
+            }
+        }
+
+        let vips = self.config.vip_addresses().into_iter();
+        Ok(HostState {
+            node: self.config.node_name.clone(),
+            interfaces: self.links.values().flat_map(Link::names).cloned().collect(),
+            reserved: vips.map(|vip| (vip, ReservedBy::ControlPlane)).collect(),
+            nodes: Some(nodes.iter().flat_map(Node::addresses).collect()),
+            cluster,
+            ..HostState::default()
+        })
+    }
+
+    /// Lists the objects in the watched namespaces.
+    async fn list<K>(&self) -> kube::Result<Vec<K>>
+    where
+        K: Resource<Scope = NamespaceResourceScope, DynamicType = ()> + Clone + Debug + DeserializeOwned,
+    {
+        let api = match &self.services.namespace {
+            Some(namespace) => Api::namespaced(self.client.clone(), namespace),
+            None => Api::all(self.client.clone()),
+        };
+        list_all(api).await
+    }
+}
+
+async fn list_all<K: Clone + Debug + DeserializeOwned>(api: Api<K>) -> kube::Result<Vec<K>> {
+    Ok(api.list(&ListParams::default()).await?.items)
+}
+
+/// `None` for a missing permission, which another check reports.
+fn unless_denied<T>(result: kube::Result<T>) -> kube::Result<Option<T>> {
+    match result {
+        Err(kube::Error::Api(status)) if status.code == StatusCode::FORBIDDEN.as_u16() => Ok(None),
+        result => result.map(Some),
+    }
+}
+
+fn diagnose(view: &View, observed: &Observations, members: &Members) -> Vec<Finding> {
+    let mut all = Vec::new();
+    for verdict in view.desired.verdicts.values() {
+        let checker = Checker { view, observed, members, verdict };
+        let mut findings = checker.findings();
+        if findings.iter().all(|finding| finding.severity != Severity::Error) {
+            findings.extend(checker.explain_outage());
+        }
+        // One look cannot tell failed pods from starting ones.
+        all.extend(findings.into_iter().filter(|finding| finding.code != NO_ENDPOINTS));
+    }
+    all.sort();
+    all
+}

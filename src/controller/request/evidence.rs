@@ -1,0 +1,140 @@
+//! What vipcast has observed about the addresses of a Service, and how the status records it. Performs no I/O.
+//!
+//! The author of a Service can write its spec and annotations, but not its status. So only the status counts as a
+//! record: in ARP mode it lists an address once a probe has found no other host, and a [`Mark`] qualifies that.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use super::ServiceObject;
+
+const UNANNOUNCED: &str = "unannounced.vipcast.io";
+const JOINED: &str = "joined.vipcast.io";
+const ON_NODE: &str = "node.vipcast.io";
+
+/// A status condition about one address. Each kind withholds a privilege, so a status without any, as earlier releases
+/// wrote it, keeps its meaning.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Mark {
+    /// No node has announced the address yet, so the first one has to probe it.
+    Unannounced(IpAddr),
+    /// Another Service had the address first.
+    Joined(IpAddr),
+    /// The address is a node's own, so no node may announce it.
+    OnNode(IpAddr),
+}
+
+impl Mark {
+    pub(crate) fn all_of(object: &ServiceObject) -> BTreeSet<Self> {
+        object.status.conditions.iter().filter_map(|condition| Self::parse(&condition.kind)).collect()
+    }
+
+    pub(crate) fn parse(condition_type: &str) -> Option<Self> {
+        let (prefix, name) = condition_type.split_once('/')?;
+        let address = name.replace('-', ":").parse().ok()?;
+        match prefix {
+            UNANNOUNCED => Some(Self::Unannounced(address)),
+            JOINED => Some(Self::Joined(address)),
+            ON_NODE => Some(Self::OnNode(address)),
+            _ => None,
+        }
+    }
+
+    #[cfg(feature = "daemon")]
+    pub(crate) const fn address(self) -> IpAddr {
+        let (Self::Unannounced(address) | Self::Joined(address) | Self::OnNode(address)) = self;
+        address
+    }
+
+    /// The type of a condition has the syntax of a label key, which allows no colon and no trailing hyphen.
+    #[cfg(feature = "daemon")]
+    pub(crate) fn condition_type(self) -> String {
+        let name = match self.address() {
+            IpAddr::V4(v4) => v4.to_string(),
+            IpAddr::V6(v6) => v6.segments().map(|segment| format!("{segment:x}")).join("-"),
+        };
+        match self {
+            Self::Unannounced(_) => format!("{UNANNOUNCED}/{name}"),
+            Self::Joined(_) => format!("{JOINED}/{name}"),
+            Self::OnNode(_) => format!("{ON_NODE}/{name}"),
+        }
+    }
+}
+
+/// What limits the title of a Service to its addresses.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Evidence {
+    /// The addresses that need a conflict probe, and that no node has announced.
+    pub(crate) unannounced: Vec<Unannounced>,
+    /// The addresses that another Service had first.
+    pub(crate) joined: Vec<IpAddr>,
+    /// The addresses that are those of nodes.
+    pub(crate) on_nodes: Box<[IpAddr]>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Unannounced {
+    pub(crate) address: IpAddr,
+    /// Whether no node is about to announce it. The node that writes the status then has to probe it.
+    pub(crate) is_idle: bool,
+    /// Whether that probe has found no other host.
+    pub(crate) is_vacant: bool,
+}
+
+#[cfg(feature = "daemon")]
+impl crate::controller::reconcile::ServiceVerdict {
+    /// The addresses to write to the status, unless it stays as it is. kube-proxy captures the traffic of each, so one
+    /// that has not been probed is left out.
+    pub(crate) fn new_ingress(&self) -> Option<Vec<IpAddr>> {
+        if !self.is_status_wrong {
+            return None;
+        }
+        let request = &self.request;
+        let mut ingress = self.addresses.clone();
+        for unprobed in self.evidence.unannounced.iter().filter(|one| !(one.is_idle && one.is_vacant)) {
+            if !request.ingress.contains(&unprobed.address) {
+                ingress.retain(|address| *address != unprobed.address);
+            } else if !request.is_status_ours {
+                // To adopt another controller's status would vouch for the address.
+                return None;
+            }
+        }
+        let is_only_waiting = ingress != self.addresses && ingress == request.ingress;
+        if is_only_waiting { None } else { Some(ingress) }
+    }
+
+    /// The marks of a status that has these addresses.
+    pub(crate) fn marks(&self, ingress: &[IpAddr]) -> BTreeSet<Mark> {
+        let mut marks: BTreeSet<Mark> = self.evidence.joined.iter().copied().map(Mark::Joined).collect();
+        marks.extend(self.evidence.on_nodes.iter().copied().map(Mark::OnNode));
+        for unannounced in &self.evidence.unannounced {
+            let mark = Mark::Unannounced(unannounced.address);
+            if unannounced.is_idle || self.request.marks.contains(&mark) {
+                marks.insert(mark);
+            }
+        }
+        // The verdict has no evidence about an address that is on its way out, and the Service may ask for it again.
+        marks.extend(self.request.marks.iter().filter(|mark| !self.addresses.contains(&mark.address())));
+        marks.retain(|mark| ingress.contains(&mark.address()));
+        marks
+    }
+}
+
+#[cfg(all(test, feature = "daemon"))]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_mark_is_a_valid_condition_type() {
+        let cases = [
+            (Mark::Joined([10, 0, 0, 1].into()), "joined.vipcast.io/10.0.0.1"),
+            (Mark::OnNode([10, 0, 0, 1].into()), "node.vipcast.io/10.0.0.1"),
+            (Mark::Unannounced("fd00:a::".parse().unwrap()), "unannounced.vipcast.io/fd00-a-0-0-0-0-0-0"),
+        ];
+        for (mark, text) in cases {
+            assert_eq!(mark.condition_type(), text);
+            assert_eq!(Mark::parse(text), Some(mark));
+        }
+        assert_eq!(["vipcast.io/Assigned", "example.com/10.0.0.1", "Ready"].map(Mark::parse), [None; 3]);
+    }
+}
