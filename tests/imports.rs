@@ -24,6 +24,10 @@ const AREAS: &[(&str, &str)] = &[
     ("wire", ""),
 ];
 
+/// The stages of the controller, and the modules that they share. Each imports only those before it.
+const STAGES: &str =
+    "findings index request pools reconcile writer ipam inputs metallb dataplane placement report task";
+
 /// Modules that must stay free of clocks and sockets, in addition to the files whose headers say so.
 const PURE: &[&str] = &[
     "src/announcer/arp/announcements.rs",
@@ -212,10 +216,10 @@ fn sources(root: &Path) -> Vec<(String, String)> {
     entries.flat_map(|entry| sources(&entry.unwrap().path())).filter(|(name, _)| name.ends_with(".rs")).collect()
 }
 
-/// The first path segments after `crate::` in code, doc comments left out.
-fn imports(text: &str) -> BTreeSet<String> {
+/// The first path segments after `prefix` in code, doc comments left out.
+fn imports(text: &str, prefix: &str) -> BTreeSet<String> {
     let code = text.lines().filter(|line| !line.trim_start().starts_with("//"));
-    code.flat_map(|line| line.split("crate::").skip(1))
+    code.flat_map(|line| line.split(prefix).skip(1))
         .map(|rest| rest.chars().take_while(|c| c.is_alphanumeric() || *c == '_').collect())
         .filter(|word: &String| !word.is_empty())
         .collect()
@@ -232,10 +236,36 @@ fn areas_import_only_the_areas_below_them() {
         }
         let allowed = table.get(area).unwrap_or_else(|| panic!("{name}: area {area} is not in the table"));
         assert!(!text.contains("use crate::{"), "{name} groups imports, which this test does not read");
-        for import in imports(&text) {
+        for import in imports(&text, "crate::") {
             let is_allowed = import == area || allowed.split_whitespace().any(|name| name == import);
             if !is_allowed {
                 violations.push(format!("{name} imports crate::{import}"));
+            }
+        }
+    }
+    assert_eq!(violations, Vec::<String>::new());
+}
+
+#[test]
+fn controller_stages_import_only_the_stages_before_them() {
+    let position = |stage: &str| STAGES.split(' ').position(|listed| listed == stage);
+    let mut violations = vec![];
+    for (name, text) in sources(Path::new("src/controller")) {
+        let path = name.trim_start_matches("src/controller/");
+        // A test may drive several stages.
+        if path == "mod.rs" || path.contains("/tests") {
+            continue;
+        }
+        let code = text.split("mod tests {").next().unwrap();
+        let stage = path.split(['/', '.']).next().unwrap();
+        let own = position(stage).unwrap_or_else(|| panic!("{name}: stage {stage} is not in the list"));
+        for root in ["crate::controller::".to_owned(), "super::".repeat(path.split('/').count())] {
+            assert!(!code.contains(&format!("{root}{{")), "{name} groups imports, which this test does not read");
+            for import in imports(code, &root) {
+                // A re-export of the controller's root would hide its stage.
+                if position(&import).is_none_or(|imported| imported > own) {
+                    violations.push(format!("{name} imports controller::{import}"));
+                }
             }
         }
     }

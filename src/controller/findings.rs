@@ -34,6 +34,9 @@ pub(super) const POOL_MISSING: Code = Code::new("pool_missing");
 /// The pool ConfigMap or one of MetalLB's objects has an error.
 pub(super) const INVALID_OBJECT: Code = Code::new("invalid_object");
 
+/// The maximum edit distance that counts as a typo.
+pub(super) const MAX_TYPO_DISTANCE: usize = 2;
+
 /// The remedy if another controller writes the status of a Service.
 pub(super) const STOP_OTHER_CONTROLLER: &str =
     "stop that controller (on k3s, start all servers with --disable servicelb), or separate them by loadBalancerClass";
@@ -56,5 +59,5 @@ pub(super) fn service_warning(code: Code, service: &ObjectName, message: &Messag
 pub(super) fn similar<'a>(name: &str, known: impl Iterator<Item = &'a str>) -> Option<&'a str> {
     let name = name.to_lowercase();
     let (edits, closest) = known.map(|known| (distance(&name, known), known)).min()?;
-    if edits <= super::request::spelling::MAX_TYPO_DISTANCE { Some(closest) } else { None }
+    if edits <= MAX_TYPO_DISTANCE { Some(closest) } else { None }
 }

@@ -1,6 +1,6 @@
 //! Watches the API and this host, and feeds the changes to reconciliation.
 
-pub(super) mod follow;
+pub(crate) mod follow;
 pub(super) mod host;
 mod metrics;
 pub(super) mod reservations;

@@ -5,8 +5,7 @@
 //! EndpointSlice ─► Readiness ────────┴─► ServiceCache::reconcile ─► claims, leases, demands ─► placement
 //! ```
 //!
-//! These steps perform no I/O. The modules that need the `daemon` feature watch the API and act on the result, and
-//! `task` connects them. See docs/design/services.md.
+//! Each directory is a stage, and `task` connects them. docs/architecture.md lists the stages in their order.
 
 #[cfg(feature = "daemon")]
 pub(crate) mod dataplane;
@@ -14,7 +13,7 @@ pub(crate) mod dataplane;
 pub(crate) mod findings;
 mod index;
 #[cfg(feature = "daemon")]
-mod inputs;
+pub(crate) mod inputs;
 #[cfg(feature = "daemon")]
 pub(crate) mod ipam;
 #[cfg(feature = "daemon")]
@@ -35,10 +34,3 @@ pub(crate) use reconcile::{DesiredServices, HostState, ServiceVerdict, UnservedR
 pub use reconcile::{ReservedBy, ServiceCache};
 pub(crate) use request::{AddressSource, DhcpRequest, ServiceRequest, read};
 pub use request::{Ingress, LoadBalancer, Port, Readiness, ServiceObject, ServiceSpec, ServiceStatus, StatusCondition};
-#[cfg(feature = "daemon")]
-pub(crate) use {
-    inputs::follow::run_reconciler,
-    ipam::{Allocator, DhcpLeaser, source::watch_pool},
-    report::events::DiagnosisInputs,
-    writer::{ServiceWriter, reporting::Reporting},
-};

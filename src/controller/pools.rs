@@ -1,4 +1,4 @@
-//! The two kinds of objects that declare pools. Performs no I/O.
+//! The declared pools, and the rules by which a Service gets their addresses. Performs no I/O.
 
 #[cfg_attr(not(feature = "daemon"), expect(dead_code, reason = "only the daemon allocates"))]
 pub(super) mod choice;
@@ -11,12 +11,6 @@ use std::sync::Arc;
 
 use self::config_map::Pool;
 use self::model::Model;
-#[cfg(feature = "daemon")]
-use {
-    self::{choice::Applicant, model::AddressPool, node_addresses::NodePorts, renumbering::Renumbering},
-    crate::controller::reconcile::ServiceVerdict,
-    std::net::IpAddr,
-};
 
 /// The declared pools.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -31,7 +25,7 @@ pub(crate) enum Pools {
 #[cfg(feature = "daemon")]
 impl Pools {
     /// Every valid pool.
-    pub(crate) fn all(&self) -> Vec<AddressPool> {
+    pub(crate) fn all(&self) -> Vec<model::AddressPool> {
         match self {
             Self::ConfigMap(pool) => pool.all(),
             Self::Objects(model) => model.pools.clone(),
@@ -43,24 +37,6 @@ impl Pools {
         match self {
             Self::ConfigMap(pool) => pool.lists_node_ports(),
             Self::Objects(model) => model.pools.iter().any(|pool| !pool.node_ports.is_empty()),
-        }
-    }
-
-    /// The ports that a Service may use at a node's address. `None` if no pool of the Service contains that.
-    pub(super) fn node_ports(&self, verdict: &ServiceVerdict, address: IpAddr) -> Option<NodePorts> {
-        let (namespace, _) = verdict.name.parts();
-        match self {
-            Self::ConfigMap(pool) => pool.node_ports(namespace, address),
-            Self::Objects(model) => model.node_ports(namespace, &verdict.pool_request.as_ref()?.labels, address),
-        }
-    }
-
-    /// The address of a Service that has to follow the prefix of its pool.
-    pub(super) fn renumbering(&self, verdict: &ServiceVerdict) -> Option<Renumbering> {
-        let (namespace, _) = verdict.name.parts();
-        match self {
-            Self::ConfigMap(pool) => pool.renumbering(namespace, &verdict.request),
-            Self::Objects(model) => Applicant::of(verdict)?.renumbering(model),
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Tells users about their Services: in the status, in Events and in `vipcast check`.
 
 mod diagnosis;
-pub(super) mod events;
+pub(crate) mod events;
 pub(super) mod neighbours;
 pub(super) mod status;
 pub(crate) mod usage;

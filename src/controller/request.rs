@@ -7,6 +7,7 @@ mod addresses;
 pub(super) mod annotations;
 mod dhcp;
 pub(super) mod egress;
+pub(super) mod endpoints;
 pub(crate) mod evidence;
 pub(super) mod flush;
 pub(super) mod hints;

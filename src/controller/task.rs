@@ -9,7 +9,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::time::Duration;
 
 use tokio::sync::mpsc;
 
@@ -22,9 +21,9 @@ use crate::base::vip::{Facts, Interface, Nodes, ObjectName};
 use crate::controller::dataplane::effects::{Effects, Reporter};
 use crate::controller::dataplane::locator::Locator;
 use crate::controller::dataplane::{connections, egress, firewall, flush, vlan};
-use crate::controller::inputs::follow::run_reconciler;
+use crate::controller::inputs::follow::{lan_interface, new_cache, run_reconciler};
 use crate::controller::inputs::host::{HostWatch, Prober};
-use crate::controller::inputs::reservations;
+use crate::controller::inputs::reservations::{self, services_lease};
 use crate::controller::ipam::ledger::PoolErrors;
 use crate::controller::ipam::source::{PoolSource, watch_pool};
 use crate::controller::ipam::{Allocator, DhcpLeaser, usage};
@@ -33,7 +32,7 @@ use crate::controller::placement::proxy::DataPlane;
 use crate::controller::placement::{Channels, PlacementSetup, owners};
 use crate::controller::pools::config_map::Pool;
 use crate::controller::pools::model::PoolId;
-use crate::controller::reconcile::{DesiredServices, HostState, Reconciled, ServiceCache};
+use crate::controller::reconcile::{DesiredServices, HostState, Reconciled};
 use crate::controller::report::events::DiagnosisInputs;
 use crate::controller::report::neighbours::watch_neighbours;
 use crate::controller::writer::ServiceWriter;
@@ -52,7 +51,6 @@ use crate::ownership::liveness::Liveness;
 use crate::ownership::placement::Placements;
 use crate::ownership::placement::records::Records;
 use crate::protocols::bgp::{PeerKey, PeerStatus};
-use crate::settings::options::SERVICES_LEASE;
 use crate::settings::{Config, LeaseConfig, LeaseStoreKind, ServicesConfig};
 
 /// The state of this node that the Service controller reads, and the facts that it adds to.
@@ -141,8 +139,9 @@ pub(crate) fn start(
         owners: owners_rx,
     };
     if let (Some(kubernetes), Some(lease)) = (kubernetes, own_lease(config)) {
-        let publisher = reservations::publish_host(config, &lease, &kubernetes.api, outputs.owners.clone(), &inputs);
-        tasks.spawn("address reservation", publisher);
+        let (links, peers, vips) = (inputs.links.clone(), inputs.sessions.clone(), inputs.vips.clone());
+        let task = reservations::publish_host(config, &lease, &kubernetes.api, owners.subscribe(), links, peers, vips);
+        tasks.spawn("address reservation", task);
     }
     let (Some(services), Some(Kubernetes { api, notices })) = (&config.services, kubernetes.cloned()) else {
         return outputs;
@@ -163,9 +162,8 @@ pub(crate) fn start(
     // Placement is only prepared here, because it needs the elections, which start later.
     let inventory = nodes.inventory(&api);
     let store = Arc::new(OwnedStore::new(Box::new(KubernetesStore::new(api.clone())), outputs.owners.clone()));
-    let connections_lease = Records::new(&lease, services).connections(&config.node_name);
-    let connections =
-        controller.keep_connections(tasks, &connections_lease, store.clone(), &reconciled, effects, &outputs);
+    let record_lease = Records::new(&lease, services).connections(&config.node_name);
+    let connections = controller.keep_connections(tasks, &record_lease, store.clone(), &reconciled, effects, &outputs);
     let channels = Channels {
         connections,
         reconciled,
@@ -183,7 +181,7 @@ pub(crate) fn start(
         findings: inputs.findings.clone(),
     };
     let setup = PlacementSetup::new(config, services, &lease, interface, store, channels);
-    let own_leases = vec![setup.member_lease(), connections_lease, reservations::lease_name(&lease, &config.node_name)];
+    let own_leases = vec![setup.member_lease(), record_lease, reservations::lease_name(&lease, &config.node_name)];
     tasks.spawn("Lease owners", owners::follow(config, own_leases, inventory, outputs.desired.clone(), owners));
     outputs.placement = Some(setup);
     outputs
@@ -454,47 +452,10 @@ impl Controller<'_> {
     }
 }
 
-/// The Services lease. Member Leases are named after it, even if no election uses it.
-pub(super) fn services_lease(config: &Config, services: &ServicesConfig) -> LeaseConfig {
-    services.lease.clone().or_else(|| config.services_lease.clone()).unwrap_or_else(default_lease)
-}
-
 /// The lease that tells this process from another one on its node. `None` if it keeps no Leases in Kubernetes.
 fn own_lease(config: &Config) -> Option<LeaseConfig> {
     match &config.services {
         Some(services) => Some(services_lease(config, services)),
         None => config.lease_in_kubernetes().cloned(),
     }
-}
-
-/// The default lease settings. They name the member Leases if the configured ones are unused and invalid.
-fn default_lease() -> LeaseConfig {
-    LeaseConfig {
-        name: SERVICES_LEASE.default.to_owned(),
-        namespace: "kube-system".to_owned(),
-        duration: Duration::from_secs(5),
-        renew_deadline: Duration::from_secs(3),
-        retry_period: Duration::from_secs(1),
-    }
-}
-
-/// An empty cache with the optional features applied.
-pub(super) fn new_cache(config: &Config, services: &ServicesConfig) -> ServiceCache {
-    let mut cache = ServiceCache::empty(services.clone());
-    cache.selects_interface = config.selects_interface;
-    if config.metallb_namespace.is_some() {
-        cache.use_pool_objects();
-    }
-    if config.shares_control_plane_vip {
-        let ports = config.balancers.iter().map(|balancer| balancer.port).chain([config.api_port]);
-        cache.admission.control_plane_ports = Some(ports.collect());
-    }
-    cache
-}
-
-/// The `default` interface, if nothing but ARP and NDP attracts the traffic. A hook may move a provider's address.
-pub(super) fn lan_interface(config: &Config, default: &str) -> Option<Arc<str>> {
-    let has_only_arp = config.arp.is_some() && !config.bgp.is_on && config.table.is_none();
-    let has_provider = config.hooks.is_some() || config.eip.is_some();
-    if (has_only_arp || config.metallb_namespace.is_some()) && !has_provider { Some(default.into()) } else { None }
 }

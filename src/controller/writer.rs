@@ -2,8 +2,7 @@
 //!
 //! Every node runs these tasks. [`terms`] tells each of them whether it is the one to write.
 
-pub(crate) mod event_queue;
-pub(super) mod reporting;
+pub(crate) mod reporting;
 pub(super) mod service_api;
 pub(super) mod terms;
 pub(super) mod view;
@@ -11,12 +10,20 @@ pub(super) mod watch;
 
 use tokio::sync::mpsc;
 
-use self::event_queue::enqueue;
 use crate::base::publish;
+use crate::base::text::elide;
 use crate::base::vip::Facts;
-use crate::controller::reconcile::DesiredServices;
+use crate::controller::reconcile::{DesiredServices, ServiceVerdict};
 use crate::integrations::kube::Endpoints;
-use crate::integrations::kube::events::Notice;
+use crate::integrations::kube::events::{Notice, Subject};
+
+/// The reason of an Event about a Service without an address.
+pub(super) const NO_ADDRESS: &str = "NoAddress";
+/// The reason of an Event about an invalid setting or a rejected address.
+pub(super) const REFUSED: &str = "Refused";
+
+/// The most bytes of a message, which is the limit of `events.k8s.io`.
+const MAX_MESSAGE: usize = 1024;
 
 /// The inputs of the tasks that write to Services.
 #[derive(Clone, Debug)]
@@ -39,7 +46,20 @@ impl ServiceWriter {
         if notice.is_warning {
             tracing::warn!(event = "service_warning", "{notice}");
         }
-        // Drop the Event if the queue is full.
         enqueue(&self.notices, notice);
+    }
+}
+
+/// Queues an Event. A full queue drops it.
+pub(crate) fn enqueue(queue: &mpsc::Sender<Notice>, notice: Notice) {
+    let text = elide(&notice.text, MAX_MESSAGE).into_owned();
+    let _ = queue.try_send(Notice { text, ..notice });
+}
+
+impl ServiceVerdict {
+    /// The Service as the involved object of an Event.
+    pub(crate) fn subject(&self) -> Subject {
+        let (namespace, name) = self.name.parts();
+        Subject::service(namespace, name, &self.request.uid)
     }
 }

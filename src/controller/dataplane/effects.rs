@@ -15,7 +15,7 @@ use crate::base::publish;
 use crate::base::vip::ObjectName;
 use crate::controller::findings::FEATURE_FAILED;
 use crate::controller::request::needs::ServiceRef;
-use crate::controller::writer::event_queue::enqueue;
+use crate::controller::writer::enqueue;
 use crate::host::net::StepError;
 use crate::integrations::kube::events::{Notice, Subject};
 use crate::ownership::placement::plan::Node;

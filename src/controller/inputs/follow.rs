@@ -29,6 +29,7 @@ use crate::host::net::Links;
 use crate::integrations::kube::follow::{Fallback, ListError, Source, Updates};
 use crate::integrations::kube::{Endpoints, Selector, WatchScope, WatchUpdate, Watcher};
 use crate::protocols::dns;
+use crate::settings::{Config, ServicesConfig};
 
 /// Minimum interval between two results of watch updates, so that a series shares BGP updates and writes of the plan.
 const BATCH_INTERVAL: Duration = Duration::from_millis(20);
@@ -347,4 +348,25 @@ fn log_endpoint_source(source: Option<Source>, kind: &str, other: &str, reason: 
              checking their endpoints, and Services with Local cannot follow their pods"
         ),
     }
+}
+
+/// An empty cache with the optional features applied.
+pub(crate) fn new_cache(config: &Config, services: &ServicesConfig) -> ServiceCache {
+    let mut cache = ServiceCache::empty(services.clone());
+    cache.selects_interface = config.selects_interface;
+    if config.metallb_namespace.is_some() {
+        cache.use_pool_objects();
+    }
+    if config.shares_control_plane_vip {
+        let ports = config.balancers.iter().map(|balancer| balancer.port).chain([config.api_port]);
+        cache.admission.control_plane_ports = Some(ports.collect());
+    }
+    cache
+}
+
+/// The `default` interface, if nothing but ARP and NDP attracts the traffic. A hook may move a provider's address.
+pub(crate) fn lan_interface(config: &Config, default: &str) -> Option<Arc<str>> {
+    let has_only_arp = config.arp.is_some() && !config.bgp.is_on && config.table.is_none();
+    let has_provider = config.hooks.is_some() || config.eip.is_some();
+    if (has_only_arp || config.metallb_namespace.is_some()) && !has_provider { Some(default.into()) } else { None }
 }

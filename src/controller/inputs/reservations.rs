@@ -25,7 +25,6 @@ use crate::base::time::LogThrottle;
 use crate::base::vip::ObjectName;
 use crate::controller::reconcile::ReservedBy;
 use crate::controller::reconcile::admission::{ClusterNetwork, ClusterReserved};
-use crate::controller::task::ControllerInputs;
 use crate::controller::writer::service_api::REQUEST_TIMEOUT;
 use crate::host::net::{Link, Links, gateways, is_routable};
 use crate::integrations::kube::follow::{ListError, Updates};
@@ -36,7 +35,9 @@ use crate::ownership::election::names::candidate_lease;
 use crate::ownership::election::store::LeaseStore;
 use crate::ownership::election::store::kubernetes::KubernetesStore;
 use crate::ownership::election::store::owned::{OwnedStore, Owners};
-use crate::settings::{Config, LeaseConfig};
+use crate::protocols::bgp::{PeerKey, PeerStatus};
+use crate::settings::options::SERVICES_LEASE;
+use crate::settings::{Config, LeaseConfig, ServicesConfig};
 
 /// The label of these Leases, and the annotation with their [`HostRecord`].
 const RESERVED: &str = "vipcast.io/reserved";
@@ -92,14 +93,13 @@ pub(crate) fn publish_host(
     election: &LeaseConfig,
     api: &Endpoints,
     mut owners: publish::Receiver<Owners>,
-    inputs: &ControllerInputs,
+    mut links: publish::Receiver<Links>,
+    mut peers: publish::Receiver<BTreeMap<PeerKey, PeerStatus>>,
+    mut vips: publish::Receiver<Vec<IpAddr>>,
 ) -> impl Future<Output = ()> + use<> {
     let name = lease_name(election, &config.node_name);
     let mut store =
         OwnedStore::new(KubernetesStore::background_session(api.clone(), "reserved addresses"), owners.clone());
-    let mut links = inputs.links.clone();
-    let mut peers = inputs.sessions.clone();
-    let mut vips = inputs.vips.clone();
     async move {
         let mut stored = None;
         let mut stored_owner = None;
@@ -311,6 +311,22 @@ fn merge<'a>(entries: impl Iterator<Item = &'a Entry>, now: Timestamp) -> Cluste
     cluster.addresses.extend(all.routers.iter().map(|address| (*address, ReservedBy::Router)));
     cluster.addresses.extend(all.control_plane.iter().map(|address| (*address, ReservedBy::ControlPlane)));
     cluster
+}
+
+/// The Services lease. Member Leases are named after it, even if no election uses it.
+pub(crate) fn services_lease(config: &Config, services: &ServicesConfig) -> LeaseConfig {
+    services.lease.clone().or_else(|| config.services_lease.clone()).unwrap_or_else(default_lease)
+}
+
+/// The default lease settings. They name the member Leases if the configured ones are unused and invalid.
+fn default_lease() -> LeaseConfig {
+    LeaseConfig {
+        name: SERVICES_LEASE.default.to_owned(),
+        namespace: "kube-system".to_owned(),
+        duration: Duration::from_secs(5),
+        renew_deadline: Duration::from_secs(3),
+        retry_period: Duration::from_secs(1),
+    }
 }
 
 #[cfg(test)]

@@ -11,7 +11,7 @@ use std::time::Duration;
 use k8s_openapi::api::coordination::v1::Lease;
 use kube::api::Api;
 
-use super::ledger::{Ledger, PoolErrors, Reservation};
+use super::ledger::{Ledger, PoolErrors, Reservation, search};
 use super::recording::{AllocationWrite, WriteOutcome};
 use super::source::PoolSource;
 use crate::base::clock::{Timer, now, sleep_until};
@@ -23,12 +23,11 @@ use crate::controller::pools::Pools;
 use crate::controller::pools::config_map::Allocation;
 use crate::controller::pools::renumbering::Renumbering;
 use crate::controller::reconcile::{DesiredServices, ServiceVerdict};
-use crate::controller::report::events::REFUSED;
 use crate::controller::request::record::Record;
 use crate::controller::request::watched::{Service, object};
 use crate::controller::request::{ServiceObject, ServiceRequest, pooled, read};
-use crate::controller::writer::ServiceWriter;
 use crate::controller::writer::service_api::REQUEST_TIMEOUT;
+use crate::controller::writer::{REFUSED, ServiceWriter};
 use crate::integrations::kube::events::Notice;
 use crate::integrations::kube::follow::list_all;
 use crate::integrations::kube::{CallError, Rejection, Route};
@@ -287,7 +286,7 @@ impl Allocator {
                 event = "ip_allocated",
                 "allocated addresses from the pool"
             );
-            let (reason, text) = match pools.renumbering(verdict) {
+            let (reason, text) = match search::renumbering(pools, verdict) {
                 Some(Renumbering { old, new: Ok(new) }) => {
                     ("Renumbered", format!("replaced {old} with {new}, which has the prefix of the pool"))
                 }

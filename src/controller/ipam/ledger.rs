@@ -6,7 +6,7 @@
 //! A Service that needs an allocation is *waiting*. It is also *due* until an attempt leaves nothing to do, and again
 //! when it changes or an address becomes available. An exhausted pool thus costs nothing while other Services change.
 
-mod search;
+pub(super) mod search;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;

@@ -18,13 +18,12 @@ use crate::controller::pools::Pools;
 use crate::controller::pools::config_map::Allocation;
 use crate::controller::pools::model::Model;
 use crate::controller::reconcile::ServiceVerdict;
-use crate::controller::report::status::set_marks;
 use crate::controller::request::evidence::Mark;
 use crate::controller::request::pooled::{self, PoolRequest};
 use crate::controller::request::record::Record;
 use crate::controller::request::watched::{Service, WatchedService};
 use crate::controller::request::{AddressSource, ServiceRequest, read};
-use crate::controller::writer::service_api::{Part, edit_service};
+use crate::controller::writer::service_api::{Part, edit_service, set_marks};
 use crate::integrations::kube::{CallError, Rejection, Route};
 use crate::settings::ServicesConfig;
 

@@ -13,7 +13,7 @@ use crate::controller::findings::POOL_MISSING;
 use crate::controller::pools::Pools;
 use crate::controller::pools::config_map::Pool;
 use crate::controller::pools::model::Model;
-use crate::controller::writer::event_queue::enqueue;
+use crate::controller::writer::enqueue;
 use crate::integrations::kube::events::{Notice, Subject};
 use crate::integrations::kube::follow::ListError;
 use crate::integrations::kube::{Endpoints, Selector, WatchScope, Watcher};

@@ -25,7 +25,7 @@ use crate::base::peer::{DeclaredPeer, PeerProblems};
 use crate::base::publish;
 use crate::base::tasks::Tasks;
 use crate::controller::pools::model::Model;
-use crate::controller::writer::event_queue::enqueue;
+use crate::controller::writer::enqueue;
 use crate::integrations::kube::events::{Notice, Subject};
 use crate::integrations::kube::follow::ListError;
 use crate::integrations::kube::nodes::{Lookup, NodeWatch};

@@ -21,16 +21,6 @@ pub(crate) struct Applicant<'a> {
     pub(crate) admitted: &'a [IpAddr],
 }
 
-#[cfg(feature = "daemon")]
-impl<'a> Applicant<'a> {
-    /// `None` unless the pools are MetalLB's objects.
-    pub(crate) fn of(verdict: &'a crate::controller::reconcile::ServiceVerdict) -> Option<Self> {
-        let (namespace, _) = verdict.name.parts();
-        let pool_request = verdict.pool_request.as_deref()?;
-        Some(Self { namespace, request: &verdict.request, pool_request, admitted: &verdict.addresses })
-    }
-}
-
 impl Applicant<'_> {
     /// The pool of the addresses in the status, even if it no longer contains them.
     pub(crate) fn current_pool<'a>(&'a self, model: &'a Model) -> Option<&'a PoolId> {

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use crate::base::labels::{Labels, Selector};
 use crate::base::peer::PeerName;
 use crate::base::vip::Route;
+pub(crate) use crate::controller::request::pooled::PoolId;
 use crate::settings::is_valid_vip;
 use crate::wire::bgp::Communities;
 
@@ -65,9 +66,6 @@ impl Model {
         self.pools.iter().find(|pool| pool.contains(address))
     }
 }
-
-/// The name of a pool: that of its IPAddressPool, or its key in the ConfigMap.
-pub(crate) type PoolId = Arc<str>;
 
 /// From the first to the last address, both of one family.
 pub(crate) type Range = (IpAddr, IpAddr);

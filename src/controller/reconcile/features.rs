@@ -3,12 +3,12 @@
 use std::net::IpAddr;
 
 use super::ServiceCache;
-use super::endpoints::EndpointSync;
 use crate::base::annotations::{EGRESS, INTERFACE, VLAN};
 use crate::base::message::Message;
 use crate::base::vip::{Nodes, ObjectName};
 use crate::controller::pools::choice::Applicant;
 use crate::controller::request::ServiceRequest;
+use crate::controller::request::endpoints::EndpointSync;
 use crate::controller::request::needs::{Holder, ServiceNeeds};
 
 impl ServiceCache {

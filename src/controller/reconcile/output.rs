@@ -15,6 +15,8 @@ use crate::base::vip::{Claim, Interface, Nodes, ObjectName, Owner, ServiceClaims
 use crate::controller::pools::node_addresses::NodeAddresses;
 use crate::controller::request::ServiceRequest;
 use crate::controller::request::evidence::Evidence;
+#[cfg(feature = "daemon")]
+use crate::controller::request::evidence::Mark;
 use crate::controller::request::needs::Needs;
 use crate::controller::request::pooled::PoolRequest;
 use crate::ownership::placement::demand::{Age, Demands};
@@ -161,5 +163,44 @@ impl ServiceVerdict {
 
     pub(crate) fn age(&self) -> Age {
         Age { created: Some(self.request.created), service: self.name.clone() }
+    }
+}
+
+#[cfg(feature = "daemon")]
+impl ServiceVerdict {
+    /// The addresses to write to the status, unless it stays as it is. kube-proxy captures the traffic of each, so one
+    /// that has not been probed is left out.
+    pub(crate) fn new_ingress(&self) -> Option<Vec<IpAddr>> {
+        if !self.is_status_wrong {
+            return None;
+        }
+        let request = &self.request;
+        let mut ingress = self.addresses.clone();
+        for unprobed in self.evidence.unannounced.iter().filter(|one| !(one.is_idle && one.is_vacant)) {
+            if !request.ingress.contains(&unprobed.address) {
+                ingress.retain(|address| *address != unprobed.address);
+            } else if !request.is_status_ours {
+                // To adopt another controller's status would vouch for the address.
+                return None;
+            }
+        }
+        let is_only_waiting = ingress != self.addresses && ingress == request.ingress;
+        if is_only_waiting { None } else { Some(ingress) }
+    }
+
+    /// The marks of a status that has these addresses.
+    pub(crate) fn marks(&self, ingress: &[IpAddr]) -> BTreeSet<Mark> {
+        let mut marks: BTreeSet<Mark> = self.evidence.joined.iter().copied().map(Mark::Joined).collect();
+        marks.extend(self.evidence.on_nodes.iter().copied().map(Mark::OnNode));
+        for unannounced in &self.evidence.unannounced {
+            let mark = Mark::Unannounced(unannounced.address);
+            if unannounced.is_idle || self.request.marks.contains(&mark) {
+                marks.insert(mark);
+            }
+        }
+        // The verdict has no evidence about an address that is on its way out, and the Service may ask for it again.
+        marks.extend(self.request.marks.iter().filter(|mark| !self.addresses.contains(&mark.address())));
+        marks.retain(|mark| ingress.contains(&mark.address()));
+        marks
     }
 }

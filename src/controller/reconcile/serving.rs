@@ -8,13 +8,13 @@ use std::num::NonZeroU32;
 use std::sync::Arc;
 
 use super::advertised::Advertisements;
-use super::endpoints::EndpointSync;
 use super::results::EligibleNodes;
 use super::{ServiceCache, UnservedReason};
 use crate::base::annotations::{ADDRESSES, ANY_NODE, OPTIONS, VLAN};
 use crate::base::message::Message;
 use crate::base::vip::{Claim, Interface, Nodes, ObjectName, Owner, Via, Vip};
 use crate::controller::findings::{INVALID_REQUEST, NO_ADDRESS, NO_ELIGIBLE_NODE};
+use crate::controller::request::endpoints::EndpointSync;
 use crate::controller::request::readiness::local_policy_reason;
 use crate::controller::request::{AddressSource, Readiness, ServiceRequest};
 use crate::ownership::placement::demand::{Age, Demand, History};

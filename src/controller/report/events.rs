@@ -19,12 +19,12 @@ use crate::controller::findings::{INVALID_REQUEST, NO_USABLE_POOL, OUTSIDE_POOL,
 use crate::controller::ipam::ledger::PoolErrors;
 use crate::controller::ipam::source::PoolSource;
 use crate::controller::reconcile::{Reconciled, ServiceVerdict};
-use crate::controller::writer::ServiceWriter;
 use crate::controller::writer::reporting::Reporting;
 use crate::controller::writer::service_api::REQUEST_TIMEOUT;
 use crate::controller::writer::view::View;
+use crate::controller::writer::{NO_ADDRESS, REFUSED, ServiceWriter};
 use crate::integrations::kube::Route;
-use crate::integrations::kube::events::{Notice, Subject};
+use crate::integrations::kube::events::Notice;
 use crate::integrations::kube::inventory::Inventory;
 use crate::integrations::kube::nodes::NodeAddresses;
 use crate::ownership::placement::Placements;
@@ -35,16 +35,12 @@ use crate::settings::PoolName;
 
 /// The reason of an Event that names the announcing nodes.
 const SERVED: &str = "Served";
-/// The reason of an Event about a Service without an address.
-pub(crate) const NO_ADDRESS: &str = "NoAddress";
 /// The reason of an Event about a Service whose address is not announced.
 const NOT_SERVED: &str = "NotServed";
 /// The reason of an Event about a setting that applies, but probably not as intended.
 const MISCONFIGURED: &str = "Misconfigured";
 /// The reason of an Event about input that has no effect on a working Service.
 const IGNORED: &str = "Ignored";
-/// The reason of an Event about an invalid setting or a rejected address.
-pub(crate) const REFUSED: &str = "Refused";
 
 impl ServiceWriter {
     /// Reports each change in the state of a Service, until the process exits.
@@ -159,14 +155,6 @@ fn sessions(peers: &BTreeMap<PeerKey, PeerStatus>, nodes: &NodeAddresses, own_na
     }
     let addresses: Vec<_> = peers.keys().map(|key| key.host.address()).collect();
     Sessions::down(&addresses, nodes.as_ref().unwrap_or(&BTreeMap::new()), own_name)
-}
-
-impl ServiceVerdict {
-    /// The Service as the involved object of an Event.
-    pub(crate) fn subject(&self) -> Subject {
-        let (namespace, name) = self.name.parts();
-        Subject::service(namespace, name, &self.request.uid)
-    }
 }
 
 /// A notice that applies to a Service.

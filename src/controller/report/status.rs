@@ -27,11 +27,10 @@ use crate::base::time::LogThrottle;
 use crate::base::vip::ObjectName;
 use crate::controller::reconcile::ServiceVerdict;
 use crate::controller::request::ASSIGNED;
-use crate::controller::request::evidence::Mark;
 use crate::controller::request::watched::CLEANUP;
 use crate::controller::writer::ServiceWriter;
 use crate::controller::writer::reporting::Reporting;
-use crate::controller::writer::service_api::{REQUEST_TIMEOUT, dynamic_api};
+use crate::controller::writer::service_api::{CONDITIONS, REQUEST_TIMEOUT, array_at, dynamic_api, set_marks};
 use crate::integrations::kube::{CallError, Rejection, Route};
 
 use queue::{Outcome, ServiceUpdate, WriteQueue};
@@ -39,9 +38,8 @@ use queue::{Outcome, ServiceUpdate, WriteQueue};
 /// Maximum number of concurrent writes.
 const CONCURRENCY: usize = 8;
 
-/// JSON pointers into a Service.
+/// A JSON pointer into a Service.
 const INGRESS: &str = "/status/loadBalancer/ingress";
-const CONDITIONS: &str = "/status/conditions";
 
 impl ServiceWriter {
     /// Updates Service statuses until the process exits.
@@ -186,11 +184,6 @@ fn has_ingress(service: &Value, addresses: &[IpAddr]) -> bool {
     has_addresses && has_condition == needs_condition
 }
 
-/// The array at a JSON pointer; empty if there is none.
-fn array_at<'a>(service: &'a Value, pointer: &str) -> &'a [Value] {
-    service.pointer(pointer).and_then(Value::as_array).map_or(&[], Vec::as_slice)
-}
-
 fn ingress_address(ingress: &Value) -> Option<IpAddr> {
     ingress.get("ip")?.as_str()?.parse().ok()
 }
@@ -226,44 +219,13 @@ fn lists(service: &Value, addresses: &[IpAddr]) -> bool {
     listed == addresses.iter().copied().collect()
 }
 
-fn mark_of(condition: &Value) -> Option<Mark> {
-    Mark::parse(condition.get("type")?.as_str()?)
-}
-
-/// Replaces the marks in the status. Returns whether they have changed.
-pub(crate) fn set_marks(service: &mut Value, marks: &BTreeSet<Mark>) -> bool {
-    let mut conditions = array_at(service, CONDITIONS).to_vec();
-    let before: BTreeSet<Mark> = conditions.iter().filter_map(mark_of).collect();
-    if before == *marks {
-        return false;
-    }
-    conditions.retain(|condition| mark_of(condition).is_none_or(|mark| marks.contains(&mark)));
-    for mark in marks.difference(&before) {
-        let (reason, message) = match mark {
-            Mark::Unannounced(address) => ("Unannounced", format!("no node has announced {address} yet")),
-            Mark::Joined(address) => ("Joined", format!("another Service had {address} first")),
-            Mark::OnNode(address) => ("NodeAddress", format!("{address} belongs to a node, and does not fail over")),
-        };
-        conditions.push(json!({
-            "type": mark.condition_type(),
-            "status": "True",
-            "reason": reason,
-            "lastTransitionTime": Timestamp::now(),
-            "message": message,
-        }));
-    }
-    if let Some(status) = service.get_mut("status").and_then(Value::as_object_mut) {
-        status.insert("conditions".to_owned(), conditions.into());
-    }
-    true
-}
-
 #[cfg(test)]
 mod tests {
     use rand::{RngExt as _, SeedableRng as _};
 
     use super::*;
     use crate::controller::request::MAX_ADDRESSES;
+    use crate::controller::request::evidence::Mark;
 
     #[test]
     fn the_status_has_the_addresses_and_the_assigned_condition() {

@@ -1,7 +1,6 @@
 //! Egress: connections that a Service's pods open leave with the Service's address. See docs/design/egress.md.
 //!
-//! This module parses the annotations. `plan` combines them with the owner of each address, and `task` applies the
-//! result to the kernel.
+//! This module parses the annotations, and `dataplane::egress` applies them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;

@@ -81,45 +81,6 @@ pub(crate) struct Unannounced {
     pub(crate) is_vacant: bool,
 }
 
-#[cfg(feature = "daemon")]
-impl crate::controller::reconcile::ServiceVerdict {
-    /// The addresses to write to the status, unless it stays as it is. kube-proxy captures the traffic of each, so one
-    /// that has not been probed is left out.
-    pub(crate) fn new_ingress(&self) -> Option<Vec<IpAddr>> {
-        if !self.is_status_wrong {
-            return None;
-        }
-        let request = &self.request;
-        let mut ingress = self.addresses.clone();
-        for unprobed in self.evidence.unannounced.iter().filter(|one| !(one.is_idle && one.is_vacant)) {
-            if !request.ingress.contains(&unprobed.address) {
-                ingress.retain(|address| *address != unprobed.address);
-            } else if !request.is_status_ours {
-                // To adopt another controller's status would vouch for the address.
-                return None;
-            }
-        }
-        let is_only_waiting = ingress != self.addresses && ingress == request.ingress;
-        if is_only_waiting { None } else { Some(ingress) }
-    }
-
-    /// The marks of a status that has these addresses.
-    pub(crate) fn marks(&self, ingress: &[IpAddr]) -> BTreeSet<Mark> {
-        let mut marks: BTreeSet<Mark> = self.evidence.joined.iter().copied().map(Mark::Joined).collect();
-        marks.extend(self.evidence.on_nodes.iter().copied().map(Mark::OnNode));
-        for unannounced in &self.evidence.unannounced {
-            let mark = Mark::Unannounced(unannounced.address);
-            if unannounced.is_idle || self.request.marks.contains(&mark) {
-                marks.insert(mark);
-            }
-        }
-        // The verdict has no evidence about an address that is on its way out, and the Service may ask for it again.
-        marks.extend(self.request.marks.iter().filter(|mark| !self.addresses.contains(&mark.address())));
-        marks.retain(|mark| ingress.contains(&mark.address()));
-        marks
-    }
-}
-
 #[cfg(all(test, feature = "daemon"))]
 mod tests {
     use super::*;

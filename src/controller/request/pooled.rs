@@ -9,8 +9,10 @@ use crate::base::annotations::{
 };
 use crate::base::labels::Labels;
 use crate::base::message::Message;
-use crate::controller::pools::model::PoolId;
 use crate::settings::{ServicesConfig, is_valid_vip, listed, shortened, virtual_ip};
+
+/// The name of a pool: that of its IPAddressPool, or its key in the ConfigMap.
+pub(crate) type PoolId = std::sync::Arc<str>;
 
 /// What a Service asks of the pools.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

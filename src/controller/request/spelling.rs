@@ -7,10 +7,9 @@ use std::collections::BTreeMap;
 use super::pooled;
 use crate::base::annotations::{Kind, keys_of};
 use crate::base::message::Message;
+use crate::controller::findings::MAX_TYPO_DISTANCE;
 use crate::settings::{distance, shortened};
 
-/// The maximum edit distance that counts as a typo.
-pub(in crate::controller) const MAX_TYPO_DISTANCE: usize = 2;
 /// The same for the prefix of a key. It is lower, because other projects have similar prefixes.
 const MAX_PREFIX_DISTANCE: usize = 1;
 /// Bounds the Events that one Service causes.

@@ -3,17 +3,22 @@
 //! The replacement carries the resource version that was read, so a concurrent edit causes a conflict and is never
 //! lost.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
+use k8s_openapi::jiff::Timestamp;
 use kube::Client;
 use kube::api::{Api, ApiResource, DynamicObject, PostParams};
+use serde_json::{Value, json};
 
 use crate::base::vip::ObjectName;
+use crate::controller::request::evidence::Mark;
 use crate::controller::request::watched::Service;
 use crate::integrations::kube::{CallError, Rejection, Route};
 
 /// Timeout of one write.
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+pub(crate) const CONDITIONS: &str = "/status/conditions";
 
 /// An untyped Service API, which preserves unknown fields on update.
 pub(crate) fn dynamic_api(client: Client, namespace: &str) -> Api<DynamicObject> {
@@ -64,4 +69,41 @@ pub(crate) async fn edit_service(
         Err(CallError::Answer(Rejection::Doubled | Rejection::NotFound(_))) => Ok(false),
         outcome => outcome,
     }
+}
+
+/// The array at a JSON pointer; empty if there is none.
+pub(crate) fn array_at<'a>(service: &'a Value, pointer: &str) -> &'a [Value] {
+    service.pointer(pointer).and_then(Value::as_array).map_or(&[], Vec::as_slice)
+}
+
+fn mark_of(condition: &Value) -> Option<Mark> {
+    Mark::parse(condition.get("type")?.as_str()?)
+}
+
+/// Replaces the marks in the status. Returns whether they have changed.
+pub(crate) fn set_marks(service: &mut Value, marks: &BTreeSet<Mark>) -> bool {
+    let mut conditions = array_at(service, CONDITIONS).to_vec();
+    let before: BTreeSet<Mark> = conditions.iter().filter_map(mark_of).collect();
+    if before == *marks {
+        return false;
+    }
+    conditions.retain(|condition| mark_of(condition).is_none_or(|mark| marks.contains(&mark)));
+    for mark in marks.difference(&before) {
+        let (reason, message) = match mark {
+            Mark::Unannounced(address) => ("Unannounced", format!("no node has announced {address} yet")),
+            Mark::Joined(address) => ("Joined", format!("another Service had {address} first")),
+            Mark::OnNode(address) => ("NodeAddress", format!("{address} belongs to a node, and does not fail over")),
+        };
+        conditions.push(json!({
+            "type": mark.condition_type(),
+            "status": "True",
+            "reason": reason,
+            "lastTransitionTime": Timestamp::now(),
+            "message": message,
+        }));
+    }
+    if let Some(status) = service.get_mut("status").and_then(Value::as_object_mut) {
+        status.insert("conditions".to_owned(), conditions.into());
+    }
+    true
 }

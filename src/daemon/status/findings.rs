@@ -11,7 +11,7 @@ use crate::base::clock::{now, wall};
 use crate::base::findings::{Code, Finding, Findings, Kind, Object, Severity};
 use crate::base::publish;
 use crate::base::time::Instant;
-use crate::controller::writer::event_queue::enqueue;
+use crate::controller::writer::enqueue;
 use crate::daemon::checks::state::has_own_events;
 use crate::integrations::kube::events::{Notice, Subject};
 

@@ -15,7 +15,7 @@ use crate::base::clock::now;
 use crate::base::time::Instant;
 use crate::base::vip::{NodeHealth, ObjectName, Owner, Vip};
 use crate::controller::DesiredServices;
-use crate::controller::writer::event_queue::enqueue;
+use crate::controller::writer::enqueue;
 use crate::integrations::kube::events::{Notice, Subject};
 use crate::ownership::election::Leadership;
 use crate::ownership::election::groups::ElectionState;

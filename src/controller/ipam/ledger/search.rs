@@ -7,7 +7,7 @@ use super::{Ledger, sharing_key_of};
 use crate::controller::pools::choice::{Applicant, Occupancy, choose};
 use crate::controller::pools::config_map::{AddressUsers, Allocation, Pool, PoolError};
 use crate::controller::pools::model::Model;
-use crate::controller::pools::node_addresses::NodeRefusal;
+use crate::controller::pools::node_addresses::{NodePorts, NodeRefusal};
 use crate::controller::pools::renumbering::{Obstacle, Renumbering};
 use crate::controller::pools::{Pools, node_addresses};
 use crate::controller::reconcile::{ReservedBy, ServiceVerdict};
@@ -17,7 +17,7 @@ impl Ledger {
     /// `None` if the Service has its allocation already.
     pub(super) fn search(&self, pools: &Pools, verdict: &ServiceVerdict) -> Result<Option<Allocation>, PoolError> {
         let taken = self.taken_for(pools, verdict);
-        if let Some(Renumbering { old, new: Ok(new) }) = pools.renumbering(verdict) {
+        if let Some(Renumbering { old, new: Ok(new) }) = renumbering(pools, verdict) {
             if !self.is_available(pools, verdict, &taken, new) {
                 return Err(PoolError::NotRenumbered { old, obstacle: Obstacle::Taken(new) });
             }
@@ -53,7 +53,7 @@ impl Ledger {
 
     fn check_node_address(&self, pools: &Pools, verdict: &ServiceVerdict, address: IpAddr) -> Result<(), NodeRefusal> {
         let has_ipvs = self.desired.node_addresses.has_ipvs;
-        node_addresses::check(pools.node_ports(verdict, address), &verdict.request, has_ipvs)
+        node_addresses::check(node_ports(pools, verdict, address), &verdict.request, has_ipvs)
     }
 
     /// Whether an address is free, or the rules of the pools let the Service share it.
@@ -66,7 +66,7 @@ impl Ledger {
             }
             Pools::Objects(_) => {
                 let occupancy = Occupancy { taken, sharing_key: &|other| self.sharing_key(other) };
-                Applicant::of(verdict).is_some_and(|applicant| occupancy.is_available(applicant, address))
+                applicant(verdict).is_some_and(|applicant| occupancy.is_available(applicant, address))
             }
         }
     }
@@ -110,7 +110,7 @@ impl Ledger {
         verdict: &ServiceVerdict,
         taken: &AddressUsers,
     ) -> Result<Option<Allocation>, PoolError> {
-        let Some(applicant) = Applicant::of(verdict) else { return Ok(None) };
+        let Some(applicant) = applicant(verdict) else { return Ok(None) };
         let sharing_key = |other: &ServiceRequest| self.sharing_key(other);
         let addresses = choose(model, applicant, &Occupancy { taken, sharing_key: &sharing_key })?;
 
@@ -145,5 +145,30 @@ impl Ledger {
             return Ok(None);
         }
         Ok(Some(allocation))
+    }
+}
+
+/// `None` unless the pools are MetalLB's objects.
+fn applicant(verdict: &ServiceVerdict) -> Option<Applicant<'_>> {
+    let (namespace, _) = verdict.name.parts();
+    let pool_request = verdict.pool_request.as_deref()?;
+    Some(Applicant { namespace, request: &verdict.request, pool_request, admitted: &verdict.addresses })
+}
+
+/// The ports that a Service may use at a node's address. `None` if no pool of the Service contains that.
+fn node_ports(pools: &Pools, verdict: &ServiceVerdict, address: IpAddr) -> Option<NodePorts> {
+    let (namespace, _) = verdict.name.parts();
+    match pools {
+        Pools::ConfigMap(pool) => pool.node_ports(namespace, address),
+        Pools::Objects(model) => model.node_ports(namespace, &verdict.pool_request.as_ref()?.labels, address),
+    }
+}
+
+/// The address of a Service that has to follow the prefix of its pool.
+pub(crate) fn renumbering(pools: &Pools, verdict: &ServiceVerdict) -> Option<Renumbering> {
+    let (namespace, _) = verdict.name.parts();
+    match pools {
+        Pools::ConfigMap(pool) => pool.renumbering(namespace, &verdict.request),
+        Pools::Objects(model) => applicant(verdict)?.renumbering(model),
     }
 }

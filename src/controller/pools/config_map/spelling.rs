@@ -6,10 +6,9 @@ use super::{
 };
 use crate::base::findings::{Finding, Kind, Severity};
 use crate::base::message::Message;
-use crate::controller::findings::{INVALID_OBJECT, POOL_MISSING, from_message, similar};
+use crate::controller::findings::{INVALID_OBJECT, MAX_TYPO_DISTANCE, POOL_MISSING, from_message, similar};
 use crate::controller::pools::model::range::size_warning;
 use crate::controller::pools::node_addresses::ports_warning;
-use crate::controller::request::spelling::MAX_TYPO_DISTANCE;
 use crate::settings::{PoolName, distance, shortened};
 
 /// The keys that apply to all namespaces, with their valid values. Any value of `strict` has an effect.

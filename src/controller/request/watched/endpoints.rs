@@ -9,8 +9,8 @@ use kube::api::ObjectMeta;
 use serde::Deserialize;
 
 use crate::base::vip::ObjectName;
-use crate::controller::reconcile::SliceSummary;
 use crate::controller::request::egress::Pods;
+use crate::controller::request::endpoints::SliceSummary;
 use crate::controller::request::readiness::API_SERVICE;
 use crate::controller::request::{IPV6_FAMILY, Readiness, or_default};
 use crate::integrations::kube::partial::{metadata, resource};

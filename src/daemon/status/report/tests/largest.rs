@@ -9,7 +9,7 @@ use super::*;
 use crate::base::findings::Findings;
 use crate::base::message::Message;
 use crate::base::text::{MAX_CELL, MAX_MESSAGE};
-use crate::controller::writer::event_queue::enqueue;
+use crate::controller::writer::enqueue;
 use crate::daemon::control::protocol::MAX_RESPONSE_BYTES;
 use crate::daemon::status::{metrics, page, table};
 use crate::integrations::kube::events::{Notice, Subject};

@@ -3,21 +3,20 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
+use super::readiness::{API_SERVICE, Readiness};
 use crate::base::vip::ObjectName;
-use crate::controller::request::Readiness;
-use crate::controller::request::readiness::API_SERVICE;
 
 /// The endpoints of all Services, including those that vipcast does not manage.
 #[derive(Clone, Debug, Default)]
-pub(super) struct EndpointCache {
+pub(crate) struct EndpointCache {
     /// The slices of each Service.
     slices: BTreeMap<ObjectName, Vec<SliceSummary>>,
-    pub(super) sync: EndpointSync,
+    pub(crate) sync: EndpointSync,
 }
 
 /// The state of the endpoint cache.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) enum EndpointSync {
+pub(crate) enum EndpointSync {
     /// The first list is outstanding.
     #[default]
     Pending,
@@ -28,8 +27,8 @@ pub(super) enum EndpointSync {
 
 /// The compact form of a [`Readiness`]. There is one for each slice in the cluster.
 #[derive(Clone, Debug)]
-pub(in crate::controller) struct SliceSummary {
-    pub(in crate::controller) name: Box<str>,
+pub(crate) struct SliceSummary {
+    pub(crate) name: Box<str>,
     is_v6: Option<bool>,
     is_ready: bool,
     is_serving: bool,
@@ -49,12 +48,12 @@ struct NodeEndpoints {
 
 impl SliceSummary {
     /// `name` is that of the EndpointSlice or Endpoints object.
-    pub(in crate::controller) fn new(name: String, readiness: &Readiness) -> Self {
+    pub(crate) fn new(name: String, readiness: &Readiness) -> Self {
         Self::counted(name, readiness, |_| 1)
     }
 
     /// Like [`Self::new`], with the number of ready endpoints on each node.
-    pub(in crate::controller) fn counted(name: String, readiness: &Readiness, count: impl Fn(&str) -> u32) -> Self {
+    pub(crate) fn counted(name: String, readiness: &Readiness, count: impl Fn(&str) -> u32) -> Self {
         let nodes =
             readiness.nodes().iter().map(|node| NodeEndpoints { node: node.as_str().into(), count: count(node) });
         let terminating = readiness.serving.difference(readiness.nodes()).map(|node| node.as_str().into());
@@ -71,17 +70,17 @@ impl SliceSummary {
 }
 
 impl EndpointCache {
-    pub(super) fn clear(&mut self) {
+    pub(crate) fn clear(&mut self) {
         self.slices.clear();
     }
 
-    pub(super) fn insert(&mut self, service: &ObjectName, summary: SliceSummary) {
+    pub(crate) fn insert(&mut self, service: &ObjectName, summary: SliceSummary) {
         let slices = self.slices.entry(service.clone()).or_insert_with(|| Vec::with_capacity(1));
         slices.retain(|slice| slice.name != summary.name);
         slices.push(summary);
     }
 
-    pub(super) fn remove(&mut self, service: &ObjectName, object: &str) {
+    pub(crate) fn remove(&mut self, service: &ObjectName, object: &str) {
         let Some(slices) = self.slices.get_mut(service) else { return };
         slices.retain(|slice| *slice.name != *object);
         if slices.is_empty() {
@@ -90,7 +89,7 @@ impl EndpointCache {
     }
 
     /// The readiness of a Service in the IP families that `has_family` accepts. Its argument is true for IPv6.
-    pub(super) fn readiness(&self, service: &ObjectName, has_family: impl Fn(bool) -> bool) -> Readiness {
+    pub(crate) fn readiness(&self, service: &ObjectName, has_family: impl Fn(bool) -> bool) -> Readiness {
         let mut joined = Readiness::default();
         for slice in self.slices.get(service).into_iter().flatten() {
             if slice.is_v6.is_none_or(&has_family) {
@@ -104,7 +103,7 @@ impl EndpointCache {
     }
 
     /// Whether a node has a ready endpoint of a Service, or one that is terminating and still serving.
-    pub(super) fn is_serving_on(&self, service: &ObjectName, node: &str) -> bool {
+    pub(crate) fn is_serving_on(&self, service: &ObjectName, node: &str) -> bool {
         let mut slices = self.slices.get(service).into_iter().flatten();
         slices.any(|slice| {
             let mut nodes = slice.nodes.iter().map(|entry| &entry.node).chain(&slice.terminating);
@@ -113,14 +112,14 @@ impl EndpointCache {
     }
 
     /// The number of ready endpoints of one family that a Service has on a node.
-    pub(super) fn ready_count(&self, service: &ObjectName, is_v6: bool, node: &str) -> u32 {
+    pub(crate) fn ready_count(&self, service: &ObjectName, is_v6: bool, node: &str) -> u32 {
         let slices = self.slices.get(service).into_iter().flatten();
         let ready = slices.filter(|slice| slice.is_ready && slice.is_v6.is_none_or(|own| own == is_v6));
         ready.flat_map(|slice| &slice.nodes).filter(|entry| *entry.node == *node).map(|entry| entry.count).sum()
     }
 
     /// The addresses of the API servers.
-    pub(super) fn api_servers(&self) -> BTreeSet<IpAddr> {
+    pub(crate) fn api_servers(&self) -> BTreeSet<IpAddr> {
         let (namespace, name) = API_SERVICE;
         let slices = self.slices.get(&ObjectName::new(namespace, name)).into_iter().flatten();
         slices.flat_map(|slice| slice.servers.iter().copied()).collect()
