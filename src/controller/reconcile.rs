@@ -5,8 +5,8 @@
 //!
 //! | Step | Module |
 //! |---|---|
-//! | Admit or refuse each requested address | [`addresses`], [`sharing`], [`on_nodes`] |
-//! | Choose the lease, and derive the claims and the demands | [`serving`], [`advertised`] |
+//! | Admit or refuse each requested address | [`addresses`], [`reserved`], [`sharing`], [`on_nodes`] |
+//! | Choose the lease and the interface, and derive claims and demands | [`serving`], [`interfaces`], [`advertised`] |
 //! | Derive the *verdict*, from which the status and the Events are written | [`verdict`], [`allocation`], [`status`] |
 //! | Add what the Service needs of the kernel, and its findings | [`features`], [`remarks`] |
 //! | Replace the earlier results | [`results`] |
@@ -16,10 +16,12 @@ pub(super) mod admission;
 mod advertised;
 mod allocation;
 mod features;
+mod interfaces;
 mod on_nodes;
 pub(super) mod output;
 mod overwrites;
 mod remarks;
+mod reserved;
 mod results;
 mod services;
 mod serving;
@@ -35,12 +37,12 @@ use std::sync::Arc;
 use ipnetwork::IpNetwork;
 
 use self::admission::{Admission, ClusterReserved};
-#[cfg(any(feature = "daemon", test))]
-pub(super) use self::advertised::LanInterface;
 use self::advertised::PoolObjects;
+pub(super) use self::interfaces::{Interfaces, LanInterface};
 use self::output::Overwrites;
 pub use self::output::ReservedBy;
 pub(crate) use self::output::{DesiredServices, Reconciled, ServiceVerdict};
+use self::reserved::{Reservations, Reserved};
 use self::results::Results;
 use self::services::{ServiceOptions, ServiceTable};
 #[cfg(feature = "daemon")]
@@ -49,7 +51,6 @@ pub(crate) use self::unserved::UnservedReason;
 use crate::base::keyed::{Map, Set};
 use crate::base::labels::Labels;
 use crate::base::vip::{ObjectName, PeerHost, Vip};
-use crate::controller::index::AddressIndex;
 use crate::controller::pools::Pools;
 use crate::controller::request::egress::Pods;
 use crate::controller::request::endpoints::{EndpointCache, EndpointSync, SliceSummary};
@@ -89,10 +90,16 @@ pub(crate) struct HostState {
     pub(crate) cluster: ClusterReserved,
 }
 
+impl HostState {
+    fn is_in_node_status(&self, address: IpAddr) -> bool {
+        self.nodes.as_ref().is_some_and(|nodes| nodes.contains(&address))
+    }
+}
+
 /// The cache of Services and their endpoints, together with the result of their last reconciliation.
 #[derive(Clone, Debug)]
 pub struct ServiceCache {
-    config: ServicesConfig,
+    pub(super) config: ServicesConfig,
     /// The supported number of Service addresses.
     address_limit: usize,
     services: ServiceTable,
@@ -107,27 +114,16 @@ pub struct ServiceCache {
     pods: PodCache,
     /// The DNS names that Services request.
     pub(super) names: Names,
-    /// The interface that is attached to each of this host's subnets.
-    attachments: BTreeMap<IpNetwork, Arc<str>>,
-    /// Whether Services that name no interface use the one that is attached to their subnet.
-    pub(super) selects_interface: bool,
-    /// The default interface, if clients reach Service addresses only by ARP and NDP.
-    pub(super) lan_interface: Option<Arc<str>>,
-    /// The ClusterIPs of all Services, of every type.
-    cluster_ips: AddressIndex,
+    pub(super) interfaces: Interfaces,
+    reservations: Reservations,
     endpoints: EndpointCache,
     /// The rules and the state that restrict which addresses a Service may use.
     pub(super) admission: Admission,
     /// Whether the Services have been listed.
     has_services: bool,
 
-    /// The host state and the API servers of the current or last reconciliation.
+    /// The host state of the current or last reconciliation.
     host: HostState,
-    api_servers: BTreeSet<IpAddr>,
-    /// The Service addresses of the previous reconciliation, which may still be bound.
-    previous_addresses: BTreeSet<IpAddr>,
-    /// Addresses that the host had while no Service used them. They stay reserved if a Service requests them later.
-    host_addresses: BTreeSet<IpAddr>,
     /// What the edits since the last reconciliation affect.
     dirty: Dirty,
     /// The result of the last reconciliation, which the next one updates.
@@ -155,25 +151,15 @@ impl ServiceCache {
             pooled: None,
             pods: PodCache::new(),
             names: Names::default(),
-            attachments: BTreeMap::new(),
-            selects_interface: false,
-            lan_interface: None,
-            cluster_ips: AddressIndex::default(),
+            interfaces: Interfaces::default(),
+            reservations: Reservations::default(),
             endpoints: EndpointCache::default(),
             admission: Admission::default(),
             has_services: false,
             host: HostState::default(),
-            api_servers: BTreeSet::new(),
-            previous_addresses: BTreeSet::new(),
-            host_addresses: BTreeSet::new(),
             dirty: Dirty { is_all: true, ..Dirty::default() },
             results: Results::default(),
         }
-    }
-
-    #[cfg(feature = "daemon")]
-    pub(super) const fn config(&self) -> &ServicesConfig {
-        &self.config
     }
 
     /// Replaces all Services.
@@ -204,10 +190,7 @@ impl ServiceCache {
     pub(super) fn apply_labelled(&mut self, object: &ServiceObject, labels: Labels, extra: ExtraSpec) {
         let ExtraSpec { source_ranges, external_ips } = extra;
         let name = self.services.shared_name(object.full_name());
-        // A headless Service has no ClusterIP.
-        let cluster_ips = object.spec.cluster_ips.iter().filter_map(|text| text.parse().ok());
-        let changed_cluster_ips = self.cluster_ips.put(&name, cluster_ips.collect());
-        self.dirty.addresses.extend(changed_cluster_ips);
+        self.reservations.set_cluster_ips(&name, &object.spec.cluster_ips, &mut self.dirty);
 
         match Record::of(object) {
             Some(record) => self.records.insert(name.clone(), record),
@@ -246,13 +229,12 @@ impl ServiceCache {
 
         let released_foreign = self.admission.remove(name);
         self.dirty.addresses.extend(released_foreign);
-        let released_cluster_ips = self.cluster_ips.put(name, Vec::new());
-        self.dirty.addresses.extend(released_cluster_ips);
+        self.reservations.set_cluster_ips(name, &[], &mut self.dirty);
     }
 
-    /// Whether addresses are allocated.
-    const fn has_pools(&self) -> bool {
-        self.config.pool.is_some() || self.pooled.is_some()
+    const fn reserved(&self) -> Reserved<'_> {
+        let Self { reservations, config, host, services, admission, pooled, .. } = self;
+        Reserved { state: reservations, config, host, services, admission, pooled: pooled.as_ref() }
     }
 
     /// Parses a Service, and stores the settings that are not part of its request. `None` if it is not managed.
@@ -407,11 +389,8 @@ impl ServiceCache {
 
     /// Sets the interface that is attached to each of this host's subnets.
     pub(super) fn set_attachments(&mut self, attachments: BTreeMap<IpNetwork, Arc<str>>) {
-        if attachments != self.attachments {
-            self.admission.subnets = attachments.keys().copied().collect();
-            self.attachments = attachments;
-            self.dirty.is_all = true;
-        }
+        self.admission.subnets = attachments.keys().copied().collect();
+        self.interfaces.set_attachments(attachments, &mut self.dirty);
     }
 
     /// Keeps the addresses of endpoints only while a Service has egress. Returns whether they have to be listed again.
@@ -421,13 +400,9 @@ impl ServiceCache {
     }
 
     /// Sets the interfaces on which ARP can be answered.
-    #[cfg(any(feature = "daemon", test))]
     pub(super) fn set_lan_interfaces(&mut self, interfaces: impl Iterator<Item = LanInterface>) {
-        let Some(pooled) = &mut self.pooled else { return };
-        let affects_services = pooled.set_lan_interfaces(interfaces.collect());
-        if affects_services {
-            self.dirty.is_all = true;
-        }
+        let Some(pooled) = &self.pooled else { return };
+        self.interfaces.set_lans(interfaces.collect(), pooled, &mut self.dirty);
     }
 }
 
@@ -439,7 +414,9 @@ impl ServiceCache {
     pub(crate) fn reconcile(&mut self, host: &HostState) -> Reconciled {
         let mut dirty = self.take_dirty(host);
         for address in &dirty.addresses {
-            self.note_host_address(*address);
+            if self.has_services {
+                self.reservations.note_host_address(*address, host, &self.services);
+            }
             self.results.put_usage(*address, self.services.address_state(*address));
         }
 
@@ -459,26 +436,33 @@ impl ServiceCache {
         }
 
         for address in &dirty.addresses {
-            let reserved_by = self.published_reservation(*address);
-            self.results.reconciled.desired.reserved.put(*address, reserved_by);
-            let is_allocatable = self.is_allocatable_node_address(*address);
-            self.results.reconciled.desired.node_addresses.addresses.put(*address, is_allocatable);
-            self.note_accepted(*address);
+            self.publish_reservation(*address);
         }
         self.results.reconciled.desired.node_addresses.has_ipvs = host.cluster.has_ipvs;
         self.results.reconciled.clone()
+    }
+
+    fn publish_reservation(&mut self, address: IpAddr) {
+        let reserved_by = self.reserved().published_reservation(address, self.results.reconciled.desired.is_incomplete);
+        let is_allocatable = self.reserved().is_allocatable_node_address(address);
+        let desired = &mut self.results.reconciled.desired;
+        desired.reserved.put(address, reserved_by);
+        desired.node_addresses.addresses.put(address, is_allocatable);
+
+        let mut users = self.services.by_address().get(&address).iter().filter_map(|name| desired.verdicts.get(name));
+        let is_accepted =
+            users.any(|verdict| verdict.addresses.contains(&address) && !verdict.evidence.on_nodes.contains(&address));
+        self.reservations.note_accepted(address, is_accepted, &self.host, &mut self.dirty);
     }
 
     /// Adopts `host`, and returns all keys that changed inputs affect directly.
     fn take_dirty(&mut self, host: &HostState) -> Dirty {
         let mut dirty = std::mem::take(&mut self.dirty);
         self.mark_host_changes(host, &mut dirty);
+        self.reserved().mark_changes(host, &self.results.new_addresses, &mut dirty);
+        self.reservations.set_api_servers(self.endpoints.api_servers(), &mut dirty);
+        self.interfaces.set_host(host, &self.services, self.pooled.as_ref(), &mut dirty);
         self.host = host.clone();
-        self.update_node_interface(&mut dirty);
-
-        let api_servers = self.endpoints.api_servers();
-        dirty.addresses.extend(api_servers.symmetric_difference(&self.api_servers));
-        self.api_servers = api_servers;
 
         let is_incomplete = !self.has_services
             || self.endpoints.sync == EndpointSync::Pending
@@ -488,21 +472,10 @@ impl ServiceCache {
         if dirty.is_all || is_incomplete != was_incomplete {
             dirty.services.extend(self.services.names().cloned());
             dirty.addresses.extend(self.services.by_address().keys());
-            dirty.addresses.extend(self.reservable_addresses());
+            dirty.addresses.extend(self.reserved().reservable_addresses());
             dirty.addresses.extend(self.results.reconciled.desired.reserved.keys());
         }
         dirty
-    }
-
-    /// Finds the interface that has this node's address, on which L2 addresses outside its subnets are answered.
-    fn update_node_interface(&mut self, dirty: &mut Dirty) {
-        let (Some(pooled), Some(nodes)) = (&mut self.pooled, &self.host.nodes) else { return };
-        let node_subnet = self.attachments.iter().find(|(subnet, _)| nodes.contains(&subnet.ip()));
-        let interface = node_subnet.map(|(_, name)| name.clone());
-        if pooled.node_interface != interface {
-            pooled.node_interface = interface;
-            dirty.is_all = true;
-        }
     }
 
     fn mark_host_changes(&self, host: &HostState, dirty: &mut Dirty) {
@@ -513,41 +486,8 @@ impl ServiceCache {
         if host.cluster.node_names != before.cluster.node_names {
             dirty.services.extend(self.options.hints.keys().cloned());
         }
-        if host.cluster.subnets.is_empty() != before.cluster.subnets.is_empty() {
-            dirty.is_all = true;
-        }
-        for subnet in host.cluster.subnets.changed_keys(&before.cluster.subnets) {
-            dirty.addresses.extend(self.services.by_address().keys().filter(|address| subnet.contains(**address)));
-        }
-        for interface in host.interfaces.changed_keys(&before.interfaces) {
-            dirty.services.extend(self.services.by_interface().get(interface.as_str()).iter().cloned());
-            if self.pooled.as_ref().is_some_and(|pooled| pooled.names_interface(interface)) {
-                dirty.is_all = true;
-            }
-        }
-
-        let no_nodes = Set::new();
-        let nodes = host.nodes.as_ref().unwrap_or(&no_nodes);
-        for address in nodes.changed_keys(before.nodes.as_ref().unwrap_or(&no_nodes)) {
-            dirty.addresses.insert(*address);
-            // This Node's address decides between interfaces in one subnet.
-            if self.attachments.keys().any(|subnet| subnet.ip() == *address) {
-                dirty.is_all = true;
-            }
-        }
-        dirty.addresses.extend(host.addresses.changed_keys(&before.addresses));
-        dirty.addresses.extend(host.floating.changed_keys(&before.floating));
-        dirty.addresses.extend(host.bound.changed_keys(&before.bound).map(|vip| vip.address()));
+        dirty.is_all |= host.cluster.subnets.is_empty() != before.cluster.subnets.is_empty();
         dirty.addresses.extend(host.vacant.changed_keys(&before.vacant));
-        dirty.addresses.extend(host.cluster.addresses.changed_keys(&before.cluster.addresses));
-        dirty.addresses.extend(host.cluster.floating.changed_keys(&before.cluster.floating));
-        // The addresses of Nodes decide which parts of a pod network are a LAN.
-        let has_other_lans = host.nodes != before.nodes && !host.cluster.networks.is_empty();
-        if has_other_lans || host.cluster.networks != before.cluster.networks {
-            dirty.addresses.extend(&self.results.new_addresses);
-        }
-        dirty.addresses.extend(host.reserved.changed_keys(&before.reserved));
-        dirty.addresses.extend(host.answered_elsewhere.changed_keys(&before.answered_elsewhere));
     }
 
     /// Extends `dirty` to everything that is connected to it by a shared address, and replaces the results for that.

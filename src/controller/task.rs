@@ -318,7 +318,7 @@ impl Controller<'_> {
         let links = self.inputs.links.clone();
         let mut cache = new_cache(self.config, self.services);
         cache.admission.probes_lan = self.probes_lan();
-        cache.lan_interface = lan_interface(self.config, self.interface);
+        cache.interfaces.default_lan = lan_interface(self.config, self.interface);
         tasks.spawn("Service watch", run_reconciler(cache, self.api.clone(), host, links, pool, reconciled_tx));
         reconciled
     }

@@ -212,7 +212,7 @@ fn start_watches(
     queue: &mpsc::Sender<Update>,
     mut relist: publish::Receiver<()>,
 ) -> JoinSet<()> {
-    let config = services.config();
+    let config = &services.config;
     let mut tasks = JoinSet::new();
     let namespace = config.namespace.clone().unwrap_or_default();
     let scope = WatchScope { namespace: namespace.clone(), select: Selector::All };
@@ -353,7 +353,7 @@ fn log_endpoint_source(source: Option<Source>, kind: &str, other: &str, reason: 
 /// An empty cache with the optional features applied.
 pub(crate) fn new_cache(config: &Config, services: &ServicesConfig) -> ServiceCache {
     let mut cache = ServiceCache::empty(services.clone());
-    cache.selects_interface = config.selects_interface;
+    cache.interfaces.selects_by_subnet = config.selects_interface;
     if config.metallb_namespace.is_some() {
         cache.use_pool_objects();
     }

@@ -7,15 +7,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use ipnetwork::IpNetwork;
-
-use super::admission::ClusterNetwork;
-use super::results::{AddressState, Evaluation};
+use super::results::Evaluation;
 use super::sharing::{AddressUsage, AddressUsages, Holders, Occupants};
 use super::{ReservedBy, ServiceCache};
 use crate::base::annotations::OPTIONS;
 use crate::base::message::Message;
-use crate::base::vip::{Attributes, Nodes, ObjectName, Vip};
+use crate::base::vip::{Attributes, Nodes, ObjectName};
 use crate::controller::findings::STOP_OTHER_CONTROLLER;
 use crate::controller::pools::node_addresses::NodeRefusal;
 use crate::controller::request::ServiceRequest;
@@ -125,7 +122,7 @@ impl ServiceCache {
                 service.refusals.push(refusal.message(address));
                 continue;
             }
-            let reserved_by = if on_node == Some(Ok(())) { None } else { self.reserved_by(address) };
+            let reserved_by = if on_node == Some(Ok(())) { None } else { self.reserved().reserved_by(address) };
             if let Some(refusal) = self.first_refusal(service, address, reserved_by, occupants) {
                 let remedy = self.admission.remedy(reserved_by, service.request);
                 service.refusals.push(Message::new(format!("{address} {refusal}"), remedy));
@@ -161,7 +158,7 @@ impl ServiceCache {
         self.admission
             .refusal(service.request, address)
             .or_else(|| self.reservation_refusal(reserved_by?, service.request))
-            .or_else(|| self.network_refusal(service.name, address))
+            .or_else(|| self.reserved().network_refusal(service.name, address))
             .or_else(|| self.admission.strict_refusal(service.name, service.request, address, occupants.users(address)))
             .or_else(|| occupants.refusal(service, address, self.config.election))
             .or_else(|| self.guest_refusal(service, address, &occupants.holders))
@@ -237,184 +234,5 @@ impl ServiceCache {
         } else {
             None
         }
-    }
-}
-
-/// Decides which addresses no Service can have: those of API servers, routers, nodes, the control plane and ClusterIPs.
-///
-/// Announcing one would divert its traffic. Node addresses are the hard case, because a Service address is on a node
-/// too once it is bound, and a kubelet may report it as its own.
-impl ServiceCache {
-    /// Why no Service can have an address.
-    pub(super) fn reserved_by(&self, address: IpAddr) -> Option<ReservedBy> {
-        if self.api_servers.contains(&address) {
-            return Some(ReservedBy::ApiServer);
-        }
-        // These come from the node's run-time state, such as its routers.
-        if let Some(reserved_by) = self.host.reserved.get(&address) {
-            return Some(*reserved_by);
-        }
-        if self.config.reserved.contains(&address) {
-            return Some(ReservedBy::ControlPlane);
-        }
-        if let Some(reserved_by) = self.cluster_reservation(address) {
-            return Some(reserved_by);
-        }
-        // A pool must avoid all ClusterIPs. Without one, only those that a Service requests matter.
-        if self.cluster_ips.by_address.contains(&address)
-            && (self.has_pools() || self.services.address_state(address) != AddressState::Unused)
-        {
-            return Some(ReservedBy::ClusterIp);
-        }
-        if self.admission.is_broadcast(address) || self.is_marked_on_node(address) || self.is_node_address(address) {
-            return Some(ReservedBy::Node);
-        }
-        None
-    }
-
-    /// Why every node refuses an address, according to the cluster-wide list.
-    pub(super) fn cluster_reservation(&self, address: IpAddr) -> Option<ReservedBy> {
-        let reserved_by = *self.host.cluster.addresses.get(&address)?;
-        // A node cannot tell its own addresses from those that kube-vip has bound for a Service.
-        if reserved_by == ReservedBy::Node
-            && (self.services.address_state(address) == AddressState::Kept || self.is_pooled_floating_ip(address))
-        {
-            return None;
-        }
-        Some(reserved_by)
-    }
-
-    /// Refuses a new address in a pod or Service network, unless the administrator has put it into the Service's pool.
-    fn network_refusal(&self, service: &ObjectName, address: IpAddr) -> Option<String> {
-        if self.services.address_state(address) == AddressState::Kept {
-            return None;
-        }
-        let mut covering = self.host.cluster.networks.iter().filter(|(network, _)| network.contains(address));
-        let (network, kind) = covering.find(|(network, kind)| !self.is_overridden(**network, **kind, address))?;
-        let (namespace, _) = service.parts();
-        if self.admission.pool.offers(namespace, address) {
-            return None;
-        }
-        Some(match kind {
-            ClusterNetwork::Pods | ClusterNetwork::PodCidr => format!("is in the pod network {network}"),
-            ClusterNetwork::Services => format!("is in the Service network {network}"),
-        })
-    }
-
-    /// Whether an address of `network` belongs to the nodes' LAN instead. kubeadm's pod network often covers that.
-    fn is_overridden(&self, network: IpNetwork, kind: ClusterNetwork, address: IpAddr) -> bool {
-        let Some(lan) = self.lan_of(address) else { return false };
-        match kind {
-            ClusterNetwork::PodCidr => true,
-            // The administrator can set a part of the LAN aside for pods.
-            ClusterNetwork::Pods => network.prefix() <= lan.prefix(),
-            ClusterNetwork::Services => false,
-        }
-    }
-
-    /// The most specific subnet of any node that contains an address, if a Node's own address is in it too. That
-    /// rules out the subnet of a bridge for pods.
-    fn lan_of(&self, address: IpAddr) -> Option<IpNetwork> {
-        let subnets = self.host.cluster.subnets.iter().filter(|subnet| subnet.contains(address));
-        let subnet = *subnets.max_by_key(|subnet| subnet.prefix())?;
-        let has_node = self.host.nodes.as_ref()?.iter().any(|node| subnet.contains(*node));
-        has_node.then_some(subnet)
-    }
-
-    /// Whether the administrator has both configured a floating IP on nodes and put it into an IPAddressPool.
-    fn is_pooled_floating_ip(&self, address: IpAddr) -> bool {
-        let is_floating = self.host.floating.contains(&address) || self.host.cluster.floating.contains(&address);
-        // In another form it is not allocated, but stays with a Service that has it.
-        let is_inherited =
-            self.services.address_state(address) == AddressState::Kept && !self.is_in_node_status(address);
-        (is_floating || is_inherited)
-            && self.pooled.as_ref().is_some_and(|pooled| pooled.model.pool_of(address).is_some())
-    }
-
-    /// Like [`Self::reserved_by`], but includes the addresses that only the pool has to avoid.
-    pub(super) fn published_reservation(&self, address: IpAddr) -> Option<ReservedBy> {
-        // A Service may still request these: another host answers for them, another controller's Service has them, or
-        // they name a subnet. They are left out until all initial lists have arrived.
-        let is_unavailable =
-            self.host.answered_elsewhere.contains_key(&address) || self.admission.is_unavailable(address);
-        if is_unavailable && !self.results.reconciled.desired.is_incomplete {
-            return Some(ReservedBy::Node);
-        }
-        self.reserved_by(address)
-    }
-
-    /// Every address that may be reserved.
-    pub(super) fn reservable_addresses(&self) -> Vec<IpAddr> {
-        let host = &self.host;
-        let mut addresses: Vec<IpAddr> = self.admission.broadcasts().chain(self.admission.unavailable()).collect();
-        addresses.extend(&self.api_servers);
-        addresses.extend(&self.config.reserved);
-        addresses.extend(self.cluster_ips.by_address.keys());
-        addresses.extend(&host.addresses);
-        addresses.extend(host.nodes.iter().flatten());
-        addresses.extend(host.cluster.addresses.keys());
-        addresses.extend(host.reserved.keys());
-        addresses.extend(host.answered_elsewhere.keys());
-        addresses
-    }
-
-    /// Remembers an address that the host has while it is in no Service's status, which shows that it is the host's own.
-    pub(super) fn note_host_address(&mut self, address: IpAddr) {
-        let is_in_status = self.services.requests_with(address).any(|request| request.ingress.contains(&address));
-        if self.has_services && self.host.addresses.contains(&address) && !is_in_status {
-            self.host_addresses.insert(address);
-        }
-    }
-
-    /// Remembers for the next reconciliation whether a Service has been granted an address that vipcast may bind.
-    pub(super) fn note_accepted(&mut self, address: IpAddr) {
-        let verdicts = &self.results.reconciled.desired.verdicts;
-        let mut users = self.services.by_address().get(&address).iter().filter_map(|name| verdicts.get(name));
-        let is_accepted =
-            users.any(|verdict| verdict.addresses.contains(&address) && !verdict.evidence.on_nodes.contains(&address));
-        let is_changed = if is_accepted {
-            self.previous_addresses.insert(address)
-        } else {
-            self.previous_addresses.remove(&address)
-        };
-        // `is_node_address` depends on this, so the next reconciliation has to check the address again.
-        if is_changed && (self.host.addresses.contains(&address) || self.is_in_node_status(address)) {
-            self.dirty.addresses.insert(address);
-        }
-    }
-
-    pub(super) fn is_in_node_status(&self, address: IpAddr) -> bool {
-        self.host.nodes.as_ref().is_some_and(|nodes| nodes.contains(&address))
-    }
-
-    /// Whether an address belongs to this host or to a Node, and not to a Service.
-    fn is_node_address(&self, address: IpAddr) -> bool {
-        let host = &self.host;
-        // vipcast has bound it for a Service, or may have done so since `host` was read.
-        if host.bound.contains(&Vip::new(address)) || self.previous_addresses.contains(&address) {
-            return false;
-        }
-
-        // Addresses left by kube-vip carry no mark. One counts as left over if it looks like a VIP, has been in a
-        // Service's status whenever the host had it, and is reported by no Node. Any other address of the host is its own.
-        let is_in_node_status = self.is_in_node_status(address);
-        let is_leftover =
-            host.floating.contains(&address) && !self.host_addresses.contains(&address) && !is_in_node_status;
-        if host.addresses.contains(&address) && !is_leftover && !self.is_pooled_floating_ip(address) {
-            return true;
-        }
-
-        // An assigned address stays with its Service even if a kubelet reports it as a node address.
-        is_in_node_status && !self.is_assigned_to_service(address)
-    }
-
-    /// Whether vipcast or a pool has assigned an address. Other controllers, such as k3s's, put the addresses of nodes
-    /// into a status.
-    fn is_assigned_to_service(&self, address: IpAddr) -> bool {
-        let mut assigned_requests = self
-            .services
-            .requests_with(address)
-            .filter(|request| request.is_status_ours || self.is_pooled_floating_ip(address));
-        assigned_requests.any(|request| request.addresses.contains(&address) && request.ingress.contains(&address))
     }
 }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use super::UnservedReason;
 use crate::base::labels::Labels;
 use crate::base::message::Message;
-use crate::base::vip::{Claim, Interface, ObjectName, Route};
+use crate::base::vip::{Interface, ObjectName, Route};
 use crate::controller::findings::{NOT_ADVERTISED, similar};
 use crate::controller::pools::choice::Applicant;
 use crate::controller::pools::model::{BgpAdvertisement, Coverage, EXCLUDE_LABEL, L2Advertisement, Model, PoolId};
@@ -45,7 +45,7 @@ const INTERNAL_INTERFACES: &[&str] = &[
 
 const EXCLUSION_REMEDY: &str = "remove the label, or set --servicesHonorExcludeLabel=false";
 
-fn is_internal(interface: &str) -> bool {
+pub(super) fn is_internal(interface: &str) -> bool {
     INTERNAL_INTERFACES.iter().any(|prefix| interface.starts_with(prefix))
 }
 
@@ -57,23 +57,6 @@ fn allows(advertisement: &L2Advertisement, interface: &str) -> bool {
     }
 }
 
-/// An interface on which ARP can be answered now.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(in crate::controller) struct LanInterface {
-    pub(in crate::controller) name: Arc<str>,
-    /// The parent of a macvlan or an ipvlan, and otherwise `name`. Interfaces with the same device are on one LAN.
-    pub(in crate::controller) device: Arc<str>,
-    pub(in crate::controller) has_subnet: bool,
-    /// Whether NDP can be answered too.
-    pub(in crate::controller) has_ipv6: bool,
-}
-
-impl LanInterface {
-    fn is_stacked(&self) -> bool {
-        self.device != self.name
-    }
-}
-
 /// The inputs of a cache whose Services are served from pool objects and advertisements.
 #[derive(Clone, Debug, Default)]
 pub(super) struct PoolObjects {
@@ -82,9 +65,6 @@ pub(super) struct PoolObjects {
     groups: Vec<Arc<NodeGroup>>,
     /// What each managed Service asks of the pools.
     pub(super) requests: BTreeMap<ObjectName, Arc<PoolRequest>>,
-    /// The interface that has this node's address.
-    pub(super) node_interface: Option<Arc<str>>,
-    lan_interfaces: BTreeSet<LanInterface>,
 }
 
 impl PoolObjects {
@@ -93,31 +73,17 @@ impl PoolObjects {
         self.model = model;
     }
 
-    /// Returns whether the change affects Services. The interfaces of pods come and go, and affect none.
-    #[cfg(any(feature = "daemon", test))]
-    pub(super) fn set_lan_interfaces(&mut self, interfaces: BTreeSet<LanInterface>) -> bool {
-        let previous = std::mem::replace(&mut self.lan_interfaces, interfaces);
-        let mut changed = previous.symmetric_difference(&self.lan_interfaces);
-        changed.any(|lan| !is_internal(&lan.name) || self.names_interface(&lan.name))
-    }
-
     /// Whether an advertisement names this interface.
     pub(super) fn names_interface(&self, name: &str) -> bool {
         self.model.l2.iter().any(|advertisement| advertisement.interfaces.contains(name))
-    }
-
-    /// Whether this interface is a macvlan or an ipvlan.
-    pub(super) fn is_stacked(&self, name: &str) -> bool {
-        self.lan_interfaces.iter().any(|lan| *lan.name == *name && lan.is_stacked())
     }
 
     /// The advertisements for the addresses of a Service.
     pub(super) fn advertised<'a>(&'a self, applicant: &'a Applicant<'a>, node: &'a str) -> Advertisements<'a> {
         let pool = applicant.current_pool(&self.model);
         let labels = &applicant.pool_request.labels;
-        let Self { model, lan_interfaces, .. } = self;
-        let mut advertisements =
-            Advertisements { model, lan_interfaces, labels, node, pool, l2: Vec::new(), bgp: Vec::new() };
+        let model = &self.model;
+        let mut advertisements = Advertisements { model, labels, node, pool, l2: Vec::new(), bgp: Vec::new() };
         let Some(pool) = pool else { return advertisements };
 
         // The labels of a pool that was deleted before this process started survive only in its Services.
@@ -144,7 +110,6 @@ fn node_group(advertisement: &L2Advertisement) -> NodeGroup {
 /// The advertisements that cover one Service and select any node.
 pub(super) struct Advertisements<'a> {
     model: &'a Model,
-    lan_interfaces: &'a BTreeSet<LanInterface>,
     /// The labels of the Service.
     labels: &'a Labels,
     /// This node's name.
@@ -312,40 +277,6 @@ impl Advertisements<'_> {
             return None;
         }
         Some(self.l2_for_this_node().flat_map(|advertisement| &advertisement.interfaces).map(String::as_str).collect())
-    }
-
-    /// The allowed interfaces on which this node can answer for an address now, with one for each device.
-    ///
-    /// Reverse path filtering would drop the traffic that a second one attracts. A macvlan does not receive the
-    /// announcements of its parent, so it cannot find that out by itself.
-    fn usable(&self, address: IpAddr) -> Vec<&LanInterface> {
-        let all = self.lan_interfaces.iter();
-        let mut usable: Vec<_> =
-            all.filter(|lan| (address.is_ipv4() || lan.has_ipv6) && self.allows_here(&lan.name)).collect();
-        usable.sort_by_key(|lan| (!lan.has_subnet, lan.is_stacked()));
-        let mut devices = BTreeSet::new();
-        usable.retain(|lan| devices.insert(lan.device.clone()));
-        usable.sort();
-        usable
-    }
-
-    /// The names of [`Self::usable`].
-    pub(super) fn usable_interfaces(&self, address: IpAddr) -> Vec<Arc<str>> {
-        self.usable(address).into_iter().map(|lan| lan.name.clone()).collect()
-    }
-
-    /// The interfaces on which this node answers besides that of `claim`. A Service that names one gets no others.
-    pub(super) fn secondary_interfaces(&self, request: &ServiceRequest, claim: &Claim) -> Arc<[Arc<str>]> {
-        if request.interface.is_some() {
-            return Arc::default();
-        }
-        let mut interfaces = self.usable(claim.vip.address());
-        if let Interface::Named(name) = &claim.interface
-            && let Some(primary) = self.lan_interfaces.iter().find(|lan| lan.name == *name)
-        {
-            interfaces.retain(|lan| lan.device != primary.device);
-        }
-        interfaces.into_iter().map(|lan| lan.name.clone()).collect()
     }
 
     /// Why the L2 advertisements keep this node from answering on `binding`.

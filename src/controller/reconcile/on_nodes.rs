@@ -7,7 +7,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{ReservedBy, ServiceCache};
+use super::ServiceCache;
 use crate::base::annotations::{EGRESS, FLUSH, KEEP_CONNECTIONS};
 use crate::base::message::Message;
 use crate::base::vip::ObjectName;
@@ -16,26 +16,6 @@ use crate::controller::request::evidence::Mark;
 use crate::controller::request::{KeepConnections, ServiceRequest};
 
 impl ServiceCache {
-    /// Whether the status of any Service records that an address is a node's.
-    pub(super) fn is_marked_on_node(&self, address: IpAddr) -> bool {
-        self.services.requests_with(address).any(|request| request.marks.contains(&Mark::OnNode(address)))
-    }
-
-    /// Whether an address is reserved only because a node has it. The API server of a node shares its address.
-    fn is_only_a_nodes(&self, address: IpAddr) -> bool {
-        let Some(reserved_by) = self.reserved_by(address) else { return false };
-        let host = &self.host;
-        let reasons = [Some(&reserved_by), host.reserved.get(&address), host.cluster.addresses.get(&address)];
-        let mut reasons = reasons.into_iter().flatten();
-        reasons.all(|reason| matches!(reason, ReservedBy::Node | ReservedBy::ApiServer))
-            && !self.config.reserved.contains(&address)
-    }
-
-    /// Whether the allocator may consider an address for the pools that list ports.
-    pub(super) fn is_allocatable_node_address(&self, address: IpAddr) -> bool {
-        self.is_in_node_status(address) && self.is_only_a_nodes(address) && !self.admission.is_unavailable(address)
-    }
-
     /// Whether a Service may use the address of a node. `None` for any other address.
     pub(super) fn check_node_address(
         &self,
@@ -44,8 +24,8 @@ impl ServiceCache {
         address: IpAddr,
     ) -> Option<Result<(), NodeRefusal>> {
         // A Service keeps the address while its Node is deleted and registers again.
-        let is_known = self.is_in_node_status(address) || request.marks.contains(&Mark::OnNode(address));
-        if !is_known || !self.is_only_a_nodes(address) {
+        let is_known = self.host.is_in_node_status(address) || request.marks.contains(&Mark::OnNode(address));
+        if !is_known || !self.reserved().is_only_a_nodes(address) {
             return None;
         }
         let (namespace, _) = name.parts();

@@ -116,26 +116,25 @@ impl ServiceCache {
 
     /// Warns if no host would send ARP or NDP requests for an address to the interface that announces it.
     fn check_subnet(&self, service: ServiceContext<'_>, address: IpAddr) -> Option<Finding> {
-        let default = self.lan_interface.as_ref()?;
+        let default = self.interfaces.default_lan.as_ref()?;
         let has_route = service.advertised.is_some_and(|advertised| advertised.has_bgp());
         // A DHCP server knows its own subnet, and a reserved address is a shared control-plane VIP.
-        if has_route || !service.request.dhcp_requests.is_empty() || self.reserved_by(address).is_some() {
+        if has_route || !service.request.dhcp_requests.is_empty() || self.reserved().reserved_by(address).is_some() {
             return None;
         }
-        let interface = match self.interface(service, Some(address)) {
+        let interface = match self.interfaces.primary(service, Some(address)) {
             Interface::Named(name) => name,
             Interface::Usual => default.clone(),
             Interface::None => return None,
         };
 
         // An interface without a subnet of this family may be on any network.
-        let mut attachments = self.attachments.iter();
-        let is_numbered = attachments.any(|(subnet, name)| *name == interface && subnet.is_ipv6() == address.is_ipv6());
-        if !is_numbered || self.attached_interface(address, |name| *name == *interface).is_some() {
+        let is_numbered = self.interfaces.is_numbered(&interface, address.is_ipv6());
+        if !is_numbered || self.interfaces.attached(address, |name| *name == *interface).is_some() {
             return None;
         }
 
-        if let Some(attached) = self.attached_interface(address, |_| true) {
+        if let Some(attached) = self.interfaces.attached(address, |_| true) {
             let remedy = match service.advertised {
                 Some(_) if service.request.interface.is_none() => "list that in the L2Advertisement".to_owned(),
                 Some(_) | None => format!("set {INTERFACE} to auto"),
@@ -174,7 +173,7 @@ impl ServiceCache {
         }
         let subnet = self.host.cluster.subnets.iter().find(|subnet| subnet.contains(address))?;
         // A reserved address is a shared control-plane VIP, or a node's own.
-        if self.reserved_by(address).is_some() {
+        if self.reserved().reserved_by(address).is_some() {
             return None;
         }
         let message = Message::new(

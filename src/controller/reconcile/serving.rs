@@ -33,6 +33,9 @@ pub(super) struct ServiceContext<'a> {
     pub(super) nodes: &'a Nodes,
     /// `None` if the flags decide how it is announced.
     pub(super) advertised: Option<&'a Advertisements<'a>>,
+    pub(super) default_interface: &'a Interface,
+    /// Whether it asks for the interface in the subnet of each address.
+    pub(super) selects_interface: bool,
 }
 
 /// How the addresses of one Service are served.
@@ -98,7 +101,7 @@ impl ServiceCache {
         };
         for address in addresses {
             // The control plane's leader announces a VIP that it shares.
-            if self.reserved_by(*address).is_some() {
+            if self.reserved().reserved_by(*address).is_some() {
                 continue;
             }
             let obstacle = self.add_address(&mut claim_set, service, *address);
@@ -122,7 +125,7 @@ impl ServiceCache {
         service: ServiceContext<'_>,
         address: IpAddr,
     ) -> Option<UnservedReason> {
-        let ServiceContext { name, request, nodes, advertised } = service;
+        let ServiceContext { name, request, nodes, advertised, .. } = service;
         // The default interface is on another network, so it is no substitute for the VLAN.
         if self.options.features.get(name).is_some_and(|requests| requests.has_invalid_vlan) {
             return Some(UnservedReason::everywhere(
@@ -140,7 +143,7 @@ impl ServiceCache {
 
         let mut claim = Claim {
             owner: Owner::Service(name.clone()),
-            interface: self.interface(service, Some(address)),
+            interface: self.interfaces.primary(service, Some(address)),
             attributes: attributes.clone(),
             is_new: self.history(request, address) == History::New,
             weight: self.weight(service, address),
@@ -156,7 +159,7 @@ impl ServiceCache {
                 return advertised.bgp_obstacle(request, &readiness, obstacle).or_else(|| self.peer_obstacle());
             }
             obstacle = obstacle.or_else(|| advertised.l2_obstacle(request, &claim.interface));
-            claim.via = Via::Lan(advertised.secondary_interfaces(request, &claim));
+            claim.via = Via::Lan(self.interfaces.secondary(service, &claim));
         }
 
         claim_set.demands.push(self.build_demand(service, &claim, &readiness, obstacle.as_ref()));
@@ -174,7 +177,7 @@ impl ServiceCache {
         readiness: &Readiness,
         obstacle: Option<&UnservedReason>,
     ) -> Demand {
-        let ServiceContext { name, request, nodes, advertised } = service;
+        let ServiceContext { name, request, nodes, advertised, .. } = service;
         let address = claim.vip.address();
         let mut hints = self.options.placement_hints(name, request, readiness);
         if let Some(advertised) = advertised {
@@ -210,75 +213,6 @@ impl ServiceCache {
         // A node with only terminating endpoints needs a weight too, or routers ignore those of all nodes.
         let count = self.endpoints.ready_count(service.name, address.is_ipv6(), &self.host.node);
         Some(NonZeroU32::new(count).unwrap_or(NonZeroU32::MIN))
-    }
-
-    /// The interface on which this node binds an address, or answers for it.
-    pub(super) fn interface(&self, service: ServiceContext<'_>, address: Option<IpAddr>) -> Interface {
-        // An address that only BGPAdvertisements cover is not bound.
-        if service.advertised.is_some_and(|advertised| !advertised.has_l2()) {
-            return Interface::None;
-        }
-        if let (Some(advertised), Some(address)) = (service.advertised, address) {
-            return self.l2_interface(advertised, service.request, address);
-        }
-        if let Some(interface) = &service.request.interface {
-            return interface.clone();
-        }
-        let Some(address) = address else { return self.config.interface.clone() };
-
-        // The flags or the Service can ask for the interface in the address's subnet, unless nothing is bound at all.
-        let is_requested = self.options.hints.get(service.name).is_some_and(|hints| hints.selects_interface);
-        if (self.selects_interface || is_requested)
-            && self.config.interface != Interface::None
-            && let Some(name) = self.attached_interface(address, |_| true)
-        {
-            return Interface::Named(name.clone());
-        }
-        self.config.interface.clone()
-    }
-
-    /// The allowed interface with the most specific subnet that contains an address.
-    pub(super) fn attached_interface(&self, address: IpAddr, is_allowed: impl Fn(&str) -> bool) -> Option<&Arc<str>> {
-        let attached = self.attachments.iter().filter(|(subnet, name)| subnet.contains(address) && is_allowed(name));
-        // If several interfaces are in one subnet, the route usually belongs to the one with the Node's address, or else
-        // to a macvlan's parent.
-        let is_node = |own: IpAddr| self.host.nodes.as_ref().is_some_and(|nodes| nodes.contains(&own));
-        let is_stacked = |name: &str| self.pooled.as_ref().is_some_and(|pooled| pooled.is_stacked(name));
-        let best = attached.max_by_key(|(subnet, name)| (subnet.prefix(), is_node(subnet.ip()), !is_stacked(name)));
-        best.map(|(_, name)| name)
-    }
-
-    /// The primary interface for an address: that of its subnet if possible. [`Interface::None`] if the node has none
-    /// of the allowed ones.
-    fn l2_interface(
-        &self,
-        advertisements: &Advertisements<'_>,
-        request: &ServiceRequest,
-        address: IpAddr,
-    ) -> Interface {
-        if let Some(Interface::Named(name)) = &request.interface
-            && advertisements.excluded_interface(request).is_none()
-        {
-            return if advertisements.allows_here(name) { Interface::Named(name.clone()) } else { Interface::None };
-        }
-        let allowed = advertisements.interfaces();
-        let is_allowed = |name: &str| allowed.as_ref().is_none_or(|allowed| allowed.contains(name));
-        if let Some(name) = self.attached_interface(address, is_allowed) {
-            return Interface::Named(name.clone());
-        }
-
-        // No allowed interface is in the subnet, so the first usable one is taken. An unusable one reports its fault.
-        if let Some(allowed) = allowed {
-            let existing = allowed.into_iter().filter(|name| self.host.interfaces.contains(*name)).map(Arc::from);
-            let first = advertisements.usable_interfaces(address).into_iter().chain(existing).next();
-            return first.map_or(Interface::None, Interface::Named);
-        }
-        // The default interface is `lo` beside a control-plane VIP in BGP mode.
-        let node_interface = self.pooled.as_ref().and_then(|pooled| pooled.node_interface.clone());
-        match (&self.config.interface, node_interface) {
-            (Interface::Usual, Some(name)) => Interface::Named(name),
-            (configured, _) => configured.clone(),
-        }
     }
 
     /// The reason if this node has no peer to send its routes to.
@@ -358,7 +292,7 @@ impl ServiceCache {
             AddressSource::Explicit | AddressSource::Status => {
                 UnservedReason::NoAddress("none of the requested addresses is usable")
             }
-            AddressSource::None if self.has_pools() => {
+            AddressSource::None if self.config.pool.is_some() || self.pooled.is_some() => {
                 UnservedReason::NoAddress("waiting for an address from the pool")
             }
             AddressSource::None => UnservedReason::everywhere(

@@ -86,10 +86,10 @@ impl ServiceCache {
 
     /// Whether an address is reserved for a reason that other nodes may not know.
     fn is_reserved_locally(&self, address: IpAddr) -> bool {
-        if self.cluster_reservation(address).is_some() || self.is_marked_on_node(address) {
+        if self.reserved().cluster_reservation(address).is_some() || self.reserved().is_marked_on_node(address) {
             return false;
         }
-        match self.reserved_by(address) {
+        match self.reserved().reserved_by(address) {
             Some(ReservedBy::Router | ReservedBy::ControlPlane | ReservedBy::Node) => true,
             Some(ReservedBy::ApiServer | ReservedBy::ClusterIp) | None => false,
         }

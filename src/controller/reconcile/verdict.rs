@@ -36,7 +36,16 @@ impl ServiceCache {
         let is_only_routed = advertised.as_ref().is_some_and(|advertised| !advertised.has_l2());
         let nodes =
             if admitted.is_empty() || is_only_on_nodes || is_only_routed { &Nodes::All } else { &service.nodes };
-        let context = ServiceContext { name, request, nodes, advertised: advertised.as_ref() };
+        let default_interface = &self.config.interface;
+        let selects_interface = self.options.hints.get(name).is_some_and(|hints| hints.selects_interface);
+        let context = ServiceContext {
+            name,
+            request,
+            nodes,
+            advertised: advertised.as_ref(),
+            default_interface,
+            selects_interface,
+        };
         let mut claim_set = self.build_claim_set(context, admitted);
         let ServiceClaimSet { claims, demands, .. } = &mut claim_set;
         defer_to_holders(claims, demands, &service.other_nodes, &service.joined, &service.guest_at);
@@ -86,7 +95,7 @@ impl ServiceCache {
 
         let eligible = self.eligible(name, request, context.nodes, admitted);
         let unannounced = self.unannounced(request, admitted, &claims);
-        let interface = self.interface(context, addresses.first().copied());
+        let interface = self.interfaces.primary(context, addresses.first().copied());
         let is_bound = self.are_bound(&interface, &served);
         // Conflicts are detected while binding. Until then, the status must not make kube-proxy capture the traffic.
         let awaits_binding = !is_bound && served.iter().any(|address| !self.services.was_served(*address));
@@ -123,7 +132,7 @@ impl ServiceCache {
             // An admitted address is reserved if it is a shared control-plane VIP.
             if self.services.was_served(address)
                 || self.host.bound.contains(&vip)
-                || self.reserved_by(address).is_some()
+                || self.reserved().reserved_by(address).is_some()
             {
                 continue;
             }

@@ -93,7 +93,7 @@ impl Inspection<'_> {
 
     async fn read_services(&self) -> kube::Result<ServiceCache> {
         let mut cache = new_cache(self.config, self.services);
-        cache.lan_interface = lan_interface(self.config, self.interface);
+        cache.interfaces.default_lan = lan_interface(self.config, self.interface);
         set_links(&mut cache, self.links);
         if let Some(pools) = &self.pools {
             cache.set_pools(pools);

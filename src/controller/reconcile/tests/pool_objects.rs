@@ -6,7 +6,7 @@ use crate::base::labels::Selector;
 use crate::base::vip::Via;
 use crate::controller::pools::model::tests::pool;
 use crate::controller::pools::model::{AnyOf, BgpAdvertisement, Coverage, L2Advertisement, Model};
-use crate::controller::reconcile::advertised::LanInterface;
+use crate::controller::reconcile::LanInterface;
 use crate::controller::request::Ingress;
 
 /// A node that has a BGP peer.

@@ -52,7 +52,7 @@ impl Node {
         if has_objects {
             cache.use_pool_objects();
         }
-        cache.lan_interface = Some("eth0".into());
+        cache.interfaces.default_lan = Some("eth0".into());
         cache.set_pools(&pools);
         let attachments = [("10.0.0.11/24", "eth0"), ("10.0.1.11/24", "eth1")];
         cache.set_attachments(attachments.map(|(subnet, name)| (subnet.parse().unwrap(), name.into())).into());
