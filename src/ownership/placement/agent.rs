@@ -5,15 +5,12 @@
 //! poll first *evaluates*: it derives the addresses that this node serves, its report and, on the coordinator, the next
 //! plan. The parent module defines the terms.
 
-mod absence;
-mod cells;
 mod commands;
 mod coordinator;
 mod failover;
 mod failures;
+mod fallback;
 mod grants;
-mod legacy;
-mod successors;
 mod types;
 mod watch_check;
 

@@ -8,7 +8,7 @@ use super::super::planner::{Decision, PlannerInputs};
 use super::super::recovery::was_recently_disconnected;
 use super::super::report::MemberState;
 use super::super::storage::Form;
-use super::legacy::LeaseStep;
+use super::fallback::LeaseStep;
 use super::{Agent, AgentInputs, WatchScope};
 use crate::base::time::Instant;
 use crate::ownership::election::elector::Moment;

@@ -1,22 +1,35 @@
 //! The agent's side of early takeover and holdover. See docs/design/failover.md.
 //!
-//! An owner sends heartbeats to its *successors*, which the module of that name chooses, and keeps serving through an
-//! API outage (holdover). As a successor, the node passes the failure detector's [`Evidence`] to `succession`, which
-//! decides when to take over. The [`Interest`]s tell the detector with which processes to exchange heartbeats.
+//! An owner sends heartbeats to its *successors*, and keeps serving through an API outage (holdover). As a successor,
+//! the node passes the failure detector's [`Evidence`] to `succession`, which decides when to take over. The
+//! [`Interest`]s tell the detector with which processes to exchange heartbeats.
+//!
+//! In a large cluster the successors come from the node's *cell*: a few members that watch each other's Leases. The
+//! coordinator assigns the cells, and each member states its own in its Lease.
+//!
+//! During an *absence* this node serves nothing, because a successor may have taken its addresses in an API outage.
+//! `ownership::session` has the rules.
 
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use super::super::demand::Demand;
+use super::super::eligibility::Candidate;
 use super::super::plan::Node;
 use super::super::planner::SMALL_CLUSTER;
 use super::super::recovery::was_recently_disconnected;
 use super::super::report::{MemberState, Profile, Report};
 use super::super::roster::Member;
-use super::super::succession::{AddressInputs, Interim, TakeoverInputs};
-use super::{Agent, AgentInputs};
+use super::super::succession::{
+    AddressInputs, Assigner, CellReport, FormerPeers, Interim, TakeoverInputs, rank_candidates, requested_cell,
+};
+use super::{Agent, AgentInputs, WatchScope};
 use crate::base::keyed::Map;
 use crate::base::time::Instant;
 use crate::ownership::liveness::{AnnounceMode, Evidence, Interest, Protection};
+
+/// The number of this node's demands by which the candidates are ranked. It bounds the cost of an evaluation.
+const SAMPLE_SIZE: usize = 32;
 
 impl Agent {
     /// Applies the failure detector's evidence, which may end this node's entitlement.
@@ -157,6 +170,127 @@ impl Agent {
         self.succession.update(now, takeover);
     }
 
+    /// Passes the members that could succeed this node to the session, best first, and sets `is_unmonitored`.
+    fn choose_candidates(&mut self, inputs: &AgentInputs<'_>, profile: &Profile) {
+        let own_demands = self.duties().keys().filter_map(|address| inputs.demands.get(address));
+        let sample: Vec<_> = own_demands.flat_map(|demands| demands.iter()).take(SAMPLE_SIZE).collect();
+        let count_servable = |name: &str, profile: &Profile| count_servable_demands(&sample, name, profile, inputs);
+
+        // A node without addresses has candidates too, so that it can name successors with its first one.
+        let is_owner = !sample.is_empty();
+        let may_own = is_owner || profile.is_available();
+        let node = &self.settings.node;
+        let mut candidates = Vec::new();
+        // The coordinator prefers its cell too, which goes on watching it after it has lost that role.
+        if may_own && let Some(cell) = self.membership.cell() {
+            let members = self.roster.iter().filter(|(_, member)| member.report.cell() == Some(cell));
+            candidates = rank_candidates(node, profile, members, count_servable);
+        }
+
+        // During an API outage, holdover needs successors in a cluster of any size.
+        self.is_unmonitored = candidates.is_empty() && self.would_overload_coordinator() && !self.was_api_failing;
+        // Without a usable cell, any member that the watch shows will do. In a large cluster that is the
+        // coordinator, which only owners may burden.
+        let is_large = self.plan().is_some_and(|plan| plan.is_large);
+        let accepts_any = is_owner || (may_own && !is_large);
+        if accepts_any && candidates.is_empty() && !self.is_unmonitored {
+            candidates = rank_candidates(node, profile, self.roster.iter(), count_servable);
+        }
+        self.membership.session_mut().set_candidates(candidates);
+    }
+
+    /// Whether this node must not name the coordinator as its successor. In a large cluster an owner without a cell
+    /// knows no other member.
+    fn would_overload_coordinator(&self) -> bool {
+        let Some(plan) = self.plan() else { return false };
+        if !plan.is_large || self.is_coordinator {
+            return false;
+        }
+        // The coordinator cannot monitor many nodes all the time, and its failure must not fence all routes.
+        let has_many_owners = plan.epochs.len() > SMALL_CLUSTER;
+        let advertises_routes = self.settings.announce_mode != AnnounceMode::Arp;
+        has_many_owners || advertises_routes
+    }
+
+    /// The records that a node watches in a large cluster, unless it is the coordinator.
+    pub(super) fn follower_scope(&self) -> WatchScope {
+        self.membership.cell().map_or(WatchScope::Broadcast, WatchScope::Cell)
+    }
+
+    /// Joins the cell that the coordinator asks for and, as the coordinator, assigns the cells.
+    fn update_cell(&mut self, now: Instant) {
+        // Until the plan is known, a restarted process stays in the cell of the previous one.
+        let is_large = self.plan().map_or(self.membership.cell().is_some(), |plan| plan.is_large);
+        if !is_large {
+            self.cell_assigner = Assigner::default();
+            self.membership.set_cell(None);
+            return;
+        }
+
+        // Only live members get a cell. A narrower watch misses some, and after an API outage all look dead until they
+        // have renewed.
+        let is_liveness_known =
+            self.listed_scope == Some(WatchScope::All) && !self.was_api_failing && !self.grace.is_active(now);
+        if !self.is_coordinator {
+            self.cell_assigner = Assigner::default();
+        } else if is_liveness_known {
+            self.cell_assigner.update(now, self.settings.lease.retry_period, &self.roster);
+        }
+
+        // The coordinator receives every member's renewals, and must not search them all each time.
+        let requested_id = if self.is_coordinator {
+            self.cell_assigner.requested_cell_of(&self.settings.node)
+        } else {
+            requested_cell(now, &self.settings.node, &self.roster)
+        };
+        let id = requested_id.or(self.membership.cell());
+        // The watch and the candidates for successors depend on the cell.
+        if id != self.membership.cell() {
+            self.is_dirty = true;
+        }
+        self.membership.set_cell(Some(CellReport { id, moves: self.cell_assigner.moves() }));
+    }
+
+    /// Notes which processes have left this node's watch, so that their heartbeats are still acknowledged. A node that
+    /// watches all members loses sight of none that still runs, and needs no such memory.
+    fn remember_peers(&mut self, now: Instant) {
+        let is_large = self.plan().is_some_and(|plan| plan.is_large);
+        if !is_large || self.is_coordinator {
+            self.former_peers = FormerPeers::default();
+            return;
+        }
+        let peers = self.roster.iter().filter_map(|(_, member)| member.report.contact.as_ref());
+        let remember_until = now + self.settings.lease.duration;
+        self.former_peers.update(now, remember_until, peers);
+    }
+
+    /// Lets the session begin or end the absence. A change has to be published in this node's report.
+    pub(super) fn update_absence(&mut self, now: Instant) {
+        // The reports can only prolong an absence, so the roster is not searched without one.
+        let is_reported_replaced = self.is_absent() && self.is_reported_replaced(now);
+        self.membership.session_mut().update_absence(now, is_reported_replaced);
+        if self.is_absent() != self.progress.is_absent {
+            self.is_dirty = true;
+        }
+    }
+
+    /// Begins an absence before this node takes up its first duty. A process that starts just after an API outage
+    /// learns of its replacement together with the plan.
+    pub(super) fn begin_absence_if_replaced(&mut self, now: Instant) {
+        if self.duties.all().is_empty() && self.is_reported_replaced(now) {
+            self.membership.session_mut().begin_absence();
+        }
+    }
+
+    pub(super) const fn is_absent(&self) -> bool {
+        self.membership.session().is_absent()
+    }
+
+    /// Whether a live member reports that it serves this node's addresses.
+    fn is_reported_replaced(&self, now: Instant) -> bool {
+        self.roster.alive(now).any(|(_, member)| member.report.progress.replaces.contains(&self.settings.node))
+    }
+
     /// The processes whose packets the detector accepts, and the owners that it may have to monitor.
     pub(crate) fn directory(&self) -> Interest {
         let mut interest = Interest { replaced: self.succession.replaced_names(&self.roster), ..Interest::default() };
@@ -224,4 +358,13 @@ impl Agent {
         let deadlines = [self.membership.session().deadline(now), self.succession.deadline(now)];
         deadlines.into_iter().flatten().min()
     }
+}
+
+/// How many of `demands` the node with this name and profile could serve.
+fn count_servable_demands(demands: &[&Demand], name: &str, profile: &Profile, inputs: &AgentInputs<'_>) -> usize {
+    let labels = inputs.inventory.get(name).map(|node| &node.labels);
+    let candidate = Candidate { name, profile, labels };
+    // This is only a ranking, so it does not search all members for the address's subnet.
+    let is_on_a_lan = || false;
+    demands.iter().filter(|demand| candidate.obstacle(demand, is_on_a_lan).is_none()).count()
 }
