@@ -12,31 +12,32 @@ mod failures;
 mod fallback;
 mod grants;
 mod types;
-mod watch_check;
+mod view;
 
 use std::net::IpAddr;
 use std::time::Duration;
 
 use super::duties::{Duties, Duty, DutyInputs};
-use super::grace::Grace;
 use super::membership::{Membership, ReportContent, RequestFailure, Response};
 use super::plan::Plan;
-use super::planner::{Decision, Planner};
 use super::progress::{ProgressInputs, ProgressTracker};
 use super::recovery::Recoveries;
 use super::report::{Impairment, MemberState, Profile, Progress};
-use super::roster::{Roster, Source};
-use super::storage::{Form, PlanStore};
-use super::succession::{Assigner, FormerPeers, Succession};
+use super::roster::Roster;
+use super::succession::{FormerPeers, Succession};
 use crate::base::keyed::Map;
 use crate::base::message::Message;
 use crate::base::time::{Instant, Until, lifetime};
 use crate::base::vip::ObjectName;
 use crate::ownership::election::elector::Moment;
-use commands::SentCommand;
-use failures::RequestFailures;
+use commands::Commands;
+use coordinator::{Coordinator, Knowledge};
+use fallback::Fallback;
 pub(crate) use types::{Actions, AgentInputs, AgentSettings, Command, PlacementMode, WatchEvent, WatchScope};
-use watch_check::WatchCheck;
+use view::View;
+
+/// How long addresses stay after kube-vip or an older vipcast has taken over, so that it can announce them first.
+const FALLBACK_OVERLAP: Duration = Duration::from_millis(1500);
 
 /// The placement state machine of one node. It decides which addresses the node serves and what it writes to the API.
 #[derive(Debug)]
@@ -46,14 +47,10 @@ pub(crate) struct Agent {
     is_dirty: bool,
     /// When the last evaluation ran. Members that expire later need another one.
     evaluated_at: Instant,
-    failures: RequestFailures,
-
-    // What the watch has shown.
-    /// The member Leases of the nodes in the scope of the watch.
-    roster: Roster,
-    plan_store: PlanStore,
-    /// The scope of the current watch. `None` until its first list.
-    listed_scope: Option<WatchScope>,
+    view: View,
+    coordinator: Coordinator,
+    fallback: Fallback,
+    commands: Commands,
 
     // This node as a member.
     /// This node's own member Lease, and the time for which it entitles the node to serve.
@@ -71,29 +68,6 @@ pub(crate) struct Agent {
     /// Whether the process is shutting down, and has given up its epoch.
     is_released: bool,
 
-    // This node as the coordinator.
-    is_coordinator: bool,
-    /// `None` if there is no election.
-    planner: Option<Planner>,
-    /// Postpones revocations after an API outage.
-    grace: Grace,
-    /// What the last evaluation has decided to store and to revoke.
-    decision: Decision,
-    /// Whether the plan in `decision` is to be stored whole or in shards. `None` if nothing was decided, so that there
-    /// is no plan to store.
-    decision_form: Option<Form>,
-    /// The last plan write or revocation, which paces the next one.
-    last_command: Option<SentCommand>,
-    /// Detects a watch that has missed the effect of a revocation.
-    watch_check: WatchCheck,
-
-    // Coexistence with kube-vip and older releases.
-    mode: PlacementMode,
-    /// The revision of the plan when this node fell back to leases.
-    fallback_revision: Option<u64>,
-    /// Since when no older vipcast has been present, while the plan is suspended.
-    upgraded_since: Option<Instant>,
-
     // Early takeover and holdover.
     /// This node's state as a successor, which may take over from an owner whose heartbeats stop.
     succession: Succession,
@@ -103,53 +77,34 @@ pub(crate) struct Agent {
     was_api_failing: bool,
     /// Whether this node names no successors, because its only candidate is the coordinator of a large cluster.
     is_unmonitored: bool,
-
-    // The cells of a large cluster.
-    /// Assigns the members to cells, while this node is the coordinator.
-    cell_assigner: Assigner,
     /// The processes that have just left this node's cell, and whose heartbeats it still acknowledges.
     former_peers: FormerPeers,
 }
 
 impl Agent {
     pub(crate) fn new(settings: AgentSettings) -> Self {
-        let AgentSettings { lease, node, instance, strategy, fences, announce_mode, .. } = &settings;
+        let AgentSettings { lease, node, instance, announce_mode, .. } = &settings;
         let membership = Membership::new(lease.clone(), node, instance, *announce_mode, settings.has_holdover);
-        let uses_arp = announce_mode.uses_arp();
-        let planner = strategy.map(|strategy| Planner::new(lease.clone(), node, strategy, *fences, uses_arp));
-        let start = Instant::from_boot(Duration::ZERO);
-
         Self {
             membership,
-            planner,
-            grace: Grace::new(lease.retry_period),
-            plan_store: PlanStore::new(settings.limits),
+            view: View::new(settings.limits),
+            coordinator: Coordinator::new(settings.clone()),
+            fallback: Fallback::new(settings.clone()),
+            commands: Commands::default(),
             settings,
-            roster: Roster::default(),
-            listed_scope: None,
-            mode: PlacementMode::Pending,
-            fallback_revision: None,
             duties: Duties::default(),
             progress_tracker: ProgressTracker::default(),
             progress: Progress::default(),
             recoveries: Recoveries::default(),
             profile: Profile::default(),
             is_dirty: true,
-            evaluated_at: start,
-            failures: RequestFailures::default(),
+            evaluated_at: Instant::from_boot(Duration::ZERO),
             is_synced: false,
             is_released: false,
-            is_coordinator: false,
-            decision: Decision::default(),
-            decision_form: None,
-            last_command: None,
-            watch_check: WatchCheck::default(),
-            upgraded_since: None,
             succession: Succession::default(),
             knows_all_members: false,
             was_api_failing: false,
             is_unmonitored: false,
-            cell_assigner: Assigner::default(),
             former_peers: FormerPeers::default(),
         }
     }
@@ -159,7 +114,7 @@ impl Agent {
     }
 
     pub(crate) const fn mode(&self) -> PlacementMode {
-        self.mode
+        self.fallback.mode()
     }
 
     pub(crate) const fn membership(&self) -> &Membership {
@@ -167,12 +122,12 @@ impl Agent {
     }
 
     pub(crate) const fn roster(&self) -> &Roster {
-        &self.roster
+        &self.view.roster
     }
 
     /// The plan, if it is in force.
     pub(crate) fn plan(&self) -> Option<&Plan> {
-        if self.mode == PlacementMode::Placed { self.plan_store.plan() } else { None }
+        if self.mode() == PlacementMode::Placed { self.view.plan_store.plan() } else { None }
     }
 
     /// The addresses that this node serves under the plan.
@@ -182,24 +137,25 @@ impl Agent {
 
     /// Why Services are not served. Only the coordinator knows.
     pub(crate) const fn unserved(&self) -> &Map<ObjectName, Message> {
-        &self.decision.unserved
+        &self.coordinator.decision().unserved
     }
 
     /// The failure of the last request, if any.
     pub(crate) fn failure(&self) -> Option<&RequestFailure> {
-        self.failures.current()
+        self.view.failures.current()
     }
 
     /// The records to watch, if any. `is_holder` is whether this node holds the Services lease.
     pub(crate) fn scope(&self, profile: Option<&Profile>, is_holder: bool) -> Option<WatchScope> {
-        if self.planner.is_some() {
+        if self.settings.strategy.is_some() {
             // If every node of a large cluster watched all members, the load on the API would be quadratic.
-            let is_large = self.plan_store.plan().is_some_and(|plan| plan.is_large);
-            return Some(if is_large && !is_holder { self.follower_scope() } else { WatchScope::All });
+            let is_large = self.view.plan_store.plan().is_some_and(|plan| plan.is_large);
+            let narrow_scope = self.membership.cell().map_or(WatchScope::Broadcast, WatchScope::Cell);
+            return Some(if is_large && !is_holder { narrow_scope } else { WatchScope::All });
         }
 
         // Without an election the member Leases are optional, so a node that is denied access does without them.
-        if self.failures.is_denied() {
+        if self.view.failures.is_denied() {
             return None;
         }
         // Every node advertises, and an impaired one withdraws its routes only if a healthier one exists. It therefore
@@ -216,9 +172,9 @@ impl Agent {
 
     /// Notes that the watch now has another scope. Timers continue for the members that the next list includes.
     pub(crate) fn restart_watch(&mut self, scope: Option<WatchScope>) {
-        self.listed_scope = None;
+        self.view.listed_scope = None;
         if scope.is_none() {
-            self.roster = Roster::default();
+            self.view.roster = Roster::default();
         }
     }
 
@@ -250,80 +206,37 @@ impl Agent {
 
     /// Applies a watch event to the roster or the stored plan.
     pub(crate) fn handle_event(&mut self, at: Moment, event: WatchEvent) {
-        match event {
-            WatchEvent::List { scope, plan, shards, members } => {
-                self.listed_scope = Some(scope);
-                self.roster.replace(at, members);
-                self.plan_store.replace_shards(shards);
-                self.handle_event(at, WatchEvent::Plan(plan));
-            }
-            WatchEvent::Plan(lease) => {
-                self.plan_store.observe_head(lease);
-                self.is_dirty = true;
-            }
-            WatchEvent::Shard { slot, lease } => {
-                let is_changed = self.plan_store.observe_shard(slot, lease);
-                self.is_dirty |= is_changed;
-            }
-            WatchEvent::Member(lease) => {
-                self.adopt_patience(at.now, &lease.report.value);
-                let is_changed = self.roster.observe(at, *lease, Source::Event);
-                self.is_dirty |= is_changed;
-            }
-            WatchEvent::MemberGone(node) => {
-                self.roster.remove(&node);
-                self.is_dirty = true;
-            }
+        if let WatchEvent::Member(lease) = &event {
+            self.adopt_patience(at.now, &lease.report.value);
         }
+        self.is_dirty |= self.view.apply(at, event);
+    }
+
+    /// Applies the result of a [`Command`].
+    pub(crate) fn handle_result(&mut self, now: Instant, result: Result<(), RequestFailure>) {
+        // A conflict is no failure: the watch will show the newer version.
+        let failure = result.err().filter(|failure| *failure != RequestFailure::Conflict);
+        self.commands.complete(now, self.settings.lease.retry_period, failure.is_none());
+        if matches!(failure, Some(RequestFailure::Unavailable(_))) {
+            self.coordinator.note_outage(now);
+        }
+        self.is_dirty |= self.view.failures.set_command_failure(failure);
     }
 
     /// Applies the response to a request for the member Lease.
     pub(crate) fn handle_response(&mut self, at: Moment, response: Response) {
         // The status shows the failure, and a denial can change the mode.
-        let involves_failure = self.failures.record_response(&response);
-        if involves_failure {
-            self.is_dirty = true;
+        let involves_failure = self.view.failures.record_response(&response);
+        let may_end_grace = self.coordinator.note_response(at.now, &response, &self.membership);
+        if matches!(response, Response::Wrote(_)) {
+            self.knows_all_members = self.view.listed_scope == Some(WatchScope::All);
         }
-
-        match response {
-            Response::Failed(RequestFailure::Unavailable(_)) => self.note_slow_request(at.now),
-            Response::Wrote(_) => self.note_renewal(at.now),
-            // A write that has timed out is followed by a read, and the grace period must last until the next write.
-            Response::Read(_) if self.has_slow_request(at.now) => self.note_slow_request(at.now),
-            Response::Failed(RequestFailure::Conflict | RequestFailure::Denied(_)) | Response::Read(_) => {}
-        }
-        self.update_membership(at, response);
+        let affects_duties = self.update_membership(at, response);
+        self.is_dirty |= involves_failure || may_end_grace || affects_duties;
     }
 
-    /// Whether a request for the member Lease has been in flight for more than a retry period.
-    fn has_slow_request(&self, now: Instant) -> bool {
-        self.membership.sent_at().is_some_and(|sent| now > sent + self.settings.lease.retry_period)
-    }
-
-    /// Gives the other members time to renew, because a request for the member Lease has failed or was slow.
-    fn note_slow_request(&mut self, now: Instant) {
-        let recovery_time = self.membership.session().recovery_time(now);
-        self.grace.note_slow_request(now, recovery_time);
-    }
-
-    /// Notes a successful write of the member Lease.
-    fn note_renewal(&mut self, now: Instant) {
-        // If this write was slow, those of the other members may have been too.
-        if self.membership.session().store().waited(now) > self.settings.lease.retry_period {
-            self.note_slow_request(now);
-        }
-        if let Some(sent) = self.membership.sent_at() {
-            self.grace.note_renewal(sent);
-        }
-        // Each renewal may end the grace period of a silent member.
-        if self.is_coordinator && self.grace.delays_revocations(now) {
-            self.is_dirty = true;
-        }
-        self.knows_all_members = self.listed_scope == Some(WatchScope::All);
-    }
-
-    /// Applies a response to the membership, and ends the duties if their epoch is over.
-    fn update_membership(&mut self, at: Moment, response: Response) {
+    /// Applies a response to the membership, and ends the duties with their epoch. Returns whether it affects them.
+    fn update_membership(&mut self, at: Moment, response: Response) -> bool {
         let previous_epoch = self.membership.epoch();
         let previous_until = self.membership.until();
         let previous_extension = self.membership.extension(at.now);
@@ -334,11 +247,7 @@ impl Agent {
         self.update_absence(at.now);
         // An API server that has just started denies the other members too.
         if self.membership.is_denied_briefly(at.now) {
-            self.grace.note_outage(at.now);
-        }
-        // Failures to bind are not reported while renewals are late, and count again now.
-        if was_renewal_overdue && !self.is_renewal_overdue(at.now) {
-            self.is_dirty = true;
+            self.coordinator.note_outage(at.now);
         }
 
         // The duties also end if another process with this node's name has taken the member Lease, or has left it.
@@ -351,15 +260,18 @@ impl Agent {
                 // Any other owner serves no longer than the old epoch entitled it to.
                 Some(_) | None => self.duties.retire(previous_until.unwrap_or(at.now)),
             }
-            self.is_dirty = true;
+            return true;
         }
+        // Failures to bind are not reported while renewals are late, and count again now.
+        was_renewal_overdue && !self.is_renewal_overdue(at.now)
     }
 
     /// Evaluates if necessary, and returns the requests to send and when to poll again.
     pub(crate) fn poll(&mut self, at: Moment, inputs: &AgentInputs<'_>) -> Actions {
         let Some(profile) = inputs.profile else { return Actions::default() };
-        self.poll_failover(at.now);
-        let is_changed = self.is_dirty || self.next_evaluation().is_some_and(|deadline| at.now >= deadline);
+        let affects_failover = self.poll_failover(at.now);
+        let is_due = self.next_evaluation().is_some_and(|deadline| at.now >= deadline);
+        let is_changed = self.is_dirty || affects_failover || is_due;
         if is_changed {
             self.evaluate(at, inputs, profile);
         }
@@ -369,15 +281,16 @@ impl Agent {
         let is_owner = !self.duties().is_empty();
         let content = ReportContent { state, profile: &self.profile, progress: &self.progress, is_owner };
         let request = self.membership.poll(at.now, content);
-        let is_watch_stale = self.watch_check.poll_staleness(at.now, &self.roster);
-        let command = self.next_command(at.now);
+        let is_watch_stale = self.commands.poll_staleness(at.now, &self.view.roster);
+        let write = self.coordinator.needed_write(&self.view, self.succession.failed());
+        let command = self.commands.poll(at.now, write, &self.view);
 
         let deadlines = [
             request.deadline(),
             command.deadline(),
             self.next_evaluation(),
             self.failover_deadline(at.now),
-            self.watch_check.deadline(),
+            self.commands.watch_deadline(),
         ];
         let deadline = deadlines.into_iter().flatten().min();
         Actions { request: request.into_due(), command: command.into_due(), deadline, is_changed, is_watch_stale }
@@ -395,17 +308,17 @@ impl Agent {
 
         let has_addresses = !self.duties().is_empty() || !self.progress.pending.is_empty();
         // Addresses that follow leases are adopted without a gap only if the node is already entitled.
-        let is_needed = is_holder || self.is_needed_by_owner() || self.follows_service_leases();
+        let is_needed = is_holder || self.is_needed_by_owner() || self.fallback.follows_service_leases();
         if has_addresses || is_needed { MemberState::Active } else { MemberState::Idle }
     }
 
     /// When the first timer is due that needs an evaluation.
     fn next_evaluation(&self) -> Option<Instant> {
         let deadlines = [
-            self.roster.next_expiry(self.evaluated_at),
+            self.view.roster.next_expiry(self.evaluated_at),
             self.duties.deadline(),
             self.progress_tracker.deadline(),
-            self.decision.deadline,
+            self.coordinator.decision().deadline,
             self.recoveries.deadline(),
         ];
         deadlines.into_iter().flatten().min()
@@ -423,7 +336,7 @@ impl Agent {
         self.evaluated_at = at.now;
 
         self.profile.clone_from(profile);
-        if self.planner.is_none() {
+        if self.settings.strategy.is_none() {
             // Without an election there is no plan to follow, and no coordinator that would read these.
             self.profile.suspected.clear();
             self.profile.peering = None;
@@ -436,30 +349,44 @@ impl Agent {
         self.profile.reads_shards = true;
         self.update_mode(at, inputs);
 
-        let was_coordinator = self.is_coordinator;
-        self.is_coordinator = inputs.term.is_some();
-        // A new coordinator may have missed an API outage, after which the owners need time to renew.
-        if self.is_coordinator && !was_coordinator && self.has_long_expired_owner(at.now) {
-            self.grace.note_outage(at.now);
-        }
-        // After an outage, a revocation could overtake the response that starts the grace period.
-        if self.is_coordinator && self.has_slow_request(at.now) {
-            self.note_slow_request(at.now);
-        }
-
         // The duties come first, because the successors are ranked by the addresses that this node serves.
         self.update_duties(at.now, inputs);
         self.evaluate_failover(at.now, inputs, profile);
         self.progress.replaces = self.replaced().map(ToString::to_string).collect();
         self.progress.is_absent = self.is_absent();
         self.progress.is_withdrawn = self.is_withdrawn();
-        self.progress.follows_leases = self.ignored_revision();
+        self.progress.follows_leases = self.fallback.ignored_revision();
 
-        let decision = self.decide(at, inputs);
-        self.decision_form = decision.as_ref().map(|decision| self.choose_form(at.now, &decision.plan));
-        self.decision = decision.unwrap_or_default();
-        if !self.is_coordinator {
-            self.clear_coordinator_state(was_coordinator);
+        let known = Knowledge {
+            view: &self.view,
+            inputs,
+            membership: &self.membership,
+            profile: &self.profile,
+            is_released: self.is_released,
+        };
+        self.coordinator.evaluate(at, known, &mut self.fallback);
+        // Only a coordinator keeps this up to date. Neither the status nor a later term may see an old failure.
+        if inputs.term.is_none() {
+            self.view.failures.set_command_failure(None);
+        }
+    }
+
+    /// Switches between the plan and the leases. A fallback to the leases ends the duties and the epoch.
+    fn update_mode(&mut self, at: Moment, inputs: &AgentInputs<'_>) {
+        let was_following_leases = self.mode() == PlacementMode::Leases;
+        self.fallback.update(&self.view, inputs);
+        let follows_leases = self.mode() == PlacementMode::Leases;
+
+        if follows_leases && !was_following_leases {
+            let entitled_until = self.membership.until().unwrap_or(at.now);
+            self.duties.hand_over(entitled_until.min(at.now + FALLBACK_OVERLAP));
+            // The assignments in the old plan must not apply again when the plan returns.
+            if self.membership.epoch().is_some() {
+                self.membership.renew_epoch(at);
+            }
+        }
+        if follows_leases || was_following_leases {
+            self.coordinator.note_legacy_owners(at.now);
         }
     }
 
@@ -469,16 +396,7 @@ impl Agent {
         let is_changing = self.duties.deadline().is_some() || self.progress_tracker.is_releasing();
         // The last report of a process stays in its Lease, and must then cover all its addresses.
         let may_leave_routes = self.profile.is_leaving() && !self.duties().is_empty();
-        self.is_synced && self.mode == PlacementMode::Placed && !is_changing && !may_leave_routes
-    }
-
-    /// Drops what only a coordinator keeps up to date, so that neither the status nor a later term sees it.
-    fn clear_coordinator_state(&mut self, was_coordinator: bool) {
-        self.failures.set_command_failure(None);
-        self.upgraded_since = None;
-        if was_coordinator && let Some(planner) = &mut self.planner {
-            planner.forget();
-        }
+        self.is_synced && self.mode() == PlacementMode::Placed && !is_changing && !may_leave_routes
     }
 
     /// Derives this node's duties and its progress from the plan.
@@ -486,8 +404,8 @@ impl Agent {
         self.begin_absence_if_replaced(now);
 
         // If another process holds the member Lease, the plan's assignments to this node are that process's.
-        let follows_plan = self.mode == PlacementMode::Placed && !self.membership.is_taken();
-        let plan = if follows_plan { self.plan_store.plan() } else { None };
+        let follows_plan = self.mode() == PlacementMode::Placed && !self.membership.is_taken();
+        let plan = if follows_plan { self.view.plan_store.plan() } else { None };
         let node = &self.settings.node;
         self.duties.update(&DutyInputs {
             now,
@@ -517,8 +435,6 @@ impl Agent {
     pub(crate) fn forget(&mut self) {
         self.duties.invalidate();
         self.progress_tracker.forget();
-        if let Some(planner) = &mut self.planner {
-            planner.forget();
-        }
+        self.coordinator.forget();
     }
 }

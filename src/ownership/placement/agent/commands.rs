@@ -1,110 +1,98 @@
 //! Sends the writes to other Leases than this node's own: revocations of epochs, and the coordinator's plan.
 //!
 //! One command is in flight at a time. Each is a compare-and-swap against the version that the watch has shown.
+//!
+//! A revocation also tests the watch, which has to report it promptly. That detects a watch that died with the failed
+//! node's API server, long before its idle timeout.
 
-use super::super::membership::{NextRequest, RequestFailure};
+use std::time::Duration;
+
+use super::super::membership::NextRequest;
+use super::super::plan::Plan;
 use super::super::planner::next_revision;
 use super::super::report::{MemberState, Progress, Report};
-use super::super::roster::Member;
+use super::super::roster::{Member, Roster};
 use super::super::storage::Form;
-use super::{Agent, Command};
+use super::types::Command;
+use super::view::View;
 use crate::base::time::Instant;
 use crate::ownership::election::record::Version;
 
-/// The command that is in flight, or the last one that has completed.
-#[derive(Clone, Debug)]
-pub(super) struct SentCommand {
-    /// The version that the command replaces. `None` if it creates the plan's Lease.
-    version: Option<Version>,
-    /// When its result arrived; `None` while it is in flight.
-    completed_at: Option<Instant>,
-}
+/// How long a working watch may take to report a change that the API has confirmed.
+const MAX_WATCH_LAG: Duration = Duration::from_millis(200);
 
 /// A write that has to be made. Its [`Command`] is built only once it can be sent.
 #[derive(Clone, Copy)]
-enum NeededWrite<'a> {
+pub(super) enum NeededWrite<'a> {
     Revocation(&'a Member),
-    /// The plan that was last decided, in this form.
-    Plan(Form),
+    Plan(&'a Plan, Form),
 }
 
-impl Agent {
+#[derive(Debug)]
+struct SentCommand {
+    /// The version that the command replaces. `None` if it creates the plan's Lease.
+    version: Option<Version>,
+    /// The node whose epoch it revokes, if any.
+    revoked_node: Option<String>,
+    /// From when it may be repeated. `None` while it is in flight.
+    retry_at: Option<Instant>,
+    /// When the watch must have shown the revocation. `None` before the API's answer, and after the check.
+    watch_deadline: Option<Instant>,
+}
+
+/// Paces the commands.
+#[derive(Debug, Default)]
+pub(super) struct Commands {
+    /// The command that is in flight, or the last one that has completed.
+    last: Option<SentCommand>,
+}
+
+impl Commands {
     /// The command to send now, if any, and otherwise when to poll again.
-    pub(super) fn next_command(&mut self, now: Instant) -> NextRequest<Command> {
-        let Some(write) = self.needed_write() else { return NextRequest::Idle };
-        let version = match write {
-            NeededWrite::Revocation(member) => Some(member.version.clone()),
-            NeededWrite::Plan(_) => self.plan_store.version().cloned(),
+    pub(super) fn poll(&mut self, now: Instant, write: Option<NeededWrite<'_>>, view: &View) -> NextRequest<Command> {
+        let Some(write) = write else { return NextRequest::Idle };
+        let (version, revoked_node) = match write {
+            NeededWrite::Revocation(member) => (Some(member.version.clone()), Some(member.report.node.clone())),
+            NeededWrite::Plan(..) => (view.plan_store.version().cloned(), None),
         };
 
-        if let Some(sent) = &self.last_command {
-            let Some(completed_at) = sent.completed_at else { return NextRequest::Idle };
-            // The watch gets time to show the effect of the last command before it is repeated.
-            let retry_at = completed_at + self.settings.lease.retry_period;
+        if let Some(sent) = &self.last {
+            let Some(retry_at) = sent.retry_at else { return NextRequest::Idle };
             if sent.version == version && now < retry_at {
                 return NextRequest::At(retry_at);
             }
         }
 
-        let command = match write {
+        self.last = Some(SentCommand { version, revoked_node, retry_at: None, watch_deadline: None });
+        NextRequest::Send(match write {
             NeededWrite::Revocation(member) => revocation(member),
-            NeededWrite::Plan(form) => self.plan_write(form),
-        };
-        self.last_command = Some(SentCommand { version, completed_at: None });
-        self.watch_check.note_command(&command);
-        NextRequest::Send(command)
-    }
-
-    /// Applies the result of a [`Command`].
-    pub(crate) fn handle_result(&mut self, now: Instant, result: Result<(), RequestFailure>) {
-        if let Some(sent) = &mut self.last_command {
-            sent.completed_at = Some(now);
-        }
-
-        let failure = match result {
-            // A conflict is no failure: the watch will show the newer version.
-            Ok(()) | Err(RequestFailure::Conflict) => {
-                self.watch_check.note_answer(now);
-                None
+            NeededWrite::Plan(plan, form) => {
+                let revision = next_revision(view.plan_store.base(), &view.roster);
+                Command::Plan(Box::new(view.plan_store.write(plan, revision, form)))
             }
-            Err(failure @ RequestFailure::Unavailable(_)) => {
-                self.grace.note_outage(now);
-                Some(failure)
-            }
-            Err(failure @ RequestFailure::Denied(_)) => Some(failure),
-        };
-        let is_changed = self.failures.set_command_failure(failure);
-        if is_changed {
-            self.is_dirty = true;
+        })
+    }
+
+    /// Completes the command in flight. The Lease has a new version if the command has succeeded or conflicted.
+    pub(super) fn complete(&mut self, now: Instant, retry_period: Duration, has_new_version: bool) {
+        let Some(sent) = &mut self.last else { return };
+        // The watch gets time to show the effect of the command before it is repeated.
+        sent.retry_at = Some(now + retry_period);
+        if has_new_version && sent.revoked_node.is_some() {
+            sent.watch_deadline = Some(now + MAX_WATCH_LAG);
         }
     }
 
-    fn needed_write(&self) -> Option<NeededWrite<'_>> {
-        // A revocation comes first, because the plan cannot reassign the member's addresses without it.
-        if let Some(member) = self.member_to_revoke() {
-            return Some(NeededWrite::Revocation(member));
-        }
-        let form = self.decision_form?;
-        if self.plan_store.is_up_to_date(&self.decision.plan, form) {
-            return None;
-        }
-        Some(NeededWrite::Plan(form))
+    pub(super) fn watch_deadline(&self) -> Option<Instant> {
+        self.last.as_ref()?.watch_deadline
     }
 
-    /// The next member whose epoch this node revokes, as its successor or as the coordinator.
-    fn member_to_revoke(&self) -> Option<&Member> {
-        let nodes = self.succession.failed().chain(&self.decision.revoke);
-        let mut members = nodes.filter_map(|node| self.roster.get(node));
-        // This node revokes its own epoch only if the API denies its renewals. If they are merely late, a revocation
-        // would only make it announce everything again.
-        let may_revoke_self = self.failures.was_member_denied();
-        members.find(|member| member.report.instance != self.settings.instance || may_revoke_self)
-    }
-
-    fn plan_write(&self, form: Form) -> Command {
-        let revision = next_revision(self.plan_store.base(), &self.roster);
-        let write = self.plan_store.write(&self.decision.plan, revision, form);
-        Command::Plan(Box::new(write))
+    /// Completes a check that is due, and returns whether the watch has missed the last revocation.
+    pub(super) fn poll_staleness(&mut self, now: Instant, roster: &Roster) -> bool {
+        let Some(sent) = &mut self.last else { return false };
+        let is_due = sent.watch_deadline.take_if(|deadline| now >= *deadline).is_some();
+        let member = sent.revoked_node.as_ref().and_then(|node| roster.get(node));
+        is_due && member.is_some_and(|member| Some(&member.version) == sent.version.as_ref())
     }
 }
 

@@ -1,15 +1,22 @@
-//! The agent as coordinator: decides whether it knows enough to plan, runs the planner, and chooses how to store the
-//! result. `commands` then sends the writes.
+//! The coordinator's role: decides whether this node knows enough to plan, runs the planner, and chooses how to store
+//! the result. `commands` then sends the writes.
+//!
+//! Every node has this part. A follower keeps the grace period and the planner up to date, because it may be next.
 
 use std::time::Duration;
 
-use super::super::plan::Plan;
-use super::super::planner::{Decision, PlannerInputs};
+use super::super::grace::Grace;
+use super::super::membership::{Membership, RequestFailure, Response};
+use super::super::plan::{Node, Plan};
+use super::super::planner::{Decision, Planner, PlannerInputs};
 use super::super::recovery::was_recently_disconnected;
-use super::super::report::MemberState;
+use super::super::report::{MemberState, Profile};
 use super::super::storage::Form;
-use super::fallback::LeaseStep;
-use super::{Agent, AgentInputs, WatchScope};
+use super::super::succession::Assigner;
+use super::commands::NeededWrite;
+use super::fallback::{Fallback, LeaseStep};
+use super::types::{AgentInputs, AgentSettings, WatchScope};
+use super::view::View;
 use crate::base::time::Instant;
 use crate::ownership::election::elector::Moment;
 
@@ -18,24 +25,179 @@ const OLDER_MEMBER_MEMORY: Duration = Duration::from_secs(600);
 /// An owner that expired this many retry periods before a change of the coordinator suggests an API outage.
 const LONG_EXPIRED_PERIODS: u32 = 2;
 
-impl Agent {
+/// What this node knows at an evaluation.
+#[derive(Clone, Copy)]
+pub(super) struct Knowledge<'a> {
+    pub(super) view: &'a View,
+    pub(super) inputs: &'a AgentInputs<'a>,
+    pub(super) membership: &'a Membership,
+    /// The profile that this node publishes.
+    pub(super) profile: &'a Profile,
+    pub(super) is_released: bool,
+}
+
+#[derive(Debug)]
+pub(super) struct Coordinator {
+    settings: AgentSettings,
+    /// Whether this node held the Services lease at the last evaluation.
+    is_active: bool,
+    /// `None` if there is no election.
+    planner: Option<Planner>,
+    /// Postpones revocations after an API outage.
+    grace: Grace,
+    /// What the last evaluation has decided to store and to revoke.
+    decision: Decision,
+    /// Whether the plan in `decision` is to be stored whole or in shards. `None` if there is no plan to store.
+    form: Option<Form>,
+    cells: Assigner,
+}
+
+impl Coordinator {
+    pub(super) fn new(settings: AgentSettings) -> Self {
+        let AgentSettings { lease, node, strategy, fences, announce_mode, .. } = &settings;
+        let uses_arp = announce_mode.uses_arp();
+        let planner = strategy.map(|strategy| Planner::new(lease.clone(), node, strategy, *fences, uses_arp));
+        let grace = Grace::new(lease.retry_period);
+        let cells = Assigner::default();
+        Self { settings, is_active: false, planner, grace, decision: Decision::default(), form: None, cells }
+    }
+
+    pub(super) const fn decision(&self) -> &Decision {
+        &self.decision
+    }
+
+    /// Gives the other members time to renew.
+    pub(super) fn note_outage(&mut self, now: Instant) {
+        self.grace.note_outage(now);
+    }
+
+    /// Notes that routes were advertised under the leases until `now`. They may outlast the leases.
+    pub(super) fn note_legacy_owners(&mut self, now: Instant) {
+        if let Some(planner) = &mut self.planner {
+            planner.note_legacy_owners(now);
+        }
+    }
+
+    /// Notes a response that `membership` has yet to handle. Returns whether it needs an evaluation.
+    pub(super) fn note_response(&mut self, now: Instant, response: &Response, membership: &Membership) -> bool {
+        let is_slow = match response {
+            Response::Failed(RequestFailure::Unavailable(_)) => true,
+            Response::Failed(RequestFailure::Conflict | RequestFailure::Denied(_)) => false,
+            // If this write was slow, those of the other members may have been too.
+            Response::Wrote(_) => membership.session().store().waited(now) > self.settings.lease.retry_period,
+            // A write that has timed out is followed by a read, and the grace period must last until the next write.
+            Response::Read(_) => self.has_slow_request(now, membership),
+        };
+        if is_slow {
+            self.note_slow_request(now, membership);
+        }
+
+        let is_renewal = matches!(response, Response::Wrote(_));
+        if is_renewal && let Some(sent) = membership.sent_at() {
+            self.grace.note_renewal(sent);
+        }
+        // Each renewal may end the grace period of a silent member.
+        is_renewal && self.is_active && self.grace.delays_revocations(now)
+    }
+
+    /// Whether a request for the member Lease has been in flight for more than a retry period.
+    fn has_slow_request(&self, now: Instant, membership: &Membership) -> bool {
+        membership.sent_at().is_some_and(|sent| now > sent + self.settings.lease.retry_period)
+    }
+
+    /// Gives the other members time to renew, because a request for the member Lease has failed or was slow.
+    fn note_slow_request(&mut self, now: Instant, membership: &Membership) {
+        let recovery_time = membership.session().recovery_time(now);
+        self.grace.note_slow_request(now, recovery_time);
+    }
+
+    /// Assigns the members to cells. `None` unless this node coordinates a large cluster.
+    pub(super) fn assign_cells(
+        &mut self,
+        now: Instant,
+        view: &View,
+        is_large: bool,
+        is_api_failing: bool,
+    ) -> Option<&Assigner> {
+        if !is_large || !self.is_active {
+            self.cells = Assigner::default();
+            return None;
+        }
+        // Only live members get a cell. A narrower watch misses some, and after an API outage all look dead until they
+        // have renewed.
+        if view.listed_scope == Some(WatchScope::All) && !is_api_failing && !self.grace.is_active(now) {
+            self.cells.update(now, self.settings.lease.retry_period, &view.roster);
+        }
+        Some(&self.cells)
+    }
+
+    /// Takes up or leaves the role, and decides what to store and to revoke.
+    pub(super) fn evaluate(&mut self, at: Moment, known: Knowledge<'_>, fallback: &mut Fallback) {
+        let was_active = self.is_active;
+        self.is_active = known.inputs.term.is_some();
+        if was_active && !self.is_active {
+            self.forget();
+        }
+        // A new coordinator may have missed an API outage, after which the owners need time to renew.
+        if self.is_active && !was_active && self.has_long_expired_owner(at.now, known.view) {
+            self.grace.note_outage(at.now);
+        }
+        // After an outage, a revocation could overtake the response that starts the grace period.
+        if self.is_active && self.has_slow_request(at.now, known.membership) {
+            self.note_slow_request(at.now, known.membership);
+        }
+
+        let decision = self.decide(at, known, fallback);
+        self.form = decision.as_ref().map(|decision| choose_form(at.now, known, &decision.plan));
+        self.decision = decision.unwrap_or_default();
+    }
+
+    /// Makes the next round of planning evaluate all addresses.
+    pub(super) fn forget(&mut self) {
+        if let Some(planner) = &mut self.planner {
+            planner.forget();
+        }
+    }
+
+    /// The next write. `failed` are the owners whose epochs this node revokes as their successor.
+    pub(super) fn needed_write<'a>(
+        &'a self,
+        view: &'a View,
+        failed: impl Iterator<Item = &'a Node>,
+    ) -> Option<NeededWrite<'a>> {
+        let mut members = failed.chain(&self.decision.revoke).filter_map(|node| view.roster.get(node));
+        // This node revokes its own epoch only if the API denies its renewals. If they are merely late, a revocation
+        // would only make it announce everything again.
+        let may_revoke_self = view.failures.was_member_denied();
+        let revoked = members.find(|member| member.report.instance != self.settings.instance || may_revoke_self);
+        // A revocation comes first, because the plan cannot reassign the member's addresses without it.
+        if let Some(member) = revoked {
+            return Some(NeededWrite::Revocation(member));
+        }
+
+        let form = self.form?;
+        let plan = &self.decision.plan;
+        if view.plan_store.is_up_to_date(plan, form) { None } else { Some(NeededWrite::Plan(plan, form)) }
+    }
+
     /// Whether an owner expired well before this node could acquire the Services lease, which suggests an API outage.
-    pub(super) fn has_long_expired_owner(&self, now: Instant) -> bool {
-        let Some(plan) = self.plan_store.plan() else { return false };
-        let mut owners = plan.epochs.keys().filter_map(|node| self.roster.get(node));
+    fn has_long_expired_owner(&self, now: Instant, view: &View) -> bool {
+        let Some(plan) = view.plan_store.plan() else { return false };
+        let mut owners = plan.epochs.keys().filter_map(|node| view.roster.get(node));
         let limit = self.settings.lease.retry_period * LONG_EXPIRED_PERIODS;
         owners.any(|owner| owner.report.state == MemberState::Active && owner.expires_at() + limit < now)
     }
 
     /// Runs a round of planning, unless the leases decide. `None` if this node is not the coordinator or lacks
     /// information.
-    pub(super) fn decide(&mut self, at: Moment, inputs: &AgentInputs<'_>) -> Option<Decision> {
+    fn decide(&mut self, at: Moment, known: Knowledge<'_>, fallback: &mut Fallback) -> Option<Decision> {
+        let Knowledge { view, inputs, .. } = known;
         let term = inputs.term?;
-        if !self.can_plan() || self.has_unreported_disconnection(at.now) {
+        if !self.can_plan(known) || self.has_unreported_disconnection(at.now, known) {
             return None;
         }
 
-        match self.decide_for_leases(at, inputs, term) {
+        match fallback.decide(at, view, inputs, term) {
             LeaseStep::Wait => return None,
             LeaseStep::Store(decision) => return Some(*decision),
             LeaseStep::RunPlanner => {}
@@ -43,72 +205,72 @@ impl Agent {
 
         // A plan with a missing shard is replaced by an empty one. An owner whose member Lease is gone cannot
         // acknowledge that, and may still serve.
-        if self.plan_store.lost_owners().any(|node| self.roster.get(node).is_none()) {
+        if view.plan_store.lost_owners().any(|node| view.roster.get(node).is_none()) {
             self.planner.as_mut()?.await_missing_owner(at.now);
         }
         let planner_inputs = PlannerInputs {
             at,
             demands: inputs.demands,
-            roster: &self.roster,
+            roster: &view.roster,
             inventory: inputs.inventory,
             term,
             grace: &self.grace,
-            form: self.plan_store.form(),
-            compatibility: self.plan_store.compatibility(self.has_older_member(at.now)),
+            form: view.plan_store.form(),
+            compatibility: view.plan_store.compatibility(has_older_member(at.now, view)),
         };
-        let mut decision = self.planner.as_mut()?.plan(self.plan_store.base(), planner_inputs);
+        let mut decision = self.planner.as_mut()?.plan(view.plan_store.base(), planner_inputs);
         // The planner copies this flag from the stored plan, but runs only once a suspension is over.
         decision.plan.is_suspended = false;
         Some(decision)
     }
 
     /// Whether this node knows all members, so that it may write a plan.
-    fn can_plan(&self) -> bool {
+    fn can_plan(&self, Knowledge { view, membership, is_released, .. }: Knowledge<'_>) -> bool {
         // Under a narrower watch, live members would look missing.
-        if self.listed_scope != Some(WatchScope::All) || self.is_released {
+        if view.listed_scope != Some(WatchScope::All) || is_released {
             return false;
         }
 
         // The first plan must not be made before this node is among the members, unless it cannot become one: another
         // process has taken its member Lease, or the API denies it although other nodes follow a plan.
-        let own_member = self.roster.get(&self.settings.node);
+        let own_member = view.roster.get(&self.settings.node);
         let is_member = own_member.is_some_and(|member| member.report.instance == self.settings.instance);
-        let is_denied_under_plan = self.plan_store.base().is_some() && self.failures.was_member_denied();
-        let cannot_join = self.membership.is_taken() || is_denied_under_plan;
+        let is_denied_under_plan = view.plan_store.base().is_some() && view.failures.was_member_denied();
+        let cannot_join = membership.is_taken() || is_denied_under_plan;
         is_member || cannot_join
     }
 
     /// Whether the roster shows this node as connected throughout, although it was not. The planner would give it the
     /// addresses of nodes that have reported the same fault.
-    fn has_unreported_disconnection(&self, now: Instant) -> bool {
-        let Some(own_member) = self.roster.get(&self.settings.node) else { return false };
+    fn has_unreported_disconnection(&self, now: Instant, Knowledge { view, profile, .. }: Knowledge<'_>) -> bool {
+        let Some(own_member) = view.roster.get(&self.settings.node) else { return false };
         // The Lease expires if the report cannot be stored, which ends the wait.
         let is_candidate = own_member.report.instance == self.settings.instance && own_member.is_alive(now);
         let is_reported = was_recently_disconnected(&own_member.report.profile);
-        is_candidate && !is_reported && was_recently_disconnected(&self.profile)
+        is_candidate && !is_reported && was_recently_disconnected(profile)
     }
+}
 
-    /// Whether a member that may still run cannot read a sharded plan. Its liveness does not tell, because all members
-    /// look dead after an API outage.
-    fn has_older_member(&self, now: Instant) -> bool {
-        self.roster.iter().any(|(node, member)| {
-            if member.report.profile.reads_shards {
-                return false;
-            }
-            // An owner counts however long it has been silent, and any other member for a limited time.
-            let is_in_plan = self.plan_store.base().is_some_and(|plan| plan.epochs.contains_key(node));
-            let is_recent = member.was_running && now < member.changed_at + OLDER_MEMBER_MEMORY;
-            member.report.state != MemberState::Revoked && (is_in_plan || is_recent)
-        })
-    }
+/// Whether a member that may still run cannot read a sharded plan. Its liveness does not tell, because all members
+/// look dead after an API outage.
+fn has_older_member(now: Instant, view: &View) -> bool {
+    view.roster.iter().any(|(node, member)| {
+        if member.report.profile.reads_shards {
+            return false;
+        }
+        // An owner counts however long it has been silent, and any other member for a limited time.
+        let is_in_plan = view.plan_store.base().is_some_and(|plan| plan.epochs.contains_key(node));
+        let is_recent = member.was_running && now < member.changed_at + OLDER_MEMBER_MEMORY;
+        member.report.state != MemberState::Revoked && (is_in_plan || is_recent)
+    })
+}
 
-    /// The form in which to store `plan`. Older releases can read only a plan that is not sharded.
-    pub(super) fn choose_form(&self, now: Instant, plan: &Plan) -> Form {
-        // An owner whose Lease was deleted may be an older release, and would stop serving.
-        let has_unknown_owner =
-            self.plan_store.form() == Form::Whole && plan.epochs.keys().any(|node| self.roster.get(node).is_none());
-        // The process that replaces this one may be an older release, and the next coordinator.
-        let prefers_whole = self.profile.is_leaving() || has_unknown_owner || self.has_older_member(now);
-        self.plan_store.form_for(plan, prefers_whole)
-    }
+/// The form in which to store `plan`. Older releases can read only a plan that is not sharded.
+fn choose_form(now: Instant, Knowledge { view, profile, .. }: Knowledge<'_>, plan: &Plan) -> Form {
+    // An owner whose Lease was deleted may be an older release, and would stop serving.
+    let has_unknown_owner =
+        view.plan_store.form() == Form::Whole && plan.epochs.keys().any(|node| view.roster.get(node).is_none());
+    // The process that replaces this one may be an older release, and the next coordinator.
+    let prefers_whole = profile.is_leaving() || has_unknown_owner || has_older_member(now, view);
+    view.plan_store.form_for(plan, prefers_whole)
 }

@@ -23,7 +23,7 @@ use super::super::roster::Member;
 use super::super::succession::{
     AddressInputs, Assigner, CellReport, FormerPeers, Interim, TakeoverInputs, rank_candidates, requested_cell,
 };
-use super::{Agent, AgentInputs, WatchScope};
+use super::{Agent, AgentInputs};
 use crate::base::keyed::Map;
 use crate::base::time::Instant;
 use crate::ownership::liveness::{AnnounceMode, Evidence, Interest, Protection};
@@ -51,7 +51,7 @@ impl Agent {
             return false;
         }
         // The failure of a single peer also silences the LAN of two nodes, if this one has no gateway.
-        let others = self.roster.alive(now).filter(|(node, _)| !self.is_own_node(node));
+        let others = self.view.roster.alive(now).filter(|(node, _)| !self.is_own_node(node));
         others.filter(|(_, member)| member.report.has_lost_path()).count() > 1
     }
 
@@ -70,21 +70,21 @@ impl Agent {
 
     /// Whether no other node is known that could take over.
     fn is_alone(&self) -> bool {
-        let mut others = self.roster.iter().filter(|(node, _)| !self.is_own_node(node));
+        let mut others = self.view.roster.iter().filter(|(node, _)| !self.is_own_node(node));
         self.knows_all_members && others.all(|(_, member)| member.report.state == MemberState::Revoked)
     }
 
     /// Extends this node's ownership, checks on the owners that it monitors, and updates its cell. It runs on every
-    /// poll, and does nothing without an election.
-    pub(super) fn poll_failover(&mut self, now: Instant) {
+    /// poll, and does nothing without an election. Returns whether an evaluation is needed.
+    pub(super) fn poll_failover(&mut self, now: Instant) -> bool {
         if self.settings.strategy.is_none() {
-            return;
+            return false;
         }
 
         // The first list shows whether this process has started during a fault that all nodes share.
-        if self.listed_scope.is_some() {
+        if self.view.listed_scope.is_some() {
             let own_node = self.settings.node.as_str();
-            let others = self.roster.alive(now).filter(|(node, _)| node.as_ref() != own_node);
+            let others = self.view.roster.alive(now).filter(|(node, _)| node.as_ref() != own_node);
             self.recoveries.observe_first_list(now, others.map(|(_, member)| &member.report.profile));
         }
 
@@ -95,45 +95,44 @@ impl Agent {
         let is_alone = self.is_alone();
         self.membership.session_mut().hold_over(now, is_alone);
         self.update_absence(now);
-        self.assess_owners(now);
+        let is_absence_unreported = self.is_absent() != self.progress.is_absent;
+        let have_owners_changed = self.assess_owners(now);
 
         // Duties depend on whether the store works, so a change in either direction needs a new evaluation.
         let is_failing = self.membership.session().store().is_failing(now);
-        if is_failing != self.was_api_failing {
-            self.was_api_failing = is_failing;
-            self.is_dirty = true;
-        }
+        let has_api_changed = is_failing != self.was_api_failing;
+        self.was_api_failing = is_failing;
         // An owner has failed while the API is down. Its successors need time to report their takeover afterwards.
         if self.succession.has_vacancy() {
-            self.grace.note_outage(now);
+            self.coordinator.note_outage(now);
         }
-        self.update_cell(now);
+        // The watch and the candidates for successors depend on the cell.
+        let has_new_cell = self.update_cell(now);
+        is_absence_unreported || have_owners_changed || has_api_changed || has_new_cell
     }
 
     /// Whether the other nodes may lack a connection too, although the first list has not shown that. A fenced owner
     /// reports it late, and no node reports it during an API outage.
     fn may_others_be_disconnected(&self, now: Instant) -> bool {
-        let others = self.roster.alive(now).filter(|(node, _)| !self.is_own_node(node));
+        let others = self.view.roster.alive(now).filter(|(node, _)| !self.is_own_node(node));
         let profiles: Vec<&Profile> = others.map(|(_, member)| &member.report.profile).collect();
         // The fault of a single other node may be its own.
         let are_all_disconnected = profiles.len() > 1 && profiles.into_iter().all(was_recently_disconnected);
         are_all_disconnected || self.membership.has_started_in_outage()
     }
 
-    /// Finds the monitored owners that have failed.
-    fn assess_owners(&mut self, now: Instant) {
+    /// Finds the monitored owners that have failed. Returns whether an evaluation is needed.
+    fn assess_owners(&mut self, now: Instant) -> bool {
         // Only ARP addresses are taken over without the lease store, because only their owner notices that.
         let may_replace = self.settings.has_holdover && self.settings.announce_mode == AnnounceMode::Arp;
         let address_lifetime = if may_replace { Some(self.settings.lease.duration) } else { None };
         let session = self.membership.session();
         let needs_update =
-            self.succession.assess(now, session.evidence(), session.store(), &self.roster, address_lifetime);
-        if needs_update {
-            self.is_dirty = true;
-        }
-        for group in self.succession.failed().filter_map(|node| self.roster.get(node)?.report.group.as_ref()) {
+            self.succession.assess(now, session.evidence(), session.store(), &self.view.roster, address_lifetime);
+        for group in self.succession.failed().filter_map(|node| self.view.roster.get(node)?.report.group.as_ref()) {
             self.membership.session_mut().record_alarm(group);
         }
+        needs_update
     }
 
     /// Learns from the false alarms in this node's cell, or in the whole of a small cluster.
@@ -151,7 +150,7 @@ impl Agent {
 
     /// Ranks the candidates for this node's successors, and updates the addresses that it serves for failed owners.
     pub(super) fn evaluate_failover(&mut self, now: Instant, inputs: &AgentInputs<'_>, profile: &Profile) {
-        self.remember_peers(now);
+        self.remember_peers(now, inputs);
         self.choose_candidates(inputs, profile);
 
         let addresses = AddressInputs {
@@ -162,7 +161,7 @@ impl Agent {
         let takeover = TakeoverInputs {
             node: &self.settings.node,
             profile,
-            roster: &self.roster,
+            roster: &self.view.roster,
             inventory: inputs.inventory,
             addresses,
             is_entitled: !self.is_renewal_overdue(now),
@@ -183,27 +182,27 @@ impl Agent {
         let mut candidates = Vec::new();
         // The coordinator prefers its cell too, which goes on watching it after it has lost that role.
         if may_own && let Some(cell) = self.membership.cell() {
-            let members = self.roster.iter().filter(|(_, member)| member.report.cell() == Some(cell));
+            let members = self.view.roster.iter().filter(|(_, member)| member.report.cell() == Some(cell));
             candidates = rank_candidates(node, profile, members, count_servable);
         }
 
         // During an API outage, holdover needs successors in a cluster of any size.
-        self.is_unmonitored = candidates.is_empty() && self.would_overload_coordinator() && !self.was_api_failing;
+        self.is_unmonitored = candidates.is_empty() && self.would_overload_coordinator(inputs) && !self.was_api_failing;
         // Without a usable cell, any member that the watch shows will do. In a large cluster that is the
         // coordinator, which only owners may burden.
         let is_large = self.plan().is_some_and(|plan| plan.is_large);
         let accepts_any = is_owner || (may_own && !is_large);
         if accepts_any && candidates.is_empty() && !self.is_unmonitored {
-            candidates = rank_candidates(node, profile, self.roster.iter(), count_servable);
+            candidates = rank_candidates(node, profile, self.view.roster.iter(), count_servable);
         }
         self.membership.session_mut().set_candidates(candidates);
     }
 
     /// Whether this node must not name the coordinator as its successor. In a large cluster an owner without a cell
     /// knows no other member.
-    fn would_overload_coordinator(&self) -> bool {
+    fn would_overload_coordinator(&self, inputs: &AgentInputs<'_>) -> bool {
         let Some(plan) = self.plan() else { return false };
-        if !plan.is_large || self.is_coordinator {
+        if !plan.is_large || inputs.term.is_some() {
             return false;
         }
         // The coordinator cannot monitor many nodes all the time, and its failure must not fence all routes.
@@ -212,66 +211,45 @@ impl Agent {
         has_many_owners || advertises_routes
     }
 
-    /// The records that a node watches in a large cluster, unless it is the coordinator.
-    pub(super) fn follower_scope(&self) -> WatchScope {
-        self.membership.cell().map_or(WatchScope::Broadcast, WatchScope::Cell)
-    }
-
-    /// Joins the cell that the coordinator asks for and, as the coordinator, assigns the cells.
-    fn update_cell(&mut self, now: Instant) {
+    /// Joins the cell that the coordinator asks for. Returns whether that is a new one.
+    fn update_cell(&mut self, now: Instant) -> bool {
         // Until the plan is known, a restarted process stays in the cell of the previous one.
-        let is_large = self.plan().map_or(self.membership.cell().is_some(), |plan| plan.is_large);
+        let previous_id = self.membership.cell();
+        let is_large = self.plan().map_or(previous_id.is_some(), |plan| plan.is_large);
+        let assigner = self.coordinator.assign_cells(now, &self.view, is_large, self.was_api_failing);
         if !is_large {
-            self.cell_assigner = Assigner::default();
             self.membership.set_cell(None);
-            return;
+            return false;
         }
 
-        // Only live members get a cell. A narrower watch misses some, and after an API outage all look dead until they
-        // have renewed.
-        let is_liveness_known =
-            self.listed_scope == Some(WatchScope::All) && !self.was_api_failing && !self.grace.is_active(now);
-        if !self.is_coordinator {
-            self.cell_assigner = Assigner::default();
-        } else if is_liveness_known {
-            self.cell_assigner.update(now, self.settings.lease.retry_period, &self.roster);
-        }
-
-        // The coordinator receives every member's renewals, and must not search them all each time.
-        let requested_id = if self.is_coordinator {
-            self.cell_assigner.requested_cell_of(&self.settings.node)
-        } else {
-            requested_cell(now, &self.settings.node, &self.roster)
+        let requested_id = match assigner {
+            // The coordinator receives every member's renewals, and must not search them all each time.
+            Some(assigner) => assigner.requested_cell_of(&self.settings.node),
+            None => requested_cell(now, &self.settings.node, &self.view.roster),
         };
-        let id = requested_id.or(self.membership.cell());
-        // The watch and the candidates for successors depend on the cell.
-        if id != self.membership.cell() {
-            self.is_dirty = true;
-        }
-        self.membership.set_cell(Some(CellReport { id, moves: self.cell_assigner.moves() }));
+        let id = requested_id.or(previous_id);
+        self.membership.set_cell(Some(CellReport { id, moves: assigner.map(Assigner::moves).unwrap_or_default() }));
+        id != previous_id
     }
 
     /// Notes which processes have left this node's watch, so that their heartbeats are still acknowledged. A node that
     /// watches all members loses sight of none that still runs, and needs no such memory.
-    fn remember_peers(&mut self, now: Instant) {
+    fn remember_peers(&mut self, now: Instant, inputs: &AgentInputs<'_>) {
         let is_large = self.plan().is_some_and(|plan| plan.is_large);
-        if !is_large || self.is_coordinator {
+        if !is_large || inputs.term.is_some() {
             self.former_peers = FormerPeers::default();
             return;
         }
-        let peers = self.roster.iter().filter_map(|(_, member)| member.report.contact.as_ref());
+        let peers = self.view.roster.iter().filter_map(|(_, member)| member.report.contact.as_ref());
         let remember_until = now + self.settings.lease.duration;
         self.former_peers.update(now, remember_until, peers);
     }
 
-    /// Lets the session begin or end the absence. A change has to be published in this node's report.
+    /// Lets the session begin or end the absence.
     pub(super) fn update_absence(&mut self, now: Instant) {
         // The reports can only prolong an absence, so the roster is not searched without one.
         let is_reported_replaced = self.is_absent() && self.is_reported_replaced(now);
         self.membership.session_mut().update_absence(now, is_reported_replaced);
-        if self.is_absent() != self.progress.is_absent {
-            self.is_dirty = true;
-        }
     }
 
     /// Begins an absence before this node takes up its first duty. A process that starts just after an API outage
@@ -288,14 +266,15 @@ impl Agent {
 
     /// Whether a live member reports that it serves this node's addresses.
     fn is_reported_replaced(&self, now: Instant) -> bool {
-        self.roster.alive(now).any(|(_, member)| member.report.progress.replaces.contains(&self.settings.node))
+        self.view.roster.alive(now).any(|(_, member)| member.report.progress.replaces.contains(&self.settings.node))
     }
 
     /// The processes whose packets the detector accepts, and the owners that it may have to monitor.
     pub(crate) fn directory(&self) -> Interest {
-        let mut interest = Interest { replaced: self.succession.replaced_names(&self.roster), ..Interest::default() };
+        let mut interest =
+            Interest { replaced: self.succession.replaced_names(&self.view.roster), ..Interest::default() };
         interest.peers.extend(self.former_peers.contacts().cloned());
-        for (node, Member { report, .. }) in self.roster.iter() {
+        for (node, Member { report, .. }) in self.view.roster.iter() {
             if self.is_own_node(node) {
                 continue;
             }
@@ -314,7 +293,7 @@ impl Agent {
         let mut interest =
             if self.duties().is_empty() { session.prospective_interest(now) } else { session.interest(now) };
         // A store that rejects requests is reachable, but an API server that has just started rejects the owners too.
-        if self.failures.is_denied() && !self.membership.is_denial_new(now) {
+        if self.view.failures.is_denied() && !self.membership.is_denial_new(now) {
             interest.is_store_failing = false;
         }
         interest

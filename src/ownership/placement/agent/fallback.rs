@@ -4,21 +4,17 @@
 //! makes all nodes do so by storing a *suspended* plan. Afterwards it *adopts* the holders: the first plan leaves each
 //! address where it is. See "Mixed clusters" in docs/design/placement.md.
 
-use std::time::Duration;
-
 use super::super::choice::Strategy;
 use super::super::demand::{History, by_precedence};
 use super::super::plan::{Entry, Node, Phase, Plan};
 use super::super::planner::{Decision, next_revision};
 use super::super::report::MemberState;
-use super::{Agent, AgentInputs, PlacementMode};
+use super::types::{AgentInputs, AgentSettings, PlacementMode};
+use super::view::View;
 use crate::base::time::Instant;
 use crate::base::vip::FenceAttributes;
 use crate::ownership::election::elector::Moment;
 use crate::ownership::legacy::{Census, Holder};
-
-/// How long addresses stay after kube-vip or an older vipcast has taken over, so that it can announce them first.
-const FALLBACK_OVERLAP: Duration = Duration::from_millis(1500);
 
 /// What the leases leave for the coordinator to do.
 pub(super) enum LeaseStep {
@@ -30,7 +26,26 @@ pub(super) enum LeaseStep {
     RunPlanner,
 }
 
-impl Agent {
+/// Decides whether the plan or the leases assign the addresses.
+#[derive(Debug)]
+pub(super) struct Fallback {
+    settings: AgentSettings,
+    mode: PlacementMode,
+    /// The revision of the plan when this node last followed the leases.
+    revision: Option<u64>,
+    /// Since when no older vipcast has been present, while this node coordinates a suspended plan.
+    upgraded_since: Option<Instant>,
+}
+
+impl Fallback {
+    pub(super) const fn new(settings: AgentSettings) -> Self {
+        Self { settings, mode: PlacementMode::Pending, revision: None, upgraded_since: None }
+    }
+
+    pub(super) const fn mode(&self) -> PlacementMode {
+        self.mode
+    }
+
     /// Whether addresses would follow a lease each, rather than the one Services lease.
     fn has_service_leases(&self) -> bool {
         self.settings.strategy == Some(Strategy::Spread)
@@ -45,66 +60,35 @@ impl Agent {
         if !self.follows_service_leases() {
             return None;
         }
-        Some(self.fallback_revision.unwrap_or_default())
+        Some(self.revision.unwrap_or_default())
     }
 
-    /// Switches between the plan and the leases. A fallback to the leases ends the duties and the epoch.
-    pub(super) fn update_mode(&mut self, at: Moment, inputs: &AgentInputs<'_>) {
-        let mode = self.next_mode(inputs);
+    /// Switches between the plan and the leases.
+    pub(super) fn update(&mut self, view: &View, inputs: &AgentInputs<'_>) {
         let was_following_leases = self.mode == PlacementMode::Leases;
-        let follows_leases = mode == PlacementMode::Leases;
-        self.mode = mode;
-
-        if follows_leases && !was_following_leases {
-            let entitled_until = self.membership.until().unwrap_or(at.now);
-            let limit = entitled_until.min(at.now + FALLBACK_OVERLAP);
-            self.duties.hand_over(limit);
-            // The assignments in the old plan must not apply again when the plan returns.
-            if self.membership.epoch().is_some() {
-                self.membership.renew_epoch(at);
-            }
+        self.mode = self.next_mode(view, inputs);
+        if was_following_leases || self.mode == PlacementMode::Leases {
+            self.revision = view.plan_revision();
         }
-
-        // Routes that were advertised under the leases may outlast them, which the planner has to allow for.
-        if (follows_leases || was_following_leases)
-            && let Some(planner) = &mut self.planner
-        {
-            planner.note_legacy_owners(at.now);
-            self.fallback_revision = self.plan_revision();
+        if inputs.term.is_none() {
+            self.upgraded_since = None;
         }
-    }
-
-    fn plan_revision(&self) -> Option<u64> {
-        self.plan_store.plan().map(|plan| plan.revision)
-    }
-
-    /// Whether this node may not write the placement records, and knows of no plan that other nodes follow.
-    fn is_placement_forbidden(&self) -> bool {
-        // Other nodes follow an existing plan, even one with a missing shard. A node that cannot join serves nothing.
-        if self.plan_store.base().is_some() {
-            return false;
-        }
-
-        // An API server that has just started also denies requests. One denial is therefore enough only if the watch
-        // has shown that no plan exists.
-        let is_certain = self.listed_scope.is_some() || self.failures.was_member_denied_repeatedly();
-        self.failures.is_denied() && is_certain
     }
 
     /// Whether the plan or the leases decide from now on.
-    fn next_mode(&self, inputs: &AgentInputs<'_>) -> PlacementMode {
-        if self.is_placement_forbidden() {
+    fn next_mode(&self, view: &View, inputs: &AgentInputs<'_>) -> PlacementMode {
+        if is_placement_forbidden(view) {
             return PlacementMode::Leases;
         }
 
         // A lease stays in force until a coordinator has adopted its holder.
         let may_hold_lease = self.has_service_leases() || inputs.term.is_some();
-        let is_plan_unchanged = self.plan_revision() == self.fallback_revision;
+        let is_plan_unchanged = view.plan_revision() == self.revision;
         if self.mode == PlacementMode::Leases && may_hold_lease && is_plan_unchanged {
             return PlacementMode::Leases;
         }
 
-        match (inputs.holder, self.plan_store.plan()) {
+        match (inputs.holder, view.plan_store.plan()) {
             // kube-vip or an older release holds the Services lease, and writes no plan.
             (Holder::Foreign, _) => PlacementMode::Leases,
             // Nothing may be served until the holder is known, and has written a plan.
@@ -116,7 +100,7 @@ impl Agent {
     }
 
     /// The coordinator's decision while leases matter: to wait, to suspend the plan, or to adopt their holders.
-    pub(super) fn decide_for_leases(&mut self, at: Moment, inputs: &AgentInputs<'_>, term: u64) -> LeaseStep {
+    pub(super) fn decide(&mut self, at: Moment, view: &View, inputs: &AgentInputs<'_>, term: u64) -> LeaseStep {
         if self.has_service_leases() {
             // The candidate Leases of the election show which releases take part.
             let has_older_release = match inputs.census {
@@ -126,7 +110,7 @@ impl Agent {
                 Census::PerhapsOlder => self.mode != PlacementMode::Placed,
                 Census::Current => false,
             };
-            if let Some(decision) = self.decide_suspension(at.now, has_older_release) {
+            if let Some(decision) = self.decide_suspension(at.now, view, has_older_release) {
                 return LeaseStep::Store(Box::new(decision));
             }
         }
@@ -138,17 +122,17 @@ impl Agent {
         // The leases have been in force, and no older release is left. Their holders are adopted.
         // Terms are roughly Unix seconds, so the current time is not older than the term of any per-Service lease.
         let term = if self.has_service_leases() { term.max(at.wall.seconds()) } else { term };
-        let Some(plan) = self.build_adoption_plan(inputs, term) else { return LeaseStep::Wait };
+        let Some(plan) = self.build_adoption_plan(view, inputs, term) else { return LeaseStep::Wait };
         let decision = Decision { plan, ..Decision::default() };
         LeaseStep::Store(Box::new(decision))
     }
 
     /// Updates the delay after an upgrade, and returns a suspended plan if all nodes have to follow the per-Service
     /// leases.
-    fn decide_suspension(&mut self, now: Instant, has_older_release: bool) -> Option<Decision> {
-        let revision = self.plan_revision().unwrap_or_default();
+    fn decide_suspension(&mut self, now: Instant, view: &View, has_older_release: bool) -> Option<Decision> {
+        let revision = view.plan_revision().unwrap_or_default();
         // A member that has fallen back on its own would serve addresses beside their owners in the plan.
-        let risks_dual_ownership = self.mode != PlacementMode::Leases && self.has_member_fallen_back(now, revision);
+        let risks_dual_ownership = self.mode != PlacementMode::Leases && has_member_fallen_back(now, view, revision);
         let upgrade_delay_end = self.update_upgrade_delay(now, has_older_release);
         let must_suspend = has_older_release || risks_dual_ownership || upgrade_delay_end.is_some();
         if !must_suspend {
@@ -157,11 +141,6 @@ impl Agent {
 
         let plan = Plan { revision, is_suspended: true, ..Plan::default() };
         Some(Decision { plan, deadline: upgrade_delay_end, ..Decision::default() })
-    }
-
-    /// Whether a live member follows the per-Service leases instead of this revision of the plan.
-    fn has_member_fallen_back(&self, now: Instant, revision: u64) -> bool {
-        self.roster.alive(now).any(|(_, member)| member.report.progress.follows_leases == Some(revision))
     }
 
     /// After the last older release has gone, this node waits until it has seen the holder of every lease. Returns the
@@ -179,8 +158,8 @@ impl Agent {
 
     /// A plan that leaves every address with the holder of its lease. `None` while a holder is not yet entitled to
     /// serve under a plan.
-    fn build_adoption_plan(&self, inputs: &AgentInputs<'_>, term: u64) -> Option<Plan> {
-        let revision = next_revision(self.plan_store.base(), &self.roster);
+    fn build_adoption_plan(&self, view: &View, inputs: &AgentInputs<'_>, term: u64) -> Option<Plan> {
+        let revision = next_revision(view.plan_store.base(), &view.roster);
         // The new revision makes even an empty plan differ from the stored one.
         let mut plan = Plan { revision, ..Plan::default() };
         for demand in by_precedence(inputs.demands) {
@@ -189,7 +168,7 @@ impl Agent {
             if !demand.allows(&holder) {
                 continue;
             }
-            let Some(member) = self.roster.get(&holder) else { continue };
+            let Some(member) = view.roster.get(&holder) else { continue };
             match member.report.state {
                 MemberState::Revoked => continue,
                 // The holder would stop serving until its first renewal.
@@ -213,4 +192,22 @@ impl Agent {
         }
         Some(plan)
     }
+}
+
+/// Whether this node may not write the placement records, and knows of no plan that other nodes follow.
+fn is_placement_forbidden(view: &View) -> bool {
+    // Other nodes follow an existing plan, even one with a missing shard. A node that cannot join serves nothing.
+    if view.plan_store.base().is_some() {
+        return false;
+    }
+
+    // An API server that has just started also denies requests. One denial is therefore enough only if the watch
+    // has shown that no plan exists.
+    let is_certain = view.listed_scope.is_some() || view.failures.was_member_denied_repeatedly();
+    view.failures.is_denied() && is_certain
+}
+
+/// Whether a live member follows the per-Service leases instead of this revision of the plan.
+fn has_member_fallen_back(now: Instant, view: &View, revision: u64) -> bool {
+    view.roster.alive(now).any(|(_, member)| member.report.progress.follows_leases == Some(revision))
 }

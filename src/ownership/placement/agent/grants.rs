@@ -32,7 +32,7 @@ impl Agent {
 
     /// The prepend count of standby routes, which is `configured` unless an older release may prepend by itself.
     pub(crate) fn standby_prepend(&self, now: Instant, configured: u8) -> u8 {
-        if has_older_advertiser(now, &self.roster) { standby_prepend(self.settings.fences.step) } else { configured }
+        if has_older_advertiser(now, self.roster()) { standby_prepend(self.settings.fences.step) } else { configured }
     }
 
     /// The grant for all addresses with this role. `standby` is the grant for standby routes, if they apply.
