@@ -336,7 +336,7 @@ impl Process {
                 self.election(purpose).candidacy.handle_response(context, response);
             }
             Input::Response(Caller::Member, response) => {
-                self.placement.as_mut().unwrap().handle_member_response(context, &self.heartbeats.evidence, response);
+                self.placement.as_mut().unwrap().handle_member_response(context, response);
             }
             Input::Response(Caller::Coordinator, response) => {
                 self.placement.as_mut().unwrap().handle_command_response(context, response)
@@ -439,7 +439,7 @@ impl Process {
             condition: self.health.condition(Purpose::Services),
             role: self.elections[Purpose::Services as usize].role,
             is_synced,
-            is_leaving: self.shutdown.is_some(),
+            stage: shutdown::placement_stage(self.shutdown, placement.placer.stays_bound()),
             served: &self.announcer.state,
             services: &self.services.as_ref().unwrap().reconciled,
         };

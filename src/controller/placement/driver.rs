@@ -14,8 +14,8 @@ use futures::stream::BoxStream;
 use k8s_openapi::api::coordination::v1::Lease;
 
 use super::log::{self, StateLogger};
-use super::placer::{Placer, PlacerInputs, ServicesLease};
-use super::profile::ProfileInputs;
+use super::placer::{Inputs, Outputs, Placer, ServicesLease};
+use super::profile::{NamedInterfaces, ProfileInputs};
 use super::setup::{Channels, PlacementSetup};
 use super::yielding;
 use crate::base::clock::{Timer, now};
@@ -32,7 +32,7 @@ use crate::ownership::election::store::{LeaseStore, RENEWALS};
 use crate::ownership::election::{Leadership, moment};
 use crate::ownership::legacy::Census;
 use crate::ownership::placement::Placements;
-use crate::ownership::placement::agent::{Actions, PlacementMode, WatchEvent, WatchScope};
+use crate::ownership::placement::agent::{Actions, Event, PlacementMode, WatchEvent, WatchScope};
 use crate::ownership::placement::heartbeats::Heartbeats;
 use crate::ownership::placement::membership::{RequestFailure, Response};
 use crate::ownership::placement::report::{MemberState, Profile};
@@ -71,6 +71,29 @@ impl PlacementSetup {
         };
         tasks.spawn("Service placement", driver.run());
         handle
+    }
+
+    /// Describes this node. `None` until its health is known.
+    fn profile(
+        &self,
+        condition: &Condition,
+        inventory: &Inventory,
+        stage: ShutdownStage,
+        named: &NamedInterfaces,
+    ) -> Option<Profile> {
+        let observed = ProfileInputs {
+            health: condition.health,
+            sessions: condition.established_sessions.saturating_sub(*self.silent_sessions.get()),
+            peering: Option::clone(&self.peering.get()),
+            proxy: self.channels.data_plane.get().state,
+            node: &self.settings.node,
+            inventory,
+            honors_exclude_label: self.honors_exclude_label,
+            is_leaving: stage != ShutdownStage::Run,
+            links: &self.channels.links.get(),
+            named,
+        };
+        observed.profile(&self.static_profile)
     }
 }
 
@@ -119,9 +142,10 @@ impl Driver {
     async fn run(mut self) -> io::Result<()> {
         let mut timer = Timer::new()?;
         let mut is_node_changed = true;
+        let mut events = Vec::new();
         let uses_plan = self.uses_plan();
         loop {
-            let deadline = self.step(is_node_changed);
+            let deadline = self.step(std::mem::take(&mut events), is_node_changed);
             // A task whose inputs are always ready keeps its worker. Renewals need it for I/O and for the announcer.
             tokio::task::yield_now().await;
 
@@ -131,17 +155,16 @@ impl Driver {
             let watch = self.watch.as_mut().filter(|_| !connections.is_waiting());
             is_node_changed = tokio::select! {
                 response = self.member.result() => {
-                    self.update_evidence();
-                    self.placer.agent.handle_response(moment(), response);
+                    events.push(Event::Response(response));
                     false
                 }
                 result = self.coordinator.result() => {
                     self.heartbeats.handle_result(result.is_ok());
-                    self.placer.agent.handle_result(now(), result);
+                    events.push(Event::Result(result));
                     false
                 }
-                Some(Some(event)) = OptionFuture::from(watch.map(|(_, events)| events.next())) => {
-                    self.placer.agent.handle_event(moment(), event);
+                Some(Some(event)) = OptionFuture::from(watch.map(|(_, stream)| stream.next())) => {
+                    events.push(Event::Watch(event));
                     false
                 }
                 () = connections.wait() => true,
@@ -172,46 +195,26 @@ impl Driver {
         self.setup.settings.strategy.is_some()
     }
 
-    /// Runs the agent and publishes its results. Returns its deadline. `is_node_changed` is set if an input of the
-    /// profile has changed.
-    fn step(&mut self, is_node_changed: bool) -> Option<Instant> {
-        let inventory = self.setup.channels.inventory.get();
+    /// Runs the placer and carries out its outputs. Returns its deadline.
+    fn step(&mut self, events: Vec<Event>, is_node_changed: bool) -> Option<Instant> {
         let stage = *self.stage.get();
-        let affects_profile = self.read_changes();
-        if is_node_changed || affects_profile {
-            let profile = inventory.as_deref().and_then(|inventory| self.current_profile(inventory, stage));
-            self.placer.set_profile(profile);
-        }
-        if stage == ShutdownStage::Release {
-            self.placer.agent.release();
-        }
-
-        let no_nodes = Inventory::new();
-        let inventory = inventory.as_deref().unwrap_or(&no_nodes);
-        let lease = self.services_lease();
-        let actions = self.poll(inventory, lease);
-        self.setup.channels.connections.follow(self.placer.agent.plan(), self.placer.profile());
+        let Outputs { actions, is_rendered } = self.step_placer(events, is_node_changed, stage);
+        self.setup.channels.connections.follow(self.placer.agent().plan(), self.placer.profile());
         match stage {
             ShutdownStage::Run => {}
             ShutdownStage::HandOver => self.setup.channels.connections.stop(),
             ShutdownStage::Stop | ShutdownStage::Release => self.setup.channels.connections.exit(),
         }
         let deadline = actions.deadline;
-        let is_holder = lease.term.is_some();
 
         if self.uses_plan() {
-            self.heartbeats.follow(&self.placer.agent, actions.is_changed, actions.command.as_ref());
+            self.heartbeats.follow(self.placer.agent(), actions.is_changed, actions.command.as_ref());
         }
-        if actions.is_watch_stale {
-            // `update_watch` starts a new one.
-            self.watch = None;
-        }
-        self.start_requests(actions, is_holder);
-        self.update_watch(is_holder);
+        self.update_watch(&actions);
+        self.start_requests(actions);
 
-        let is_rendered = self.placer.render(now(), inventory);
-        self.decide_lingering(stage);
-        self.publish_facts();
+        let health = self.condition.get().health;
+        self.setup.channels.facts.update(|facts| self.placer.write_facts(now(), self.setup.standby, health, facts));
         if is_rendered {
             self.publish_output();
         }
@@ -219,52 +222,35 @@ impl Driver {
         deadline
     }
 
-    /// Applies the inputs that change often. Returns whether the profile or a lease's holder may have changed.
-    fn read_changes(&mut self) -> bool {
-        self.update_evidence();
-        self.placer.agent.set_synced(*self.is_synced.get_and_update());
-        let uses_plan = self.uses_plan();
-        let Channels { reconciled, announcer, peers, connections, .. } = &mut self.setup.channels;
-        let services = reconciled.get_and_update();
-        connections.join(&services);
-        let is_joining = self.placer.is_loading() && connections.is_waiting();
-        let affects_profile = !is_joining && self.placer.set_services(&services);
-        if !uses_plan {
-            return affects_profile;
-        }
-
-        self.placer.set_announced(&announcer.get_and_update(), &peers.get_and_update());
+    /// Passes the current value of each channel to the placer.
+    fn step_placer(&mut self, events: Vec<Event>, is_node_changed: bool, stage: ShutdownStage) -> Outputs {
+        let channels = &mut self.setup.channels;
+        let inventory = Option::clone(&channels.inventory.get());
+        let services = channels.reconciled.get_and_update();
+        channels.connections.join(&services);
+        let is_joining = self.placer.is_loading() && channels.connections.is_waiting();
         let earlier = std::mem::replace(&mut self.last_elections, self.elections.get_and_update());
-        affects_profile || has_new_holder(&self.last_elections, &earlier)
-    }
 
-    /// Passes the latest result of the heartbeats to the agent. It runs before the agent handles other inputs, so that
-    /// the agent never acts on outdated evidence, however many of them are waiting.
-    fn update_evidence(&mut self) {
-        let evidence = self.heartbeats.evidence.get_and_update();
-        self.placer.agent.set_evidence(now(), evidence);
-    }
-
-    /// Describes this node. `None` until the Services are listed and the node's health is known.
-    fn current_profile(&self, inventory: &Inventory, stage: ShutdownStage) -> Option<Profile> {
-        if self.placer.is_loading() {
-            return None;
-        }
-
-        let condition = self.condition.get();
-        let observed = ProfileInputs {
-            health: condition.health,
-            sessions: condition.established_sessions.saturating_sub(*self.setup.silent_sessions.get()),
-            peering: Option::clone(&self.setup.peering.get()),
-            proxy: self.setup.channels.data_plane.get().state,
-            node: &self.setup.settings.node,
-            inventory,
-            honors_exclude_label: self.setup.honors_exclude_label,
-            is_leaving: stage != ShutdownStage::Run,
-            links: &self.setup.channels.links.get(),
-            named: self.placer.interfaces(),
+        let inputs = Inputs {
+            events,
+            watch: self.watch.as_ref().map(|(scope, _)| *scope),
+            services: if is_joining { None } else { Some(&services) },
+            announcer: &channels.announcer.get_and_update(),
+            peers: &channels.peers.get_and_update(),
+            evidence: &self.heartbeats.evidence.get_and_update(),
+            is_synced: *self.is_synced.get_and_update(),
+            is_node_changed: is_node_changed || (self.uses_plan() && has_new_holder(&self.last_elections, &earlier)),
+            profile: &|named| self.setup.profile(&self.condition.get(), inventory.as_deref()?, stage, named),
+            stage,
+            inventory: &inventory.clone().unwrap_or_default(),
+            lease: self.services_lease(),
+            census: *self.census.get(),
+            lease_holder: &|lease| match &self.last_elections.all.get(lease)?.leadership {
+                Leadership::Held { .. } => Some(self.setup.settings.node.clone()),
+                Leadership::Follower { holder, .. } => holder.clone(),
+            },
         };
-        observed.profile(&self.setup.static_profile)
+        self.placer.step(moment(), inputs)
     }
 
     /// The current state of the Services lease.
@@ -277,22 +263,9 @@ impl Driver {
         ServicesLease::new(&election.leadership, election.holder)
     }
 
-    fn poll(&mut self, inventory: &Inventory, lease: ServicesLease) -> Actions {
-        let inputs = PlacerInputs {
-            inventory,
-            lease,
-            census: *self.census.get(),
-            lease_holder: &|lease| match &self.last_elections.all.get(lease)?.leadership {
-                Leadership::Held { .. } => Some(self.setup.settings.node.clone()),
-                Leadership::Follower { holder, .. } => holder.clone(),
-            },
-        };
-        self.placer.poll(moment(), &inputs)
-    }
-
-    /// Starts the agent's requests. `is_holder` is set if this node holds the Services lease.
-    fn start_requests(&mut self, Actions { request, command, .. }: Actions, is_holder: bool) {
+    fn start_requests(&mut self, Actions { request, command, .. }: Actions) {
         if let Some(request) = request {
+            let is_holder = self.services_lease().term.is_some();
             let records = self.setup.records.clone();
             let node = self.setup.settings.node.clone();
             self.member.start(|MemberSession { mut store, mut last }| {
@@ -304,7 +277,7 @@ impl Driver {
         }
         if let Some(command) = command {
             let records = self.setup.records.clone();
-            log::log_command(&command, self.placer.agent.plan());
+            log::log_command(&command, self.placer.agent().plan());
             self.coordinator.start(|mut store| {
                 Box::pin(async move {
                     let result = records.execute(store.as_mut(), command).await;
@@ -316,7 +289,7 @@ impl Driver {
 
     /// How long a working watch can go without an event.
     fn longest_silence(&self) -> Duration {
-        let agent = &self.placer.agent;
+        let agent = self.placer.agent();
         // Without a plan, the watch selects only healthier nodes. If there is none, as in a cluster without
         // kube-proxy, it receives nothing but bookmarks.
         if !self.uses_plan() && agent.roster().alive(now()).next().is_none() {
@@ -329,40 +302,31 @@ impl Driver {
     }
 
     /// Starts, stops or replaces the watch, according to what the agent needs to see.
-    fn update_watch(&mut self, is_holder: bool) {
-        let scope = self.placer.agent.scope(self.placer.profile(), is_holder);
+    fn update_watch(&mut self, &Actions { scope, replaces_watch, .. }: &Actions) {
         self.idle_timeout.set(self.longest_silence());
 
         // In a large cluster, only the coordinator watches all members, and only it watches the other candidates.
         let has_narrow_scope = matches!(scope, Some(WatchScope::Broadcast | WatchScope::Cell(_)));
         self.observes_candidates.set(!has_narrow_scope);
 
-        if scope != self.watch.as_ref().map(|(scope, _)| *scope) {
+        if replaces_watch {
             self.watch = scope.map(|scope| {
                 let store = self.setup.store.session("placement watch");
                 let events = self.setup.records.watch(store, scope, self.idle_timeout.subscribe());
                 (scope, events)
             });
-            self.placer.agent.restart_watch(scope);
         }
-    }
-
-    /// Passes the claims and grants to the announcer.
-    fn publish_facts(&self) {
-        let facts = &self.setup.channels.facts;
-        let standby = self.placer.standby_grant(now(), self.setup.standby, self.condition.get().health, &facts.get());
-        facts.update(|facts| self.placer.write_facts(now(), standby, facts));
     }
 
     /// Publishes what the elections and the writers read.
     fn publish_output(&mut self) {
-        self.logger.log_changes(&self.placer.agent);
+        self.logger.log_changes(self.placer.agent());
         self.publish_leases();
         self.publish_findings();
 
         let Channels { desired, placements, .. } = &self.setup.channels;
         let output = self.placer.output();
-        let problem = log::problem(&self.placer.agent);
+        let problem = log::problem(self.placer.agent());
         let have_placements_changed = placements.set(Placements { problem, ..output.placements.clone() });
         // The writers read the placements whenever the verdicts change. Unlike `set`, `send` always notifies them.
         if have_placements_changed {
@@ -375,7 +339,7 @@ impl Driver {
     fn publish_findings(&mut self) {
         let Some(profile) = self.placer.profile() else { return };
         let node = &self.setup.settings.node;
-        let reports = self.placer.agent.roster().alive(now()).map(|(_, member)| &member.report);
+        let reports = self.placer.agent().roster().alive(now()).map(|(_, member)| &member.report);
         let others = reports.filter(|report| report.node != *node).map(|report| &report.profile);
         self.findings.set(yielding::check(node, profile, *self.setup.channels.data_plane.get(), others));
     }
@@ -402,15 +366,6 @@ impl Driver {
         let services = &self.setup.services;
         let coordinator = if self.uses_plan() { services.lease.as_ref() } else { None };
         coordinator.into_iter().chain(services.for_all()).map(|lease| lease.lease()).collect()
-    }
-
-    /// Decides, once, whether the addresses without a successor stay bound after the process exits.
-    fn decide_lingering(&mut self, stage: ShutdownStage) {
-        let is_undecided =
-            matches!(*self.shutdown_progress.get(), ShutdownProgress::Running | ShutdownProgress::HandedOver);
-        if stage == ShutdownStage::Stop && is_undecided {
-            self.placer.decide_lingering(now());
-        }
     }
 
     /// Reports how far the shutdown has come.

@@ -1,9 +1,10 @@
 //! Feeds the placement agent the Services and this node's state, and derives claims and grants from its decisions.
 //!
-//! It performs no I/O: the driver and the simulation supply that. They pass on the changed inputs, and then call
-//! [`Placer::poll`], [`Placer::render`] and [`Placer::write_facts`]. Each call costs time only for what has changed.
+//! It performs no I/O: the driver and the simulation supply that. Only [`Placer::step`] changes the placer, and a step
+//! costs time only for what has changed.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use super::local::LocalStates;
@@ -17,11 +18,12 @@ use crate::integrations::kube::inventory::Inventory;
 use crate::ownership::election::Leadership;
 use crate::ownership::election::elector::Moment;
 use crate::ownership::legacy::{Census, Holder};
-use crate::ownership::liveness::AnnounceMode;
-use crate::ownership::placement::agent::{Actions, Agent, AgentInputs, AgentSettings};
+use crate::ownership::liveness::{AnnounceMode, Evidence};
+use crate::ownership::placement::agent::{Actions, Agent, AgentInputs, AgentSettings, Event, WatchScope};
 use crate::ownership::placement::choice::Strategy;
 use crate::ownership::placement::demand::{Demand, Demands};
 use crate::ownership::placement::report::{MemberState, Profile};
+use crate::ownership::placement::shutdown::ShutdownStage;
 use crate::protocols::bgp::{PeerKey, PeerStatus};
 
 /// The election for the Services lease, whose holder is the coordinator.
@@ -45,20 +47,40 @@ impl ServicesLease {
     }
 }
 
-/// The inputs that are read at each poll. A change of any of them needs [`Placer::set_profile`].
-pub(crate) struct PlacerInputs<'a> {
+/// The inputs of a step. [`AgentInputs`] describes those that are passed on.
+pub(crate) struct Inputs<'a> {
+    /// The messages that have arrived since the last step, oldest first.
+    pub(crate) events: Vec<Event>,
+    pub(crate) watch: Option<WatchScope>,
+    /// The Services, as an edited copy of the previous value. `None` keeps that value.
+    pub(crate) services: Option<&'a Arc<Reconciled>>,
+    pub(crate) announcer: &'a AnnouncerState,
+    pub(crate) peers: &'a BTreeMap<PeerKey, PeerStatus>,
+    pub(crate) evidence: &'a Arc<Evidence>,
+    pub(crate) is_synced: bool,
+
+    /// Whether any of the fields below may have changed since the last step.
+    pub(crate) is_node_changed: bool,
+    /// Describes this node, with the interfaces that Services name. `None` until its health is known.
+    pub(crate) profile: &'a dyn Fn(&NamedInterfaces) -> Option<Profile>,
+    pub(crate) stage: ShutdownStage,
     pub(crate) inventory: &'a Inventory,
     pub(crate) lease: ServicesLease,
-    /// Whether an older vipcast is a candidate for that lease.
     pub(crate) census: Census,
     /// The holder of a per-Service lease.
     pub(crate) lease_holder: &'a dyn Fn(&ObjectName) -> Option<String>,
 }
 
+pub(crate) struct Outputs {
+    pub(crate) actions: Actions,
+    /// Whether [`Placer::output`] may have changed.
+    pub(crate) is_rendered: bool,
+}
+
 /// Wraps the placement [`Agent`], keeps its inputs, and renders its decisions into an [`Output`].
 pub(crate) struct Placer {
-    pub(crate) agent: Agent,
-    /// The Services as last set.
+    agent: Agent,
+    /// The Services as of the last step.
     reconciled: Arc<Reconciled>,
     /// The demands that the plan decides.
     placed_demands: Demands,
@@ -69,10 +91,18 @@ pub(crate) struct Placer {
     /// This node's health and networks. `None` until they are known.
     profile: Option<Profile>,
     output: Output,
-    /// Whether `output` is older than its inputs.
-    is_outdated: bool,
-    /// Whether this node's addresses stay bound after the process exits.
-    stays_bound: bool,
+    /// Whether this node's addresses stay bound after the process exits. `None` until that is decided.
+    stays_bound: Option<bool>,
+}
+
+/// What a step has found changed in its inputs.
+#[derive(Default)]
+struct Changes {
+    services: bool,
+    placed_demands: bool,
+    profile: bool,
+    /// The addresses whose local state may differ.
+    addresses: Vec<IpAddr>,
 }
 
 impl Placer {
@@ -85,8 +115,7 @@ impl Placer {
             local_states: LocalStates::default(),
             profile: None,
             output: Output::default(),
-            is_outdated: true,
-            stays_bound: false,
+            stays_bound: None,
         }
     }
 
@@ -94,8 +123,9 @@ impl Placer {
         self.profile.as_ref()
     }
 
-    pub(crate) const fn interfaces(&self) -> &NamedInterfaces {
-        &self.interfaces
+    /// The agent's state, for the logs, the status and the failure detector.
+    pub(crate) const fn agent(&self) -> &Agent {
+        &self.agent
     }
 
     pub(crate) const fn output(&self) -> &Output {
@@ -108,76 +138,74 @@ impl Placer {
     }
 
     pub(crate) const fn stays_bound(&self) -> bool {
-        self.stays_bound
+        matches!(self.stays_bound, Some(true))
     }
 
-    /// Applies the Services. Returns whether they affect the profile.
-    pub(crate) fn set_services(&mut self, reconciled: &Arc<Reconciled>) -> bool {
-        if Arc::ptr_eq(reconciled, &self.reconciled) {
-            return false;
+    /// Applies the inputs, runs the agent, and brings the output up to date.
+    pub(crate) fn step(&mut self, at: Moment, inputs: Inputs<'_>) -> Outputs {
+        let mut changes = inputs.services.map(|services| self.apply_services(services)).unwrap_or_default();
+        let settings = self.agent.settings();
+        if settings.strategy.is_some() {
+            // An address that is placed for ARP alone can have routes too. Their failure is no reason to move it.
+            let peers = if settings.announce_mode == AnnounceMode::Arp { &BTreeMap::new() } else { inputs.peers };
+            changes.addresses.extend(self.local_states.update(inputs.announcer, peers));
         }
-        let earlier = std::mem::replace(&mut self.reconciled, reconciled.clone());
-        self.is_outdated = true;
-
-        let mut affects_profile = reconciled.desired.is_incomplete != earlier.desired.is_incomplete;
-        for change in reconciled.demands.changes_since(&earlier.demands) {
-            affects_profile |= self.interfaces.replace(change.old, change.new);
-            let placed_demands = change.new.filter(|demands| demands.iter().all(|demand| self.is_placed(demand)));
-            let is_changed = self.placed_demands.put(*change.key, placed_demands.cloned());
-            if is_changed {
-                self.agent.invalidate();
-            }
-            self.agent.invalidate_address(*change.key);
+        let is_node_changed = inputs.is_node_changed || changes.profile;
+        if is_node_changed {
+            self.profile = if self.is_loading() { None } else { (inputs.profile)(&self.interfaces) };
         }
-        affects_profile
-    }
 
-    fn is_placed(&self, demand: &Demand) -> bool {
-        demand.lease.as_ref().is_some_and(|lease| replaces_lease(self.agent.settings(), lease))
-    }
-
-    /// Applies what this node has bound and advertised.
-    pub(crate) fn set_announced(&mut self, announcer: &AnnouncerState, peers: &BTreeMap<PeerKey, PeerStatus>) {
-        // An address that is placed for ARP alone can have routes too. Their failure is no reason to move it.
-        let no_peers = BTreeMap::new();
-        let peers = if self.agent.settings().announce_mode == AnnounceMode::Arp { &no_peers } else { peers };
-        for address in self.local_states.update(announcer, peers) {
-            self.agent.invalidate_address(address);
-        }
-    }
-
-    /// Applies this node's profile, and marks the [`PlacerInputs`] as changed.
-    pub(crate) fn set_profile(&mut self, profile: Option<Profile>) {
-        self.profile = profile;
-        self.agent.invalidate();
-        self.is_outdated = true;
-    }
-
-    /// Runs the agent, and returns the requests to send.
-    pub(crate) fn poll(&mut self, at: Moment, inputs: &PlacerInputs<'_>) -> Actions {
         let youngest_demand = |address| self.reconciled.demands.get(&address).and_then(|demands| demands.last());
-        let inputs = AgentInputs {
+        let agent_inputs = AgentInputs {
             profile: self.profile.as_ref(),
             demands: &self.placed_demands,
             inventory: inputs.inventory,
             holder: inputs.lease.holder,
             term: inputs.lease.term,
             census: inputs.census,
-            local: &|address| self.local_states.get(address, youngest_demand(address)),
             lease_holder: &|demand| (inputs.lease_holder)(demand.lease.as_ref()?),
+            is_changed: is_node_changed || changes.placed_demands,
+            local: &|address| self.local_states.get(address, youngest_demand(address)),
+            changed_addresses: &changes.addresses,
+            evidence: inputs.evidence,
+            is_synced: inputs.is_synced,
+            is_released: inputs.stage == ShutdownStage::Release,
+            watch: inputs.watch,
         };
-        let actions = self.agent.poll(at, &inputs);
-        self.is_outdated |= actions.is_changed;
-        actions
+        let actions = self.agent.step(at, inputs.events, &agent_inputs);
+
+        let is_rendered = actions.is_changed || is_node_changed || changes.services;
+        if is_rendered {
+            self.render(at.now, inputs.inventory);
+        }
+        if inputs.stage == ShutdownStage::Stop && self.stays_bound.is_none() {
+            self.stays_bound = Some(self.may_linger(at.now));
+        }
+        Outputs { actions, is_rendered }
     }
 
-    /// Brings the output up to date. Returns whether it may have changed.
-    pub(crate) fn render(&mut self, now: Instant, inventory: &Inventory) -> bool {
-        if !self.is_outdated {
-            return false;
+    fn apply_services(&mut self, reconciled: &Arc<Reconciled>) -> Changes {
+        let earlier = std::mem::replace(&mut self.reconciled, reconciled.clone());
+        let mut changes = Changes { services: !Arc::ptr_eq(reconciled, &earlier), ..Changes::default() };
+        if !changes.services {
+            return changes;
         }
-        self.is_outdated = false;
 
+        changes.profile = reconciled.desired.is_incomplete != earlier.desired.is_incomplete;
+        for change in reconciled.demands.changes_since(&earlier.demands) {
+            changes.profile |= self.interfaces.replace(change.old, change.new);
+            let placed_demands = change.new.filter(|demands| demands.iter().all(|demand| self.is_placed(demand)));
+            changes.placed_demands |= self.placed_demands.put(*change.key, placed_demands.cloned());
+            changes.addresses.push(*change.key);
+        }
+        changes
+    }
+
+    fn is_placed(&self, demand: &Demand) -> bool {
+        demand.lease.as_ref().is_some_and(|lease| replaces_lease(self.agent.settings(), lease))
+    }
+
+    fn render(&mut self, now: Instant, inventory: &Inventory) {
         let settings = self.agent.settings();
         let renderer = Renderer {
             now,
@@ -188,19 +216,11 @@ impl Placer {
             is_placed: &|nodes: &Nodes| nodes.lease().is_some_and(|lease| replaces_lease(settings, lease)),
         };
         renderer.render(&mut self.output);
-        true
     }
 
-    /// The grant for standby routes. They last as long as those of the Services lease would. `configured_prepend` is
-    /// `None` unless they are enabled.
-    pub(crate) fn standby_grant(
-        &self,
-        now: Instant,
-        configured_prepend: Option<u8>,
-        health: NodeHealth,
-        facts: &Facts,
-    ) -> Option<Grant> {
-        let prepend = self.agent.standby_prepend(now, configured_prepend?);
+    /// The grant for standby routes. They last as long as those of the Services lease would.
+    fn standby_grant(&self, now: Instant, prepend: Option<u8>, health: NodeHealth, facts: &Facts) -> Option<Grant> {
+        let prepend = self.agent.standby_prepend(now, prepend?);
         if health != NodeHealth::Healthy {
             return None;
         }
@@ -210,8 +230,9 @@ impl Placer {
     }
 
     /// Sets the claims of Services together with their grants, so that the announcer never sees one without the other.
-    /// `standby` is the grant for standby routes, if they apply.
-    pub(crate) fn write_facts(&self, now: Instant, standby: Option<Grant>, facts: &mut Facts) {
+    /// `prepend` is the configured prepend count of standby routes, if they are enabled.
+    pub(crate) fn write_facts(&self, now: Instant, prepend: Option<u8>, health: NodeHealth, facts: &mut Facts) {
+        let standby = self.standby_grant(now, prepend, health, facts);
         facts.is_incomplete = self.output.desired.is_incomplete;
         facts.services = self.output.desired.claims.clone();
         facts.roles = self.output.roles().map(|role| (role, self.grant(now, role, standby))).collect();
@@ -230,16 +251,16 @@ impl Placer {
 
         match self.agent.role_grant(now, role, standby) {
             // The addresses stay bound for the next process.
-            RoleGrant::Own { .. } if self.stays_bound => RoleGrant::Uniform(Grant::Withdraw(Leftovers::Foreign)),
+            RoleGrant::Own { .. } if self.stays_bound() => RoleGrant::Uniform(Grant::Withdraw(Leftovers::Foreign)),
             grant => grant,
         }
     }
 
-    /// Decides whether the addresses without a successor *linger*: they stay bound after the process exits, so that a
+    /// Whether the addresses without a successor *linger*: they stay bound after the process exits, so that a
     /// restart does not interrupt them. Only ARP and NDP keep working without the process.
-    pub(crate) fn decide_lingering(&mut self, now: Instant) {
+    fn may_linger(&self, now: Instant) -> bool {
         let uses_arp = self.agent.settings().announce_mode.uses_arp();
-        self.stays_bound = uses_arp && self.has_valid_membership(now) && self.output.is_serving();
+        uses_arp && self.has_valid_membership(now) && self.output.is_serving()
     }
 
     /// Whether every address that has a successor has moved.
@@ -283,6 +304,7 @@ mod tests {
 
     use super::*;
     use crate::base::time::Until;
+    use crate::ownership::election::record::MicroTime;
     use crate::ownership::placement::storage::StorageLimits;
     use crate::settings::LeaseConfig;
 
@@ -306,6 +328,47 @@ mod tests {
             has_holdover: false,
             limits: StorageLimits::DEFAULT,
         })
+    }
+
+    fn listed_services() -> Arc<Reconciled> {
+        let mut services = Reconciled::default();
+        services.desired.is_incomplete = false;
+        Arc::new(services)
+    }
+
+    /// Runs a step without a watch.
+    fn step(placer: &mut Placer, services: &Arc<Reconciled>, is_node_changed: bool) -> Outputs {
+        let inputs = Inputs {
+            events: Vec::new(),
+            watch: None,
+            services: Some(services),
+            announcer: &AnnouncerState::default(),
+            peers: &BTreeMap::new(),
+            evidence: &Arc::default(),
+            is_synced: false,
+            is_node_changed,
+            profile: &|_| Some(Profile::default()),
+            stage: ShutdownStage::Run,
+            inventory: &Inventory::new(),
+            lease: ServicesLease::UNKNOWN,
+            census: Census::Current,
+            lease_holder: &|_| None,
+        };
+        placer.step(Moment { now: NOW, wall: MicroTime(0) }, inputs)
+    }
+
+    #[test]
+    fn a_step_evaluates_and_renders_only_after_a_change() {
+        let mut placer = placer();
+        let mut work = |services, is_node_changed| {
+            let outputs = step(&mut placer, services, is_node_changed);
+            (outputs.actions.is_changed, outputs.is_rendered)
+        };
+        let [services, same_demands] = [listed_services(), listed_services()];
+        assert_eq!(work(&services, true), (true, true));
+        assert_eq!(work(&services, false), (false, false));
+        assert_eq!(work(&same_demands, false), (false, true));
+        assert_eq!(work(&same_demands, true), (true, true));
     }
 
     #[test]
@@ -340,7 +403,7 @@ mod tests {
     fn a_release_is_awaited_only_if_the_node_can_write_its_member_lease() {
         let mut placer = placer();
         assert!(placer.is_released(false));
-        placer.set_profile(Some(Profile::default()));
+        step(&mut placer, &listed_services(), true);
         assert!(!placer.is_released(false));
     }
 }

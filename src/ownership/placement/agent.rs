@@ -1,9 +1,8 @@
 //! One node's part in placement: member, follower of the plan and, while it holds the Services lease, coordinator.
 //!
-//! The agent performs no I/O. The caller passes in watch events and responses, and then calls [`Agent::poll`], which
-//! returns the requests to send. Early or repeated calls are harmless. If an input has changed or a timer is due, a
-//! poll first *evaluates*: it derives the addresses that this node serves, its report and, on the coordinator, the next
-//! plan. The parent module defines the terms.
+//! The agent performs no I/O, and only [`Agent::step`] changes it. Early or repeated steps are harmless. If an input
+//! has changed or a timer is due, a step *evaluates*: it derives the addresses that this node serves, its report and,
+//! on the coordinator, the next plan. The parent module defines the terms.
 
 mod commands;
 mod coordinator;
@@ -33,7 +32,7 @@ use crate::ownership::election::elector::Moment;
 use commands::Commands;
 use coordinator::{Coordinator, Knowledge};
 use fallback::Fallback;
-pub(crate) use types::{Actions, AgentInputs, AgentSettings, Command, PlacementMode, WatchEvent, WatchScope};
+pub(crate) use types::{Actions, AgentInputs, AgentSettings, Command, Event, PlacementMode, WatchEvent, WatchScope};
 use view::View;
 
 /// How long addresses stay after kube-vip or an older vipcast has taken over, so that it can announce them first.
@@ -65,8 +64,6 @@ pub(crate) struct Agent {
     progress: Progress,
     /// Whether this node's routers have just the routes that it currently advertises.
     is_synced: bool,
-    /// Whether the process is shutting down, and has given up its epoch.
-    is_released: bool,
 
     // Early takeover and holdover.
     /// This node's state as a successor, which may take over from an owner whose heartbeats stop.
@@ -100,7 +97,6 @@ impl Agent {
             is_dirty: true,
             evaluated_at: Instant::from_boot(Duration::ZERO),
             is_synced: false,
-            is_released: false,
             succession: Succession::default(),
             knows_all_members: false,
             was_api_failing: false,
@@ -146,7 +142,7 @@ impl Agent {
     }
 
     /// The records to watch, if any. `is_holder` is whether this node holds the Services lease.
-    pub(crate) fn scope(&self, profile: Option<&Profile>, is_holder: bool) -> Option<WatchScope> {
+    fn scope(&self, profile: Option<&Profile>, is_holder: bool) -> Option<WatchScope> {
         if self.settings.strategy.is_some() {
             // If every node of a large cluster watched all members, the load on the API would be quadratic.
             let is_large = self.view.plan_store.plan().is_some_and(|plan| plan.is_large);
@@ -170,61 +166,58 @@ impl Agent {
         None
     }
 
-    /// Notes that the watch now has another scope. Timers continue for the members that the next list includes.
-    pub(crate) fn restart_watch(&mut self, scope: Option<WatchScope>) {
-        self.view.listed_scope = None;
-        if scope.is_none() {
+    /// Applies the `events` in their order and then the `inputs`, and returns what the caller has to do.
+    pub(crate) fn step(&mut self, at: Moment, events: Vec<Event>, inputs: &AgentInputs<'_>) -> Actions {
+        for event in events {
+            self.is_dirty |= self.handle_event(at, event, inputs);
+        }
+        for address in inputs.changed_addresses {
+            self.is_dirty |= self.progress_tracker.invalidate(*address);
+        }
+        let has_new_evidence = self.apply_evidence(at.now, inputs.evidence.clone());
+        self.is_dirty |= has_new_evidence || inputs.is_changed || inputs.is_synced != self.is_synced;
+        self.is_synced = inputs.is_synced;
+
+        let mut actions = self.poll(at, inputs);
+        actions.scope = self.scope(inputs.profile, inputs.term.is_some());
+        actions.replaces_watch |= actions.scope != inputs.watch;
+        if actions.replaces_watch {
+            self.view.listed_scope = None;
+        }
+        // With a new watch, the timers continue for the members that its list includes.
+        if actions.scope.is_none() {
             self.view.roster = Roster::default();
         }
+        actions
     }
 
-    /// Marks the [`AgentInputs`] as changed, apart from the local state of addresses.
-    pub(crate) const fn invalidate(&mut self) {
-        self.is_dirty = true;
-    }
-
-    /// Marks the local state of an address as changed.
-    pub(crate) fn invalidate_address(&mut self, address: IpAddr) {
-        let needs_evaluation = self.progress_tracker.invalidate(address);
-        if needs_evaluation {
-            self.is_dirty = true;
+    /// Returns whether the event needs an evaluation, as the handlers of each kind do.
+    fn handle_event(&mut self, at: Moment, event: Event, inputs: &AgentInputs<'_>) -> bool {
+        match event {
+            Event::Watch(event) => {
+                if let WatchEvent::Member(lease) = &event {
+                    self.adopt_patience(at.now, &lease.report.value);
+                }
+                self.view.apply(at, event)
+            }
+            Event::Response(response) => self.handle_response(at, response, inputs),
+            Event::Result(result) => self.handle_result(at.now, result),
         }
     }
 
-    /// Sets whether this node's routers have just the routes that it currently advertises.
-    pub(crate) const fn set_synced(&mut self, is_synced: bool) {
-        if self.is_synced != is_synced {
-            self.is_synced = is_synced;
-            self.is_dirty = true;
-        }
-    }
-
-    /// Ends this node's epoch, so that its addresses can move at once. They must be withdrawn already.
-    pub(crate) const fn release(&mut self) {
-        self.is_released = true;
-    }
-
-    /// Applies a watch event to the roster or the stored plan.
-    pub(crate) fn handle_event(&mut self, at: Moment, event: WatchEvent) {
-        if let WatchEvent::Member(lease) = &event {
-            self.adopt_patience(at.now, &lease.report.value);
-        }
-        self.is_dirty |= self.view.apply(at, event);
-    }
-
-    /// Applies the result of a [`Command`].
-    pub(crate) fn handle_result(&mut self, now: Instant, result: Result<(), RequestFailure>) {
+    fn handle_result(&mut self, now: Instant, result: Result<(), RequestFailure>) -> bool {
         // A conflict is no failure: the watch will show the newer version.
         let failure = result.err().filter(|failure| *failure != RequestFailure::Conflict);
         self.commands.complete(now, self.settings.lease.retry_period, failure.is_none());
         if matches!(failure, Some(RequestFailure::Unavailable(_))) {
             self.coordinator.note_outage(now);
         }
-        self.is_dirty |= self.view.failures.set_command_failure(failure);
+        self.view.failures.set_command_failure(failure)
     }
 
-    /// Applies the response to a request for the member Lease.
-    pub(crate) fn handle_response(&mut self, at: Moment, response: Response) {
+    fn handle_response(&mut self, at: Moment, response: Response, inputs: &AgentInputs<'_>) -> bool {
+        // A renewal must not be judged by outdated evidence.
+        let has_new_evidence = self.apply_evidence(at.now, inputs.evidence.clone());
         // The status shows the failure, and a denial can change the mode.
         let involves_failure = self.view.failures.record_response(&response);
         let may_end_grace = self.coordinator.note_response(at.now, &response, &self.membership);
@@ -232,7 +225,7 @@ impl Agent {
             self.knows_all_members = self.view.listed_scope == Some(WatchScope::All);
         }
         let affects_duties = self.update_membership(at, response);
-        self.is_dirty |= involves_failure || may_end_grace || affects_duties;
+        has_new_evidence || involves_failure || may_end_grace || affects_duties
     }
 
     /// Applies a response to the membership, and ends the duties with their epoch. Returns whether it affects them.
@@ -267,7 +260,7 @@ impl Agent {
     }
 
     /// Evaluates if necessary, and returns the requests to send and when to poll again.
-    pub(crate) fn poll(&mut self, at: Moment, inputs: &AgentInputs<'_>) -> Actions {
+    fn poll(&mut self, at: Moment, inputs: &AgentInputs<'_>) -> Actions {
         let Some(profile) = inputs.profile else { return Actions::default() };
         let affects_failover = self.poll_failover(at.now);
         let is_due = self.next_evaluation().is_some_and(|deadline| at.now >= deadline);
@@ -276,12 +269,11 @@ impl Agent {
             self.evaluate(at, inputs, profile);
         }
 
-        let is_holder = inputs.term.is_some();
-        let state = self.member_state(is_holder);
+        let state = self.member_state(inputs);
         let is_owner = !self.duties().is_empty();
         let content = ReportContent { state, profile: &self.profile, progress: &self.progress, is_owner };
         let request = self.membership.poll(at.now, content);
-        let is_watch_stale = self.commands.poll_staleness(at.now, &self.view.roster);
+        let replaces_watch = self.commands.poll_staleness(at.now, &self.view.roster);
         let write = self.coordinator.needed_write(&self.view, self.succession.failed());
         let command = self.commands.poll(at.now, write, &self.view);
 
@@ -293,12 +285,13 @@ impl Agent {
             self.commands.watch_deadline(),
         ];
         let deadline = deadlines.into_iter().flatten().min();
-        Actions { request: request.into_due(), command: command.into_due(), deadline, is_changed, is_watch_stale }
+        let (request, command) = (request.into_due(), command.into_due());
+        Actions { request, command, deadline, is_changed, replaces_watch, scope: inputs.watch }
     }
 
     /// The state to publish. Only an active member is entitled to serve, and an idle one spares the API its renewals.
-    fn member_state(&self, is_holder: bool) -> MemberState {
-        if self.is_released {
+    fn member_state(&self, inputs: &AgentInputs<'_>) -> MemberState {
+        if inputs.is_released {
             return MemberState::Revoked;
         }
         // Without an election, no address depends on the entitlement.
@@ -308,7 +301,7 @@ impl Agent {
 
         let has_addresses = !self.duties().is_empty() || !self.progress.pending.is_empty();
         // Addresses that follow leases are adopted without a gap only if the node is already entitled.
-        let is_needed = is_holder || self.is_needed_by_owner() || self.fallback.follows_service_leases();
+        let is_needed = inputs.term.is_some() || self.is_needed_by_owner() || self.fallback.follows_service_leases();
         if has_addresses || is_needed { MemberState::Active } else { MemberState::Idle }
     }
 
@@ -357,13 +350,7 @@ impl Agent {
         self.progress.is_withdrawn = self.is_withdrawn();
         self.progress.follows_leases = self.fallback.ignored_revision();
 
-        let known = Knowledge {
-            view: &self.view,
-            inputs,
-            membership: &self.membership,
-            profile: &self.profile,
-            is_released: self.is_released,
-        };
+        let known = Knowledge { view: &self.view, inputs, membership: &self.membership, profile: &self.profile };
         self.coordinator.evaluate(at, known, &mut self.fallback);
         // Only a coordinator keeps this up to date. Neither the status nor a later term may see an old failure.
         if inputs.term.is_none() {

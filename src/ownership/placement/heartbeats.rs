@@ -46,7 +46,7 @@ impl Heartbeats {
         }
     }
 
-    /// Publishes the agent's state after a poll. `is_changed` is the poll's result, and `command` is about to be sent.
+    /// Publishes the agent's state after a step. `is_changed` is the step's result, and `command` is about to be sent.
     pub(crate) fn follow(&mut self, agent: &Agent, is_changed: bool, command: Option<&Command>) {
         self.own_client.report(agent.protection(now()));
         self.own_client.set_interest(agent.interest(now()));

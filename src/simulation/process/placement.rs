@@ -12,24 +12,27 @@ use super::settings::{INTERFACE, SUBNET, SUBNET_PREFIX, Settings, node_index, no
 use super::{Caller, Context, Identity, Output};
 use crate::base::observed::AnnouncerState;
 use crate::base::time::Instant;
-use crate::base::vip::{Condition, Facts, NodeHealth};
-use crate::controller::placement::placer::{Placer, PlacerInputs};
-use crate::controller::placement::profile::ProfileInputs;
+use crate::base::vip::{self, Condition, Facts, NodeHealth};
+use crate::controller::placement::placer::{Inputs, Outputs, Placer};
+use crate::controller::placement::profile::{NamedInterfaces, ProfileInputs};
 use crate::controller::placement::proxy::Proxy;
 use crate::controller::placement::settings::PlacementSettings;
 use crate::controller::reconcile::Reconciled;
 use crate::host::net::Links;
 use crate::integrations::kube::inventory::Inventory;
 use crate::ownership::election::record::MicroTime;
-use crate::ownership::liveness::Evidence;
-use crate::ownership::placement::agent::{self, AgentSettings, Command, WatchScope};
+use crate::ownership::placement::agent::{self, AgentSettings, Command, Event, WatchScope};
 use crate::ownership::placement::membership::{self, OwnLease, RequestFailure};
 use crate::ownership::placement::records::classify_error;
 use crate::ownership::placement::report::{Attachment, Profile, Report, Stored};
 use crate::ownership::placement::roster::ObservedLease;
+use crate::ownership::placement::shutdown::ShutdownStage;
 use crate::ownership::placement::storage::{Form, Head, PlanWrite};
 use crate::simulation::api::{ApiError, Content, Lease, LeaseName, Purpose, Request, Response, Selector, WatchEvent};
 use crate::simulation::trace::Level;
+
+/// The simulated clusters are too small for a narrower watch.
+const SCOPE: WatchScope = WatchScope::All;
 
 /// The content of a member Lease: a node's report, and the time of the write.
 #[derive(Debug)]
@@ -43,7 +46,7 @@ pub(super) struct NodeInputs<'a> {
     pub(super) condition: &'a Condition,
     pub(super) role: Role,
     pub(super) is_synced: bool,
-    pub(super) is_leaving: bool,
+    pub(super) stage: ShutdownStage,
     pub(super) served: &'a AnnouncerState,
     pub(super) services: &'a Arc<Reconciled>,
 }
@@ -61,6 +64,8 @@ enum CommandStep {
 pub(super) struct Placement {
     settings: Rc<Settings>,
     pub(super) placer: Placer,
+    /// The messages from the API for the next step.
+    events: Vec<Event>,
     static_profile: Profile,
     /// The prepend count of standby routes, if they are enabled.
     standby: Option<u8>,
@@ -68,8 +73,8 @@ pub(super) struct Placement {
     /// Whether the request in flight for this node's member Lease is a read.
     is_reading_member: bool,
     command: Option<CommandStep>,
-    /// Whether the placer has produced claims. Until then, the Services' addresses are unknown.
-    has_output: bool,
+    /// The roles of the claims. `None` while the Services' addresses are unknown.
+    roles: Option<Vec<vip::Role>>,
     /// Whether this node's profile may have changed.
     is_outdated: bool,
     pub(super) deadline: Option<Instant>,
@@ -84,12 +89,13 @@ impl Placement {
         Self {
             settings: settings.clone(),
             placer,
+            events: Vec::new(),
             static_profile,
             standby,
             health: NodeHealth::Unknown,
             is_reading_member: false,
             command: None,
-            has_output: false,
+            roles: None,
             is_outdated: true,
             deadline: Some(now),
         }
@@ -101,7 +107,7 @@ impl Placement {
     }
 
     pub(super) fn is_holding_over(&self, now: Instant) -> bool {
-        self.placer.agent.protection(now).is_some_and(|protection| protection.is_holding_over)
+        self.placer.agent().protection(now).is_some_and(|protection| protection.is_holding_over)
     }
 
     pub(super) fn handle_watch_event(&mut self, context: &Context<'_>, event: &WatchEvent) {
@@ -109,7 +115,7 @@ impl Placement {
             WatchEvent::List { leases, .. } => {
                 let members = leases.iter().filter_map(observed_lease).collect();
                 let plan = leases.iter().find_map(stored_plan);
-                agent::WatchEvent::List { scope: WatchScope::All, plan, shards: BTreeMap::new(), members }
+                agent::WatchEvent::List { scope: SCOPE, plan, shards: BTreeMap::new(), members }
             }
             WatchEvent::Changed(lease) => match observed_lease(lease) {
                 Some(member) => agent::WatchEvent::Member(Box::new(member)),
@@ -120,11 +126,11 @@ impl Placement {
             }
             WatchEvent::Deleted { .. } => agent::WatchEvent::Plan(None),
         };
-        self.placer.agent.handle_event(context.moment(), event);
+        self.events.push(Event::Watch(event));
         self.deadline = Some(context.now);
     }
 
-    pub(super) fn handle_member_response(&mut self, context: &Context<'_>, evidence: &Arc<Evidence>, result: Response) {
+    pub(super) fn handle_member_response(&mut self, context: &Context<'_>, result: Response) {
         let response = match result {
             Ok(lease) if self.is_reading_member => {
                 let stored = lease.as_ref().and_then(observed_lease).map(|ObservedLease { report, renewed }| {
@@ -135,8 +141,7 @@ impl Placement {
             Ok(lease) => membership::Response::Wrote(lease.unwrap().version),
             Err(error) => membership::Response::Failed(classify_error(error.to_call_error())),
         };
-        self.placer.agent.set_evidence(context.now, evidence.clone());
-        self.placer.agent.handle_response(context.moment(), response);
+        self.events.push(Event::Response(response));
         self.deadline = Some(context.now);
     }
 
@@ -151,30 +156,30 @@ impl Placement {
             (CommandStep::Reading(_) | CommandStep::CheckingLabels, Ok(_)) => Err(RequestFailure::Conflict),
             (_, Err(error)) => Err(classify_error(error.to_call_error())),
         };
-        self.placer.agent.handle_result(context.now, result);
+        self.events.push(Event::Result(result));
         self.deadline = Some(context.now);
     }
 
     pub(super) fn poll(&mut self, context: &mut Context<'_>, node: &NodeInputs<'_>, heartbeats: &mut Heartbeats) {
         let now = context.now;
-        let inventory = Inventory::new();
-        self.placer.agent.set_evidence(now, heartbeats.evidence.clone());
-        self.placer.agent.set_synced(node.is_synced);
         self.health = node.condition.health;
-        self.is_outdated |= self.placer.set_services(node.services);
-        self.placer.set_announced(node.served, &BTreeMap::new());
-        if std::mem::take(&mut self.is_outdated) {
-            let profile = self.current_profile(context, node, &inventory);
-            self.placer.set_profile(profile);
-        }
-
-        let inputs = PlacerInputs {
-            inventory: &inventory,
+        let inputs = Inputs {
+            events: std::mem::take(&mut self.events),
+            watch: Some(SCOPE),
+            services: Some(node.services),
+            announcer: node.served,
+            peers: &BTreeMap::new(),
+            evidence: &heartbeats.evidence,
+            is_synced: node.is_synced,
+            is_node_changed: std::mem::take(&mut self.is_outdated),
+            profile: &|named| profile(context, &self.settings, &self.static_profile, node, named),
+            stage: node.stage,
+            inventory: &Inventory::new(),
             lease: node.role.lease,
             census: node.role.census,
             lease_holder: &|_| None,
         };
-        let actions = self.placer.poll(context.moment(), &inputs);
+        let Outputs { actions, is_rendered } = self.placer.step(context.moment(), inputs);
         self.deadline = actions.deadline;
 
         if let Some(request) = actions.request {
@@ -183,65 +188,37 @@ impl Placement {
         if let Some(command) = actions.command {
             self.send_command(context, command);
         }
-        if actions.is_watch_stale {
-            self.placer.agent.restart_watch(Some(WatchScope::All));
+        if actions.replaces_watch {
+            assert_eq!(actions.scope, Some(SCOPE));
             context.outputs.push(Output::RestartWatch(Selector::Placement));
         }
 
-        heartbeats.set_interest(now, Client::Member, self.placer.agent.interest(now));
+        heartbeats.set_interest(now, Client::Member, self.placer.agent().interest(now));
         if actions.is_changed {
-            heartbeats.set_interest(now, Client::Directory, self.placer.agent.directory());
-            self.render(context, &inventory);
+            heartbeats.set_interest(now, Client::Directory, self.placer.agent().directory());
         }
-    }
-
-    /// What this node publishes about its health and its link. `None` until its health is known.
-    fn current_profile(&self, context: &Context<'_>, node: &NodeInputs<'_>, inventory: &Inventory) -> Option<Profile> {
-        let inputs = ProfileInputs {
-            health: node.condition.health,
-            sessions: node.condition.established_sessions,
-            peering: self.settings.peering(context.node),
-            proxy: Proxy::Healthy,
-            node: &self.placer.agent.settings().node,
-            inventory,
-            honors_exclude_label: false,
-            is_leaving: node.is_leaving,
-            links: &Links::new(),
-            named: self.placer.interfaces(),
-        };
-        let mut profile = inputs.profile(&self.static_profile)?;
-
-        if self.placer.agent.settings().announce_mode.uses_arp() {
-            let names = vec![INTERFACE.to_owned()];
-            let subnets = [(SUBNET.into(), SUBNET_PREFIX)].into();
-            profile.links = vec![Attachment { names, has_carrier: context.host.has_carrier, subnets }];
-        }
-        Some(profile)
-    }
-
-    /// Lets the placer derive the claims from its duties, and logs a change of the roles.
-    fn render(&mut self, context: &mut Context<'_>, inventory: &Inventory) {
         // There is no profile before the Services are listed.
-        if self.placer.profile().is_none() {
-            return;
+        if is_rendered && self.placer.profile().is_some() {
+            self.note_roles(context);
         }
-        let previous_roles: Vec<_> = self.placer.output().roles().collect();
-        self.placer.render(context.now, inventory);
+    }
+
+    /// Logs a change of the roles.
+    fn note_roles(&mut self, context: &mut Context<'_>) {
         let roles: Vec<_> = self.placer.output().roles().collect();
-        if roles != previous_roles {
-            context.log(Level::Events, format_args!("{:?}: {roles:?}", self.placer.agent.mode()));
+        if roles != self.roles.as_deref().unwrap_or_default() {
+            context.log(Level::Events, format_args!("{:?}: {roles:?}", self.placer.agent().mode()));
         }
-        self.has_output = true;
+        self.roles = Some(roles);
     }
 
     /// Updates the claims and grants of Services. Returns whether they have changed.
     pub(super) fn publish(&self, now: Instant, facts: &mut Facts) -> bool {
-        if !self.has_output {
+        if self.roles.is_none() {
             return false;
         }
         let previous_facts = facts.clone();
-        let standby = self.placer.standby_grant(now, self.standby, self.health, facts);
-        self.placer.write_facts(now, standby, facts);
+        self.placer.write_facts(now, self.standby, self.health, facts);
         *facts != previous_facts
     }
 
@@ -279,6 +256,36 @@ impl Placement {
         self.command = Some(step);
         context.outputs.push(Output::Request(Caller::Coordinator, request));
     }
+}
+
+/// What this node publishes about its health and its link. `None` until its health is known.
+fn profile(
+    context: &Context<'_>,
+    settings: &Settings,
+    static_profile: &Profile,
+    node: &NodeInputs<'_>,
+    named: &NamedInterfaces,
+) -> Option<Profile> {
+    let inputs = ProfileInputs {
+        health: node.condition.health,
+        sessions: node.condition.established_sessions,
+        peering: settings.peering(context.node),
+        proxy: Proxy::Healthy,
+        node: &node_name(context.node),
+        inventory: &Inventory::new(),
+        honors_exclude_label: false,
+        is_leaving: node.stage != ShutdownStage::Run,
+        links: &Links::new(),
+        named,
+    };
+    let mut profile = inputs.profile(static_profile)?;
+
+    if profile.uses_arp() {
+        let names = vec![INTERFACE.to_owned()];
+        let subnets = [(SUBNET.into(), SUBNET_PREFIX)].into();
+        profile.links = vec![Attachment { names, has_carrier: context.host.has_carrier, subnets }];
+    }
+    Some(profile)
 }
 
 fn member_lease(context: &Context<'_>, report: Report) -> Rc<Content> {

@@ -7,6 +7,7 @@ use super::election::Phase;
 use super::{Context, Output, Process};
 use crate::announcer::unbinding::is_unbinding;
 use crate::base::time::Instant;
+use crate::ownership::placement::shutdown::ShutdownStage;
 use crate::ownership::shutdown_order::{CLOSE_TIMEOUT, HANDOVER_TIMEOUT, RELEASE_TIMEOUT, SUCCESSOR_TIMEOUT, Step};
 use crate::simulation::api::Purpose;
 use crate::simulation::defect::Defect;
@@ -31,6 +32,16 @@ impl Shutdown {
 
     pub(super) const fn has_closed_sessions(self) -> bool {
         !matches!(self.step, Step::HandOver | Step::LeaveSuccession)
+    }
+}
+
+/// The stage that the daemon has requested from placement.
+pub(super) fn placement_stage(shutdown: Option<Shutdown>, stays_bound: bool) -> ShutdownStage {
+    match shutdown.map(|shutdown| shutdown.step) {
+        None => ShutdownStage::Run,
+        Some(Step::HandOver | Step::LeaveSuccession | Step::CloseSessions) => ShutdownStage::HandOver,
+        Some(Step::Release) if !stays_bound => ShutdownStage::Release,
+        Some(Step::StopPlacement | Step::Unbind | Step::Release) => ShutdownStage::Stop,
     }
 }
 
@@ -85,13 +96,7 @@ impl Process {
                 context.host.session.close(None);
                 Some(CLOSE_TIMEOUT)
             }
-            Step::StopPlacement => {
-                if let Some(placement) = &mut self.placement {
-                    placement.placer.decide_lingering(now);
-                    placement.publish(now, &mut self.facts);
-                }
-                None
-            }
+            Step::StopPlacement => None,
             Step::Unbind => {
                 self.facts.is_leaving = true;
                 self.announcer.deadline = Some(now);
@@ -99,10 +104,7 @@ impl Process {
             }
             Step::Release => {
                 self.elections[0].release(context);
-                if let Some(placement) = &mut self.placement
-                    && !placement.placer.stays_bound()
-                {
-                    placement.placer.agent.release();
+                if self.placement.as_ref().is_some_and(|placement| !placement.placer.stays_bound()) {
                     self.elections[1].release(context);
                 }
                 Some(RELEASE_TIMEOUT)
@@ -118,6 +120,7 @@ impl Process {
             Step::HandOver => phases.all(|phase| phase == Phase::HandedOver),
             Step::LeaveSuccession => !self.heartbeats.evidence.is_sole_successor,
             Step::CloseSessions => context.host.session.received.is_empty(),
+            // Placement runs before the announcer, and so decides what stays bound before anything is unbound.
             Step::StopPlacement => true,
             Step::Unbind => {
                 !context.is_due(self.announcer.deadline) && !is_unbinding(&self.facts, &self.announcer.state)

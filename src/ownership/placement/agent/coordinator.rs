@@ -33,7 +33,6 @@ pub(super) struct Knowledge<'a> {
     pub(super) membership: &'a Membership,
     /// The profile that this node publishes.
     pub(super) profile: &'a Profile,
-    pub(super) is_released: bool,
 }
 
 #[derive(Debug)]
@@ -225,9 +224,9 @@ impl Coordinator {
     }
 
     /// Whether this node knows all members, so that it may write a plan.
-    fn can_plan(&self, Knowledge { view, membership, is_released, .. }: Knowledge<'_>) -> bool {
+    fn can_plan(&self, Knowledge { view, inputs, membership, .. }: Knowledge<'_>) -> bool {
         // Under a narrower watch, live members would look missing.
-        if view.listed_scope != Some(WatchScope::All) || is_released {
+        if view.listed_scope != Some(WatchScope::All) || inputs.is_released {
             return false;
         }
 

@@ -32,15 +32,14 @@ use crate::ownership::liveness::{AnnounceMode, Evidence, Interest, Protection};
 const SAMPLE_SIZE: usize = 32;
 
 impl Agent {
-    /// Applies the failure detector's evidence, which may end this node's entitlement.
-    pub(crate) fn set_evidence(&mut self, now: Instant, evidence: Arc<Evidence>) {
+    /// Applies the failure detector's evidence, which may end this node's entitlement. Returns whether it needs an
+    /// evaluation.
+    pub(super) fn apply_evidence(&mut self, now: Instant, evidence: Arc<Evidence>) -> bool {
         let previous_until = self.membership.until();
         let has_path_changed = evidence.is_path_lost != self.membership.session().evidence().is_path_lost;
         self.membership.session_mut().set_evidence(now, evidence);
         self.update_absence(now);
-        if has_path_changed || previous_until != self.membership.until() {
-            self.is_dirty = true;
-        }
+        has_path_changed || previous_until != self.membership.until()
     }
 
     /// Whether this node reaches nobody, while other nodes report the loss of their path. A process that starts while
@@ -57,7 +56,7 @@ impl Agent {
 
     /// Whether this node has to keep renewing its Lease to find out if the API works. That is so while an owner reports
     /// that its requests fail, has stopped sending heartbeats, or has been replaced by this node.
-    pub(crate) fn is_needed_by_owner(&self) -> bool {
+    pub(super) fn is_needed_by_owner(&self) -> bool {
         let evidence = self.membership.session().evidence();
         let has_silent_owner = !evidence.silent.is_empty();
         let is_replacing = !self.succession.interim().is_empty();
@@ -333,7 +332,7 @@ impl Agent {
     }
 
     /// When the next timer of this node's holdover, or of a takeover, is due.
-    pub(crate) fn failover_deadline(&self, now: Instant) -> Option<Instant> {
+    pub(super) fn failover_deadline(&self, now: Instant) -> Option<Instant> {
         let deadlines = [self.membership.session().deadline(now), self.succession.deadline(now)];
         deadlines.into_iter().flatten().min()
     }

@@ -5,10 +5,11 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
+use std::sync::Arc;
 
 use super::super::choice::Strategy;
 use super::super::demand::{Demand, Demands};
-use super::super::membership::Request;
+use super::super::membership::{Request, RequestFailure, Response};
 use super::super::progress::LocalState;
 use super::super::report::{Profile, Report, Stored};
 use super::super::roster::ObservedLease;
@@ -18,7 +19,7 @@ use crate::base::time::Instant;
 use crate::integrations::kube::inventory::Inventory;
 use crate::ownership::election::record::Version;
 use crate::ownership::legacy::{Census, Holder};
-use crate::ownership::liveness::AnnounceMode;
+use crate::ownership::liveness::{AnnounceMode, Evidence};
 use crate::ownership::session::Fences;
 use crate::settings::LeaseConfig;
 
@@ -89,6 +90,16 @@ pub(crate) enum WatchEvent {
     MemberGone(String),
 }
 
+/// A message from the API.
+#[derive(Debug)]
+pub(crate) enum Event {
+    Watch(WatchEvent),
+    /// The response to a request for this node's member Lease.
+    Response(Response),
+    /// The result of a [`Command`].
+    Result(Result<(), RequestFailure>),
+}
+
 /// A write by the coordinator, or a revocation by a successor.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Command {
@@ -112,23 +123,37 @@ pub(crate) struct AgentInputs<'a> {
     pub(crate) term: Option<u64>,
     /// Whether an older release is among the candidates for the Services lease.
     pub(crate) census: Census,
-    /// The state of an address on this node.
-    pub(crate) local: &'a dyn Fn(IpAddr) -> LocalState,
     /// The holder of the per-Service lease that covers an address.
     pub(crate) lease_holder: &'a dyn Fn(&Demand) -> Option<String>,
+    /// Whether any of the fields above may have changed since the last step.
+    pub(crate) is_changed: bool,
+
+    /// The state of an address on this node.
+    pub(crate) local: &'a dyn Fn(IpAddr) -> LocalState,
+    /// The addresses for which `local` may have changed since the last step.
+    pub(crate) changed_addresses: &'a [IpAddr],
+    pub(crate) evidence: &'a Arc<Evidence>,
+    /// Whether this node's routers have just the routes that it currently advertises.
+    pub(crate) is_synced: bool,
+    /// Whether this node gives up its epoch, so that its addresses can move at once. They must be withdrawn already.
+    pub(crate) is_released: bool,
+    /// The scope of the running watch, if any.
+    pub(crate) watch: Option<WatchScope>,
 }
 
-/// What the caller has to do after a poll.
+/// What the caller has to do after a step.
 #[derive(Debug, Default)]
 pub(crate) struct Actions {
     /// A request for this node's member Lease.
     pub(crate) request: Option<Request>,
     /// A write to the plan or to another node's member Lease.
     pub(crate) command: Option<Command>,
-    /// When to poll again.
+    /// When the next step is due.
     pub(crate) deadline: Option<Instant>,
     /// Whether the mode, the plan, the duties or the members have changed since the last call.
     pub(crate) is_changed: bool,
-    /// Whether the watch is to be replaced, because it has missed a change.
-    pub(crate) is_watch_stale: bool,
+    /// The records to watch, if any.
+    pub(crate) scope: Option<WatchScope>,
+    /// Whether the watch is to be replaced, because it has another scope or has missed a change.
+    pub(crate) replaces_watch: bool,
 }

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::IpAddr;
 use std::time::Duration;
 
-use super::super::agent::{Agent, AgentInputs, AgentSettings, Command, PlacementMode, WatchEvent, WatchScope};
+use super::super::agent::{Agent, AgentInputs, AgentSettings, Command, Event, PlacementMode, WatchEvent, WatchScope};
 use super::super::choice::Strategy;
 use super::super::demand::{Age, Demand, Demands};
 use super::super::membership::{OwnLease, Request, RequestFailure, Response};
@@ -81,17 +81,14 @@ pub(super) struct Node {
 }
 
 impl Node {
-    /// Tells the agent which addresses have changed their state.
-    fn observe_addresses(&mut self, now: Instant, agent: &mut Agent) {
+    /// Returns the addresses that have changed their state.
+    fn observe_addresses(&mut self, now: Instant) -> Vec<IpAddr> {
         let serving = self.serving.iter().filter(|(_, (until, ..))| now < *until);
         let announced = serving.map(|(address, (_, term, _))| (*address, LocalState::Announced(*term)));
         let failed = self.broken.iter().map(|address| (*address, LocalState::Failed("failed to bind".to_owned())));
         let earlier = std::mem::replace(&mut self.local, announced.chain(failed).collect());
-        for address in self.local.keys().chain(earlier.keys()) {
-            if self.local.get(address) != earlier.get(address) {
-                agent.invalidate_address(*address);
-            }
-        }
+        let addresses = self.local.keys().chain(earlier.keys()).copied();
+        addresses.filter(|address| self.local.get(address) != earlier.get(address)).collect()
     }
 }
 
@@ -386,38 +383,33 @@ impl Cluster {
         if let Some((network, _)) = &mut self.network
             && network.step(at.now, index)
         {
-            agent.set_evidence(at.now, network.hosts[index].evidence.clone());
             is_awake = true;
         }
+        let mut events = Vec::new();
         let arrived: Vec<_> = self.nodes[index].messages.extract_if(.., |(due, _)| at.now >= *due).collect();
         for (_, message) in arrived {
             match message {
-                Message::Response(response) => agent.handle_response(at, response),
-                Message::Result(result) => agent.handle_result(at.now, result),
+                Message::Response(response) => events.push(Event::Response(response)),
+                Message::Result(result) => events.push(Event::Result(result)),
                 request => {
                     let response = self.serve(request, index);
                     self.nodes[index].messages.push((at.now, response));
-                    continue;
                 }
             }
-            is_awake = true;
         }
-        is_awake |= self.deliver(index, &mut agent);
-        if self.is_changed {
-            agent.invalidate();
-        }
-        if is_awake {
-            self.poll(index, &mut agent);
+        events.extend(self.deliver(index).into_iter().map(Event::Watch));
+        if is_awake || !events.is_empty() {
+            self.step_agent(index, &mut agent, events);
         }
         self.nodes[index].agent = Some(agent);
     }
 
-    fn deliver(&mut self, index: usize, agent: &mut Agent) -> bool {
-        let at = self.moment();
+    /// The events that the node's watch delivers now.
+    fn deliver(&mut self, index: usize) -> Vec<WatchEvent> {
         let node = &mut self.nodes[index];
         node.needs_list |= node.is_cut_off;
         let is_silent = node.is_cut_off || node.is_lagging || node.has_dead_watch;
-        let Some(scope) = node.scope.filter(|_| !is_silent) else { return false };
+        let Some(scope) = node.scope.filter(|_| !is_silent) else { return Vec::new() };
         if std::mem::take(&mut node.needs_list) {
             let members =
                 self.members.values().filter(|(stored, _, is_broadcast)| selects(scope, &stored.value, *is_broadcast));
@@ -425,18 +417,14 @@ impl Cluster {
                 members.map(|(report, time, _)| ObservedLease { report: report.clone(), renewed: Some(*time) });
             node.events = [self.plan_leases.list(scope, members.collect())].into();
         }
-        let count = node.events.len();
-        self.load.1 += count;
-        for event in node.events.drain(..) {
-            agent.handle_event(at, if node.is_older { seen_by_older_release(event) } else { event });
-        }
-        count > 0
+        self.load.1 += node.events.len();
+        node.events.drain(..).map(|event| if node.is_older { seen_by_older_release(event) } else { event }).collect()
     }
 
-    fn poll(&mut self, index: usize, agent: &mut Agent) {
+    fn step_agent(&mut self, index: usize, agent: &mut Agent, events: Vec<Event>) {
         let at = self.moment();
-        self.nodes[index].observe_addresses(at.now, agent);
-        agent.set_synced(self.nodes[index].is_synced);
+        let changed_addresses = self.nodes[index].observe_addresses(at.now);
+        let evidence = self.network.as_ref().map(|(network, _)| network.hosts[index].evidence.clone());
         if self.is_exhaustive {
             agent.forget();
         }
@@ -450,20 +438,25 @@ impl Cluster {
             holder: Holder::Placing,
             term: is_holder.then_some(1),
             census: Census::Current,
-            local,
             lease_holder: &|_| None,
+            is_changed: self.is_changed,
+            local,
+            changed_addresses: &changed_addresses,
+            evidence: &evidence.unwrap_or_default(),
+            is_synced: node.is_synced,
+            is_released: false,
+            watch: node.scope,
         };
-        let actions = agent.poll(at, &inputs);
+        let actions = agent.step(at, events, &inputs);
         let node = &mut self.nodes[index];
         node.deadline = actions.deadline;
         let due = at.now + self.latency;
         node.messages.extend(actions.request.map(|request| (due, Message::Request(request, is_holder))));
         node.messages.extend(actions.command.map(|command| (due, Message::Command(command))));
-        let scope = agent.scope(Some(&node.profile), is_holder);
-        if std::mem::replace(&mut node.scope, scope) != scope || actions.is_watch_stale {
+        if actions.replaces_watch {
+            node.scope = actions.scope;
             node.needs_list = true;
             node.has_dead_watch = false;
-            agent.restart_watch(scope);
         }
         if let Some((network, _)) = &mut self.network {
             network.set_interest(at.now, index, agent.directory().merge(&agent.interest(at.now)));
