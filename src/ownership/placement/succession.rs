@@ -25,7 +25,7 @@ use crate::base::time::Instant;
 use crate::integrations::kube::inventory::Inventory;
 use crate::ownership::election::record::Version;
 use crate::ownership::liveness::{Evidence, Extension, Guard, Holdover, StoreHealth};
-pub(crate) use candidates::rank_candidates;
+pub(crate) use candidates::{Tier, rank_candidates};
 pub(crate) use cells::{Assigner, Cell, CellReport, requested_cell};
 pub(crate) use former_peers::FormerPeers;
 pub(crate) use takeover::AddressInputs;

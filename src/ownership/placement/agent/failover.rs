@@ -21,7 +21,7 @@ use super::super::recovery::was_recently_disconnected;
 use super::super::report::{MemberState, Profile, Report};
 use super::super::roster::Member;
 use super::super::succession::{
-    AddressInputs, Assigner, CellReport, FormerPeers, Interim, TakeoverInputs, rank_candidates, requested_cell,
+    AddressInputs, Assigner, CellReport, FormerPeers, Interim, TakeoverInputs, Tier, rank_candidates, requested_cell,
 };
 use super::{Agent, AgentInputs};
 use crate::base::keyed::Map;
@@ -177,23 +177,27 @@ impl Agent {
         // A node without addresses has candidates too, so that it can name successors with its first one.
         let is_owner = !sample.is_empty();
         let may_own = is_owner || profile.is_available();
-        let node = &self.settings.node;
-        let mut candidates = Vec::new();
-        // The coordinator prefers its cell too, which goes on watching it after it has lost that role.
-        if may_own && let Some(cell) = self.membership.cell() {
-            let members = self.view.roster.iter().filter(|(_, member)| member.report.cell() == Some(cell));
-            candidates = rank_candidates(node, profile, members, count_servable);
-        }
-
         // During an API outage, holdover needs successors in a cluster of any size.
-        self.is_unmonitored = candidates.is_empty() && self.would_overload_coordinator(inputs) && !self.was_api_failing;
+        let spares_coordinator = self.would_overload_coordinator(inputs) && !self.was_api_failing;
         // Without a usable cell, any member that the watch shows will do. In a large cluster that is the
         // coordinator, which only owners may burden.
         let is_large = self.plan().is_some_and(|plan| plan.is_large);
-        let accepts_any = is_owner || (may_own && !is_large);
-        if accepts_any && candidates.is_empty() && !self.is_unmonitored {
-            candidates = rank_candidates(node, profile, self.view.roster.iter(), count_servable);
+        let accepts_any = !spares_coordinator && (is_owner || (may_own && !is_large));
+
+        let node = &self.settings.node;
+        let cell = self.membership.cell();
+        let mut candidates = Vec::new();
+        for tier in [Tier::Available, Tier::StandIn] {
+            // The coordinator prefers its cell too, which goes on watching it after it has lost that role.
+            if candidates.is_empty() && may_own && cell.is_some() {
+                let members = self.view.roster.iter().filter(|(_, member)| member.report.cell() == cell);
+                candidates = rank_candidates(node, profile, tier, members, count_servable);
+            }
+            if candidates.is_empty() && accepts_any {
+                candidates = rank_candidates(node, profile, tier, self.view.roster.iter(), count_servable);
+            }
         }
+        self.is_unmonitored = candidates.is_empty() && spares_coordinator;
         self.membership.session_mut().set_candidates(candidates);
     }
 

@@ -21,21 +21,33 @@ struct Rank {
     precedes_owner: bool,
 }
 
-/// The `members` that can succeed `node`, best first. In ARP mode they must be able to probe its host.
+/// A kind of member that can be a successor.
+#[derive(Clone, Copy)]
+pub(crate) enum Tier {
+    Available,
+    /// It lacks only a BGP session.
+    StandIn,
+}
+
+/// The `members` in `tier` that can succeed `node`, best first. In ARP mode they must be able to probe its host.
 ///
 /// `count_servable` tells how many of the node's addresses a member with this name and profile could serve.
 pub(crate) fn rank_candidates<'a>(
     node: &str,
     profile: &Profile,
+    tier: Tier,
     members: impl Iterator<Item = (&'a Node, &'a Member)>,
     count_servable: impl Fn(&str, &Profile) -> usize,
 ) -> Vec<Contact> {
     let mut ranked = Vec::new();
-    let mut stand_ins = Vec::new();
     for (name, member) in members {
         let report = &member.report;
         let Some(contact) = &report.contact else { continue };
-        if **name == *node || report.state == MemberState::Revoked || !is_on_link(profile, contact) {
+        let is_in_tier = match tier {
+            Tier::Available => report.profile.is_available(),
+            Tier::StandIn => lacks_only_session(report),
+        };
+        if **name == *node || !is_in_tier || report.state == MemberState::Revoked || !is_on_link(profile, contact) {
             continue;
         }
 
@@ -45,16 +57,9 @@ pub(crate) fn rank_candidates<'a>(
             penalty: report.profile.penalty(),
             precedes_owner: **name < *node,
         };
-        if report.profile.is_available() {
-            ranked.push((rank, contact));
-        } else if lacks_only_session(report) {
-            stand_ins.push((rank, contact));
-        }
+        ranked.push((rank, contact));
     }
 
-    if ranked.is_empty() {
-        ranked = stand_ins;
-    }
     ranked.sort_by_key(|(rank, _)| *rank);
     ranked.into_iter().map(|(_, contact)| contact.clone()).collect()
 }

@@ -140,3 +140,26 @@ fn a_cell_without_an_owner_takes_nothing_if_all_links_fail_and_the_api_stays() {
     }
     assert_eq!(owners(&cluster), before);
 }
+
+#[test]
+fn connected_members_outside_the_cell_are_preferred_to_its_members_without_a_session() {
+    let mut cluster = cluster(18, 18, AnnounceMode::Both);
+    cluster.nodes.iter_mut().for_each(|node| node.profile.asn = Some(65000));
+    start(&mut cluster, 0..18, FORMATION);
+    // Only the coordinator watches all other cells.
+    let owner = cluster.coordinator();
+    let cells: Vec<_> = (0..18).map(|index| cluster.agent(index).membership().cell().unwrap()).collect();
+    let others = (0..18).filter(|index| *index != owner);
+    let (inside, outside): (Vec<_>, Vec<_>) = others.partition(|index| cells[*index] == cells[owner]);
+
+    // Once no other member has a session, those of the cell are the best again.
+    for (disconnected, expected) in [(&inside, &outside), (&outside, &inside)] {
+        for index in disconnected {
+            cluster.nodes[*index].profile.impairments.insert(Impairment::Disconnected);
+        }
+        cluster.run(FORMATION);
+        let successors = cluster.successors(owner);
+        let named = expected.iter().filter(|index| successors.contains(&cluster.nodes[**index].name.as_str()));
+        assert_eq!(named.count(), 2, "{successors:?} are not among {expected:?}");
+    }
+}
