@@ -3,8 +3,8 @@
 //! From the bottom up: [`run`] owns the directory, namespaces and cleanup of one run, [`host`] is a network namespace
 //! with its processes, [`lab`] connects the hosts, and [`parts`] drives the programs on them. [`site`] adds routers and
 //! vipcast, [`fabric`] leaf-spine topologies, [`cluster`] three Kubernetes nodes and [`lan`] an ARP VIP with clients.
-//! [`nodes`] injects faults. [`scenarios`], [`soak`], [`demo`], [`bench`], [`interop`] and [`fixtures`] implement
-//! the commands.
+//! [`nodes`] injects faults. The [`scenarios`] share the assertions in `expect` and the fixtures in `support`.
+//! [`runner`], [`soak`], [`demo`], [`bench`], [`interop`] and [`fixtures`] implement the commands.
 //!
 //! The testbed never changes the machine's own network. It treats vipcast as a black box with flags, a log and an exit
 //! code.
@@ -17,6 +17,8 @@ pub mod clock;
 pub mod cluster;
 pub mod demo;
 pub mod events;
+#[cfg(feature = "suite")]
+mod expect;
 pub mod fabric;
 #[cfg(feature = "suite")]
 pub mod fixtures;
@@ -36,8 +38,12 @@ pub mod process;
 mod random;
 pub mod run;
 #[cfg(feature = "suite")]
+pub mod runner;
+#[cfg(feature = "suite")]
 pub mod scenarios;
 pub mod site;
 #[cfg(feature = "suite")]
 pub mod soak;
+#[cfg(feature = "suite")]
+mod support;
 pub mod wait;

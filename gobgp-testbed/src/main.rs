@@ -90,10 +90,10 @@ fn run_command(args: &[String]) -> Result<ExitCode> {
 fn run_suite_command(args: &[&str]) -> Result<ExitCode> {
     use std::path::Path;
 
-    use gobgp_testbed::{bench, fixtures, interop, scenarios, soak};
+    use gobgp_testbed::{bench, fixtures, interop, runner, scenarios, soak};
 
     match args {
-        ["test", arguments @ ..] => return scenarios::run_tests(arguments),
+        ["test", arguments @ ..] => return runner::run_tests(arguments),
         ["bench", "failover", options @ ..] => bench::failover::run(options)?,
         ["bench", "lan", options @ ..] => bench::lan::run(options)?,
         ["bench", "weak", options @ ..] => bench::weak::run(options)?,
@@ -105,14 +105,14 @@ fn run_suite_command(args: &[&str]) -> Result<ExitCode> {
         ["bench", "bfd-soak"] => bench::bfd::soak()?,
         ["bench", parts @ ..] => bench::run(parts)?,
         ["fixtures", directory, routers @ ..] => fixtures::refresh(Path::new(directory), routers)?,
-        ["churn", count] => scenarios::churn(count.parse().context("churn requires a number of connections")?)?,
+        ["churn", count] => runner::churn(count.parse().context("churn requires a number of connections")?)?,
         ["handover"] => scenarios::handovers(DEFAULT_HANDOVERS)?,
         ["handover", count] => scenarios::handovers(count.parse().context("handover requires a number")?)?,
         ["interop", names @ ..] => interop::run(names)?,
         ["soak", arguments @ ..] => soak::run(arguments)?,
-        ["prerequisites", arguments @ ..] => scenarios::prerequisites(arguments)?,
-        ["list"] => scenarios::list(),
-        ["work", dir] => scenarios::work(Path::new(dir))?,
+        ["prerequisites", arguments @ ..] => runner::prerequisites(arguments)?,
+        ["list"] => runner::list(),
+        ["work", dir] => runner::work(Path::new(dir))?,
         other => run_internal_command(other)?,
     }
     Ok(ExitCode::SUCCESS)

@@ -15,8 +15,8 @@ use crate::lab::{Cut, Net};
 use crate::parts::bfd::Bfd;
 use crate::parts::router::RouterKind;
 use crate::process::Process;
-use crate::scenarios::bfd::{BfdPeering, FAST, NODE};
 use crate::site::Site;
+use crate::support::bfd::{BfdPeering, FAST, NODE};
 
 pub use false_positives::soak;
 

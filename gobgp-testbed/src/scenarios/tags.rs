@@ -10,52 +10,52 @@ use crate::parts::router::Generation;
 
 /// When and how a scenario runs.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Tags {
-    pub(super) area: Area,
-    pub(super) tier: Tier,
-    pub(super) phase: Phase,
-    pub(super) prerequisite: Option<Prerequisite>,
+pub(crate) struct Tags {
+    pub(crate) area: Area,
+    pub(crate) tier: Tier,
+    pub(crate) phase: Phase,
+    pub(crate) prerequisite: Option<Prerequisite>,
     /// The scenario stalls the machine itself, which must not excuse its failure.
-    pub(super) causes_stalls: bool,
+    pub(crate) causes_stalls: bool,
 }
 
 impl Tags {
-    pub(super) const fn quick(area: Area) -> Self {
+    pub(crate) const fn quick(area: Area) -> Self {
         Self { tier: Tier::Quick, ..Self::full(area) }
     }
 
-    pub(super) const fn gate(area: Area) -> Self {
+    pub(crate) const fn gate(area: Area) -> Self {
         Self { tier: Tier::Gate, ..Self::full(area) }
     }
 
-    pub(super) const fn full(area: Area) -> Self {
+    pub(crate) const fn full(area: Area) -> Self {
         Self { area, tier: Tier::Full, phase: Phase::Ordinary, prerequisite: None, causes_stalls: false }
     }
 
-    pub(super) const fn one_per_cpu(self) -> Self {
+    pub(crate) const fn one_per_cpu(self) -> Self {
         Self { phase: Phase::OnePerCpu, ..self }
     }
 
-    pub(super) const fn exclusive(self) -> Self {
+    pub(crate) const fn exclusive(self) -> Self {
         Self { phase: Phase::Exclusive, ..self }
     }
 
     /// Such a scenario also runs alone.
-    pub(super) const fn causes_stalls(self) -> Self {
+    pub(crate) const fn causes_stalls(self) -> Self {
         Self { causes_stalls: true, ..self.exclusive() }
     }
 
     /// Such a scenario also runs alone. With less than a CPU, emulated programs time out although no sentinel stalls.
-    pub(super) const fn needs_machine(self) -> Self {
+    pub(crate) const fn needs_machine(self) -> Self {
         self.exclusive().needs(Prerequisite::Machine)
     }
 
     /// Every FRR and BIRD of such a scenario is of [`Generation::Current`].
-    pub(super) const fn needs_current_routers(self) -> Self {
+    pub(crate) const fn needs_current_routers(self) -> Self {
         self.needs(Prerequisite::CurrentRouters)
     }
 
-    pub(super) fn generation(self) -> Generation {
+    pub(crate) fn generation(self) -> Generation {
         if self.prerequisite == Some(Prerequisite::CurrentRouters) {
             Generation::Current
         } else {
@@ -63,11 +63,11 @@ impl Tags {
         }
     }
 
-    pub(super) const fn needs_metallb(self) -> Self {
+    pub(crate) const fn needs_metallb(self) -> Self {
         self.needs(Prerequisite::Metallb)
     }
 
-    pub(super) const fn needs_release(self, release: Release) -> Self {
+    pub(crate) const fn needs_release(self, release: Release) -> Self {
         self.needs(Prerequisite::Release(release))
     }
 
@@ -79,7 +79,7 @@ impl Tags {
 
 /// The part of vipcast that a scenario guards. `docs/design/CONTRIBUTING.md` maps the source directories to these.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Area {
+pub(crate) enum Area {
     Addresses,
     Api,
     Arp,
@@ -104,7 +104,7 @@ pub(super) enum Area {
 
 impl Area {
     /// The areas of all scenarios, in alphabetical order.
-    pub(super) fn all() -> Vec<Self> {
+    pub(crate) fn all() -> Vec<Self> {
         let mut areas: Vec<Self> = super::all().map(|scenario| scenario.tags.area).collect();
         areas.sort_by_cached_key(Self::to_string);
         areas.dedup();
@@ -131,7 +131,7 @@ impl FromStr for Area {
 
 /// The smallest test run that includes a scenario. Each tier includes those before it.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Tier {
+pub(crate) enum Tier {
     /// `test --quick`: one scenario per mode.
     Quick,
     /// `test`, which every change must pass. It asserts order and safety, and no speed.
@@ -153,7 +153,7 @@ impl fmt::Display for Tier {
 
 /// The scenarios of a phase tolerate the same load beside them. Phases do not overlap.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Phase {
+pub(crate) enum Phase {
     /// Scenarios with generous timeouts, on all workers.
     Ordinary,
     /// Scenarios that measure time, or run BFD with short timers.
@@ -163,10 +163,10 @@ pub(super) enum Phase {
 }
 
 impl Phase {
-    pub(super) const ALL: [Self; 3] = [Self::Ordinary, Self::OnePerCpu, Self::Exclusive];
+    pub(crate) const ALL: [Self; 3] = [Self::Ordinary, Self::OnePerCpu, Self::Exclusive];
 
     /// How many scenarios of this phase may run at once.
-    pub(super) fn workers(self, max_workers: usize, cpus: usize) -> usize {
+    pub(crate) fn workers(self, max_workers: usize, cpus: usize) -> usize {
         let limit = match self {
             Self::Ordinary => max_workers,
             Self::OnePerCpu => cpus,
@@ -188,7 +188,7 @@ impl fmt::Display for Phase {
 
 /// Programs that take long to build, so that `gobgp-testbed/run` builds them only for a run that needs them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Prerequisite {
+pub(crate) enum Prerequisite {
     /// The Debian packages and pinned Go programs that any scenario outside the gate may use.
     FullSuite,
     /// Debian 13's FRR and BIRD 3.

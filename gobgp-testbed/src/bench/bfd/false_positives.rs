@@ -16,8 +16,8 @@ use crate::parts::bfd::Session;
 use crate::parts::router::{Neighbor, Router, RouterConfig};
 use crate::parts::vipcast::VipcastSpec;
 use crate::process::{Log, Process};
-use crate::scenarios::bfd::{FAST, NODE, direct_peer};
 use crate::site::{PREFIX, Site};
+use crate::support::bfd::{FAST, NODE, direct_peer};
 use crate::{bench, clock, paths, wait};
 
 const TIMEOUT: Duration = Duration::from_secs(30);

@@ -13,8 +13,8 @@ use crate::lab::{Net, next_node, node_address, node_numbers};
 use crate::parts::bfd::{Bfd, Session};
 use crate::parts::rib::Rib;
 use crate::parts::router::{Neighbor, Router, RouterConfig, RouterKind};
-use crate::scenarios::bfd::FAST;
 use crate::site::{PREFIX, Site};
+use crate::support::bfd::FAST;
 
 /// The host number of the client behind FRR.
 const FRR_CLIENT_HOST: u8 = 11;

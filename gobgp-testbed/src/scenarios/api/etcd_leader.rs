@@ -6,9 +6,10 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
-use super::{PING_INTERVAL, node_index};
+use super::fixture::{PING_INTERVAL, node_index};
 use crate::cluster::Cluster;
 use crate::events::event;
+use crate::expect::wait_candidates;
 use crate::heartbeats::{self, MAX_SUCCESSORS, Role};
 use crate::lab::{Net, VIP, next_node, node_numbers};
 use crate::nodes::{Fault, Nodes};
@@ -17,9 +18,8 @@ use crate::parts::etcd::Etcd;
 use crate::parts::probe::Probe;
 use crate::parts::router::{RouterConfig, RouterKind};
 use crate::parts::vipcast::VipcastSpec;
-use crate::scenarios::TIMEOUT;
-use crate::scenarios::expect::wait_candidates;
-use crate::{clock, lan, wait};
+use crate::wait::{self, TIMEOUT};
+use crate::{clock, lan};
 
 const ROUNDS: u32 = 5;
 /// It spreads the rounds over the retry period.

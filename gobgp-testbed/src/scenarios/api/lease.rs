@@ -8,17 +8,17 @@ use std::time::Duration;
 use anyhow::{Context, Result, anyhow, ensure};
 use serde_json::json;
 
-use super::{FOLLOWER, Fixture, LEADER, LEADER_NAME, PING_INTERVAL, fixture};
+use super::fixture::{FOLLOWER, Fixture, LEADER, LEADER_NAME, PING_INTERVAL, fixture};
 use crate::clock;
 use crate::cluster::Cluster;
 use crate::events::event;
+use crate::expect::print_timing;
 use crate::lab::node_address;
 use crate::outcome::SetupFailed;
 use crate::parts::api::{Api, LEASE, LEASES};
 use crate::parts::update_monitor::UpdateMonitor;
-use crate::scenarios::TIMEOUT;
-use crate::scenarios::expect::print_timing;
 use crate::site::PREFIX;
+use crate::wait::TIMEOUT;
 
 /// The lease duration: how long the other nodes wait after the last change.
 const LEASE_DURATION: Duration = Duration::from_secs(5);
@@ -33,7 +33,7 @@ const ABSENT_PEER: u8 = 9;
 const ABSENT_PEER_AS: u32 = 65009;
 
 /// The administrator deletes the Lease.
-pub(in crate::scenarios) fn deleted(cluster: &mut Cluster) -> Result<()> {
+pub(super) fn deleted(cluster: &mut Cluster) -> Result<()> {
     let fixture = fixture(cluster, LEADER)?;
     let med = fixture.wait_only_route_via(LEADER)?;
     cluster.api(FOLLOWER)?.delete(LEASE)?;
@@ -44,7 +44,7 @@ pub(in crate::scenarios) fn deleted(cluster: &mut Cluster) -> Result<()> {
 
 /// The administrator replaces the Lease with an empty one while the leader's API server hangs. The leader is
 /// therefore the last to learn that it has lost the lease.
-pub(in crate::scenarios) fn emptied(cluster: &mut Cluster) -> Result<()> {
+pub(super) fn emptied(cluster: &mut Cluster) -> Result<()> {
     let fixture = fixture(cluster, LEADER)?;
     let med = fixture.wait_only_route_via(LEADER)?;
     cluster.server(LEADER)?.process()?.freeze()?;
@@ -54,7 +54,7 @@ pub(in crate::scenarios) fn emptied(cluster: &mut Cluster) -> Result<()> {
 }
 
 /// The administrator replaces the Lease with one held by an unknown identity. The nodes wait for it to expire.
-pub(in crate::scenarios) fn taken_by_admin(cluster: &mut Cluster) -> Result<()> {
+pub(super) fn taken_by_admin(cluster: &mut Cluster) -> Result<()> {
     let fixture = fixture(cluster, LEADER)?;
     let med = fixture.wait_only_route_via(LEADER)?;
     let start = clock::now();
@@ -87,7 +87,7 @@ fn replace_lease(api: &Api, holder: &str) -> Result<()> {
 }
 
 /// etcd is restored to a snapshot in which another node held the Lease.
-pub(in crate::scenarios) fn restored(cluster: &mut Cluster) -> Result<()> {
+pub(super) fn restored(cluster: &mut Cluster) -> Result<()> {
     let snapshot = cluster.site.lab.run.dir().join("earlier-holder.db");
     expect_recovery_from_restore(cluster, |cluster| {
         let mut fixture = fixture(cluster, LEADER)?;
@@ -112,7 +112,7 @@ pub(in crate::scenarios) fn restored(cluster: &mut Cluster) -> Result<()> {
 }
 
 /// etcd is restored to a snapshot in which the Lease was released.
-pub(in crate::scenarios) fn restored_to_released(cluster: &mut Cluster) -> Result<()> {
+pub(super) fn restored_to_released(cluster: &mut Cluster) -> Result<()> {
     let snapshot = cluster.site.lab.run.dir().join("released.db");
     expect_recovery_from_restore(cluster, |cluster| {
         // This leader only has to release the Lease, so its peer need not exist.
@@ -131,7 +131,7 @@ pub(in crate::scenarios) fn restored_to_released(cluster: &mut Cluster) -> Resul
 }
 
 /// etcd is restored to a snapshot without a Lease.
-pub(in crate::scenarios) fn restored_to_nothing(cluster: &mut Cluster) -> Result<()> {
+pub(super) fn restored_to_nothing(cluster: &mut Cluster) -> Result<()> {
     let snapshot = cluster.site.lab.run.dir().join("nothing.db");
     expect_recovery_from_restore(cluster, |cluster| {
         cluster.etcd.snapshot(&snapshot)?;

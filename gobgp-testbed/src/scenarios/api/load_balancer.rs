@@ -8,17 +8,18 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use serde_json::json;
 
+use crate::clock;
 use crate::cluster::Cluster;
 use crate::events::event;
+use crate::expect::{MAIN_SLICE, print_timing};
 use crate::lab::{Net, management_address, next_node, node_address, node_numbers};
 use crate::outcome::timing;
 use crate::parts::apiserver::PORT;
 use crate::parts::router::{Router, RouterConfig, RouterKind};
 use crate::parts::service::{SLICES, Service, ready_on};
 use crate::process::Process;
-use crate::scenarios::expect::{MAIN_SLICE, print_timing};
-use crate::scenarios::{TIMEOUT, services};
-use crate::{clock, wait};
+use crate::support::services;
+use crate::wait::{self, TIMEOUT};
 
 const WORKER: u8 = 2;
 const PROXY_PORT: u16 = 8443;

@@ -5,21 +5,21 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 
-use super::{FOLLOWER, LEADER, LEADER_NAME, MAX_GAP, expect_same_leader, fixture};
+use super::fixture::{FOLLOWER, LEADER, LEADER_NAME, MAX_GAP, expect_same_leader, fixture};
+use crate::clock;
 use crate::cluster::Cluster;
+use crate::expect::print_timing;
 use crate::lab::node_address;
 use crate::outcome::timing;
 use crate::parts::apiserver::ApiServer;
-use crate::scenarios::TIMEOUT;
-use crate::scenarios::expect::print_timing;
 use crate::site::PREFIX;
-use crate::{clock, wait};
+use crate::wait::{self, TIMEOUT};
 
 /// Covers several renew deadlines, the stale-watch check and two retries of the first endpoint.
 const OBSERVATION: Duration = Duration::from_secs(22);
 
 /// The leader's API server is killed, so connections to it are refused.
-pub(in crate::scenarios) fn own_killed(cluster: &mut Cluster) -> Result<()> {
+pub(super) fn own_killed(cluster: &mut Cluster) -> Result<()> {
     fail_local_server(cluster, |server| {
         server.kill();
         Ok(())
@@ -27,7 +27,7 @@ pub(in crate::scenarios) fn own_killed(cluster: &mut Cluster) -> Result<()> {
 }
 
 /// The leader's API server is frozen, so it accepts connections and never responds.
-pub(in crate::scenarios) fn own_frozen(cluster: &mut Cluster) -> Result<()> {
+pub(super) fn own_frozen(cluster: &mut Cluster) -> Result<()> {
     fail_local_server(cluster, |server| server.process()?.freeze())
 }
 

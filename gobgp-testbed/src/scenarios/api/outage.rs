@@ -4,16 +4,16 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
-use super::{API_START, FOLLOWER, Fixture, LEADER, PING_INTERVAL, fixture};
+use super::fixture::{API_START, FOLLOWER, Fixture, LEADER, PING_INTERVAL, fixture};
+use crate::clock;
 use crate::cluster::{ADVERTISE_WINDOW, Cluster};
 use crate::events::event;
+use crate::expect::print_timing;
 use crate::lab::{Cut, Net};
 use crate::outcome::timing;
 use crate::parts::apiserver::{ApiServer, ReadyWatch};
-use crate::scenarios::TIMEOUT;
-use crate::scenarios::expect::print_timing;
 use crate::site::PREFIX;
-use crate::{clock, wait};
+use crate::wait::{self, TIMEOUT};
 
 /// How long the API is unavailable.
 const OUTAGE: Duration = Duration::from_secs(12);
@@ -37,7 +37,7 @@ struct Outage {
 }
 
 /// The API servers are killed, so connections are refused.
-pub(in crate::scenarios) fn refused(cluster: &mut Cluster) -> Result<()> {
+pub(super) fn refused(cluster: &mut Cluster) -> Result<()> {
     let outage = Outage {
         inject: |cluster| {
             cluster.kill_servers();
@@ -50,7 +50,7 @@ pub(in crate::scenarios) fn refused(cluster: &mut Cluster) -> Result<()> {
 }
 
 /// All packets on the nodes' management links are dropped.
-pub(in crate::scenarios) fn dropped(cluster: &mut Cluster) -> Result<()> {
+pub(super) fn dropped(cluster: &mut Cluster) -> Result<()> {
     let outage = Outage {
         inject: |cluster| {
             let nodes = &cluster.site.lab.nodes;
@@ -63,7 +63,7 @@ pub(in crate::scenarios) fn dropped(cluster: &mut Cluster) -> Result<()> {
 }
 
 /// The API servers are frozen, so they accept connections and never respond.
-pub(in crate::scenarios) fn frozen(cluster: &mut Cluster) -> Result<()> {
+pub(super) fn frozen(cluster: &mut Cluster) -> Result<()> {
     let outage = Outage {
         inject: |cluster| cluster.servers.iter().try_for_each(|server| server.process()?.freeze()),
         heal: |cluster| cluster.server(FOLLOWER)?.process()?.thaw(),
@@ -73,7 +73,7 @@ pub(in crate::scenarios) fn frozen(cluster: &mut Cluster) -> Result<()> {
 }
 
 /// The API servers run, but their etcd is frozen.
-pub(in crate::scenarios) fn etcd_frozen(cluster: &mut Cluster) -> Result<()> {
+pub(super) fn etcd_frozen(cluster: &mut Cluster) -> Result<()> {
     let outage =
         Outage { inject: |cluster| cluster.etcd.freeze(), heal: |cluster| cluster.etcd.thaw(), heal_rest: |_| Ok(()) };
     outage.run(cluster)

@@ -4,21 +4,21 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, ensure};
 
-use super::fixture;
+use super::fixture::fixture;
 use crate::clock;
 use crate::cluster::Cluster;
+use crate::expect::print_timing;
 use crate::lab::{Cut, Net, node_address};
 use crate::outcome::{SetupFailed, timing};
-use crate::scenarios::TIMEOUT;
-use crate::scenarios::expect::print_timing;
 use crate::site::PREFIX;
+use crate::wait::TIMEOUT;
 
 /// The 5 s lease, which covers etcd's election (1 to 2 s), plus a retry period and a margin for a busy machine.
 const MAX_OUTAGE: Duration = Duration::from_secs(10);
 
 /// The node that leads both etcd and the election fails. etcd's own election must not delay the failover beyond the
 /// bound.
-pub(in crate::scenarios) fn quorum(cluster: &mut Cluster) -> Result<()> {
+pub(super) fn quorum(cluster: &mut Cluster) -> Result<()> {
     cluster.stack_etcd().context(SetupFailed)?;
 
     // Make etcd's leader the vipcast leader too.

@@ -7,9 +7,10 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
-use super::API_START;
+use super::fixture::API_START;
 use crate::cluster::Cluster;
 use crate::events::event;
+use crate::expect::{MAIN_SLICE, hosts_with};
 use crate::lab::{Net, management_address, node_address, node_numbers};
 use crate::parts::api::LEASES;
 use crate::parts::apiserver::PORT;
@@ -17,9 +18,7 @@ use crate::parts::router::{Router, RouterConfig, RouterKind};
 use crate::parts::service::{Service, ready_on};
 use crate::parts::vipcast::VipcastSpec;
 use crate::process::Process;
-use crate::scenarios::TIMEOUT;
-use crate::scenarios::expect::{MAIN_SLICE, hosts_with};
-use crate::wait;
+use crate::wait::{self, TIMEOUT};
 
 /// The node whose API server is the only one.
 const SERVER_NODE: u8 = 1;
@@ -69,13 +68,13 @@ struct Fixture {
 }
 
 /// Restarts the API server while the nodes announce addresses of the LAN by ARP.
-pub(in crate::scenarios) fn restart_arp(cluster: &mut Cluster) -> Result<()> {
+pub(super) fn restart_arp(cluster: &mut Cluster) -> Result<()> {
     let addresses = (0..=SERVICE_COUNT).map(|number| IpAddr::V4(Net::Data.v4(FIRST_HOST + number))).collect();
     run(cluster, addresses, None)
 }
 
 /// Restarts the API server while the nodes advertise their addresses to BIRD.
-pub(in crate::scenarios) fn restart_bgp(cluster: &mut Cluster) -> Result<()> {
+pub(super) fn restart_bgp(cluster: &mut Cluster) -> Result<()> {
     let bird = cluster.site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
     let addresses = (0..=SERVICE_COUNT).map(|number| IpAddr::from([10, 90, 0, FIRST_HOST + number])).collect();
     run(cluster, addresses, Some(bird))

@@ -4,15 +4,15 @@ use std::time::Duration;
 
 use anyhow::Result;
 
-use super::{LEADER, LEADER_NAME, MAX_GAP, expect_same_leader, fixture, fixture_with};
+use super::fixture::{LEADER, LEADER_NAME, MAX_GAP, expect_same_leader, fixture, fixture_with};
+use crate::clock;
 use crate::cluster::Cluster;
+use crate::expect::print_timing;
 use crate::lab::node_address;
 use crate::outcome::timing;
 use crate::parts::delay_proxy::DelayProxy;
-use crate::scenarios::TIMEOUT;
-use crate::scenarios::expect::print_timing;
 use crate::site::PREFIX;
-use crate::{clock, wait};
+use crate::wait::{self, TIMEOUT};
 
 /// The API latencies to test, in order.
 const LATENCIES: [Duration; 3] = [Duration::from_millis(500), Duration::from_secs(1), Duration::from_secs(2)];
@@ -28,7 +28,7 @@ fn start_proxies(cluster: &Cluster) -> Result<Vec<DelayProxy>> {
 }
 
 /// Raises the latency of all API servers in steps. n1 must keep the lease and its route throughout.
-pub(in crate::scenarios) fn slow(cluster: &mut Cluster) -> Result<()> {
+pub(super) fn slow(cluster: &mut Cluster) -> Result<()> {
     let proxies = start_proxies(cluster)?;
     // Unlike in most of these scenarios, the health checks stay on.
     let fixture = fixture_with(cluster, LEADER, |spec| spec)?;
@@ -54,7 +54,7 @@ pub(in crate::scenarios) fn slow(cluster: &mut Cluster) -> Result<()> {
 }
 
 /// The API is already slow at startup, so connection setup is delayed too.
-pub(in crate::scenarios) fn slow_from_the_start(cluster: &mut Cluster) -> Result<()> {
+pub(super) fn slow_from_the_start(cluster: &mut Cluster) -> Result<()> {
     let proxies = start_proxies(cluster)?;
     for proxy in &proxies {
         proxy.set_delay(STARTUP_LATENCY)?;

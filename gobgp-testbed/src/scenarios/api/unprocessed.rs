@@ -2,13 +2,14 @@
 
 use anyhow::Result;
 
-use super::API_START;
+use super::fixture::API_START;
 use crate::cluster::Cluster;
 use crate::events::event;
+use crate::expect::MAIN_SLICE;
 use crate::parts::router::{RouterConfig, RouterKind};
 use crate::parts::service::{Service, ready_on};
-use crate::scenarios::expect::MAIN_SLICE;
-use crate::scenarios::{TIMEOUT, services};
+use crate::support::services;
+use crate::wait::TIMEOUT;
 
 /// The node that runs vipcast, and whose API server has the flag.
 const NODE: u8 = 1;

@@ -5,9 +5,11 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
-use super::API_START;
+use super::fixture::API_START;
+use crate::clock;
 use crate::cluster::Cluster;
 use crate::events::event;
+use crate::expect::{MAIN_SLICE, print_timing};
 use crate::lab::{Cut, Net, management_address, node_address, node_numbers};
 use crate::outcome::timing;
 use crate::parts::api::{Api, LEASES};
@@ -16,9 +18,8 @@ use crate::parts::router::{Router, RouterConfig, RouterKind};
 use crate::parts::service::{Service, ready_on};
 use crate::parts::vipcast::VipcastSpec;
 use crate::process::Process;
-use crate::scenarios::expect::{MAIN_SLICE, print_timing};
-use crate::scenarios::{TIMEOUT, services};
-use crate::{clock, wait};
+use crate::support::services;
+use crate::wait::{self, TIMEOUT};
 
 /// The node whose API server vipcast watches at first, and which fails.
 const WATCHED_NODE: u8 = 1;
@@ -124,21 +125,21 @@ fn with_election(spec: VipcastSpec) -> VipcastSpec {
 }
 
 /// Without an election the node sends no request that could fail, so only TCP keepalive notices.
-pub(in crate::scenarios) fn watch_power_loss(cluster: &mut Cluster) -> Result<()> {
+pub(super) fn watch_power_loss(cluster: &mut Cluster) -> Result<()> {
     let fixture = Fixture::start(cluster, |spec| spec)?;
     cluster.site.lab.cut(cluster.site.node(WATCHED_NODE)?, Net::Management, Cut::Both)?;
     fixture.expect_prompt_route("the API server's host went silent")
 }
 
 /// The kernel still answers keepalive probes, so only the lease renewals notice.
-pub(in crate::scenarios) fn watch_frozen(cluster: &mut Cluster) -> Result<()> {
+pub(super) fn watch_frozen(cluster: &mut Cluster) -> Result<()> {
     let fixture = Fixture::start(cluster, with_election)?;
     cluster.server(WATCHED_NODE)?.process()?.freeze()?;
     fixture.expect_prompt_route("the API server froze")
 }
 
 /// The API servers keep running, so their watch caches stay ahead of etcd.
-pub(in crate::scenarios) fn watch_restored(cluster: &mut Cluster) -> Result<()> {
+pub(super) fn watch_restored(cluster: &mut Cluster) -> Result<()> {
     let outcome = restore_etcd_under_watch(cluster);
 
     // The next scenario needs fresh caches.

@@ -10,8 +10,10 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
-use super::{ALL_FROZEN_BOUND, OWNER, install_firewall};
+use super::api_servers::{ALL_FROZEN_BOUND, OWNER, install_firewall};
+use crate::clock;
 use crate::events::event;
+use crate::expect::print_timing;
 use crate::host::Host;
 use crate::json::Lookup as _;
 use crate::lab::{Cut, Net, VIP, node_address};
@@ -21,12 +23,10 @@ use crate::parts::router::{RouterConfig, RouterKind};
 use crate::parts::tcp_traffic::{CLOSE, ECHO, PORT, serve};
 use crate::parts::vipcast::VipcastSpec;
 use crate::process::Process;
-use crate::scenarios::TIMEOUT;
-use crate::scenarios::control::Control;
-use crate::scenarios::expect::print_timing;
-use crate::scenarios::preflight::{Verdict, inspect};
 use crate::site::Site;
-use crate::{clock, wait};
+use crate::support::control::Control;
+use crate::support::preflight::{Verdict, inspect};
+use crate::wait::{self, TIMEOUT};
 
 /// The nodes that run the backends of the TCP load balancer. Each sends its node name to a client.
 const FIRST_BACKEND: u8 = 2;

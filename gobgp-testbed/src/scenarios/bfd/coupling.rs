@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
-use super::{BfdPeering, FAST, NODE, OBSERVATION, direct_peer};
+use crate::clock;
 use crate::events::event;
+use crate::expect::{NetworkChange, SessionWatch, print_timing};
 use crate::lab::node_address;
 use crate::parts::router::{Neighbor, Router, RouterConfig, RouterKind};
-use crate::scenarios::TIMEOUT;
-use crate::scenarios::expect::{NetworkChange, SessionWatch, print_timing};
 use crate::site::{PREFIX, Site};
-use crate::{clock, wait};
+use crate::support::bfd::{BfdPeering, FAST, NODE, OBSERVATION, direct_peer};
+use crate::wait::{self, TIMEOUT};
 
 /// A firewall that drops BFD and nothing else.
 const DROP_BFD: &str = "chain in { type filter hook input priority 0; udp dport { 3784, 4784 } drop; }";
@@ -58,7 +58,7 @@ fn wait_interfaces_known(router: &Router) -> Result<()> {
 }
 
 /// BGP stays up when FRR disables BFD administratively. When vipcast shuts down, FRR receives AdminDown and a Cease.
-pub(in crate::scenarios) fn admin_down(site: &mut Site) -> Result<()> {
+pub(super) fn admin_down(site: &mut Site) -> Result<()> {
     let peering = &start_with_slow_bgpd(site)?;
     let watch = SessionWatch::new(&peering.vipcast, peering.peer);
     let mark = peering.vipcast.log().mark();
@@ -98,7 +98,7 @@ fn expect_graceful_shutdown(peering: &BfdPeering) -> Result<()> {
 }
 
 /// In strict mode, BGP is not established until BFD is up.
-pub(in crate::scenarios) fn strict(site: &mut Site) -> Result<()> {
+pub(super) fn strict(site: &mut Site) -> Result<()> {
     /// A node that does not run vipcast.
     const IDLE_NODE: u8 = 3;
     let kind = RouterKind::Frr;

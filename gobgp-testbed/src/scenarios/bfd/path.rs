@@ -4,16 +4,16 @@ use std::fs;
 
 use anyhow::{Context, Result, ensure};
 
-use super::{BfdPeering, FAST, NODE, OBSERVATION, SINGLE_HOP_PORT, SINGLE_HOP_TTL, send_down};
+use crate::clock;
 use crate::events::{event, log_time};
+use crate::expect::{SessionWatch, print_timing};
 use crate::lab::{Cut, Net};
 use crate::parts::capture::{Capture, EventKind};
 use crate::parts::router::RouterKind;
 use crate::process::Process;
-use crate::scenarios::TIMEOUT;
-use crate::scenarios::expect::{SessionWatch, print_timing};
 use crate::site::{PREFIX, Site};
-use crate::{clock, wait};
+use crate::support::bfd::{BfdPeering, FAST, NODE, OBSERVATION, SINGLE_HOP_PORT, SINGLE_HOP_TTL, send_down};
+use crate::wait::{self, TIMEOUT};
 
 /// How many times the router is restarted.
 const BOUNCES: usize = 20;
@@ -26,7 +26,7 @@ const CEASE_BFD_DOWN: EventKind = EventKind::Notification(6, 10);
 
 /// A partition without carrier loss is detected by one end, vipcast sends Cease 6/10, and the session recovers when
 /// the partition heals.
-pub(in crate::scenarios) fn cut(site: &mut Site) -> Result<()> {
+pub(super) fn cut(site: &mut Site) -> Result<()> {
     let peerings = BfdPeering::start(site, &[RouterKind::Frr, RouterKind::Bird], FAST)?;
     partition_and_heal(site, &peerings, Cut::Both, LOCAL_TIMEOUT)?;
     // If only inbound traffic is dropped, the Cease is still sent and can be captured.
@@ -74,7 +74,7 @@ fn partition_and_heal(site: &mut Site, peerings: &[BfdPeering], cut: Cut, cause:
 }
 
 /// The router is killed and restarted repeatedly. Each failure is detected once, and no resources leak.
-pub(in crate::scenarios) fn bounces(site: &mut Site) -> Result<()> {
+pub(super) fn bounces(site: &mut Site) -> Result<()> {
     let peerings = BfdPeering::start(site, &[RouterKind::Bird], FAST)?;
     let peering = peerings.first().context("no session")?;
     let log = peering.vipcast.log();
@@ -126,7 +126,7 @@ fn count_resources(vipcast: &Process) -> Result<Resources> {
 }
 
 /// A spoofed Down packet from beyond the middle router is ignored and logged, even if sent with TTL 255.
-pub(in crate::scenarios) fn spoofed(site: &mut Site) -> Result<()> {
+pub(super) fn spoofed(site: &mut Site) -> Result<()> {
     let peerings = BfdPeering::start(site, &[RouterKind::Bird], FAST)?;
     let peering = peerings.first().context("no session")?;
     let (_middle, far) = site.lab.far_host()?;

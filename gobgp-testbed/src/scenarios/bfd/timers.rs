@@ -8,15 +8,16 @@ use anyhow::{Context, Result, ensure};
 use rustix::process::Signal;
 use serde_json::json;
 
-use super::{FAST, NODE, multihop_peer, wire};
+use super::wire;
 use crate::events::event;
+use crate::expect::{MountedFile, peer_name};
 use crate::lab::{FAR_HOST, MIDDLE, Net, node_address, node_address6};
 use crate::parts::bfd::Bfd;
 use crate::parts::router::{Neighbor, Router, RouterConfig, RouterKind};
 use crate::process::Process;
-use crate::scenarios::TIMEOUT;
-use crate::scenarios::expect::{MountedFile, peer_name};
 use crate::site::{PREFIX, Site};
+use crate::support::bfd::{FAST, NODE, multihop_peer};
+use crate::wait::TIMEOUT;
 
 /// One end of a BFD session.
 #[derive(Clone, Copy)]
@@ -83,7 +84,7 @@ const LAST_TIMERS: Bfd = Bfd { tx: 160, rx: 70, multiplier: 4 };
 
 /// Two routers with different timers, each over IPv4 and IPv6. The node and then FRR change their timers while the
 /// sessions are up.
-pub(in crate::scenarios) fn negotiated(site: &mut Site) -> Result<()> {
+pub(super) fn negotiated(site: &mut Site) -> Result<()> {
     let cases = [FRR_TIMERS, BIRD_TIMERS];
     let mut routers = Vec::new();
     for TimerCase { kind, router_timers, .. } in cases {
@@ -160,7 +161,7 @@ fn expect_renegotiated(frr: &Router, vipcast: &Process) -> Result<()> {
 }
 
 /// Multihop BFD to FRR and BIRD, both two hops away, uses port 4784 and its own minimum TTL.
-pub(in crate::scenarios) fn multihop(site: &mut Site) -> Result<()> {
+pub(super) fn multihop(site: &mut Site) -> Result<()> {
     /// BIRD's host number on the far network. FRR runs on the lab's far host.
     const BIRD_HOST: u8 = 2;
     /// The hop limit of the routers, which leaves room for the middle router.

@@ -6,20 +6,19 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
-use super::{
-    BfdPeering, FAST, MULTIHOP_PORT, NODE, OBSERVATION, SINGLE_HOP_PORT, SINGLE_HOP_TTL, direct_peer, send_down,
-};
 use crate::events::{Pattern, event};
+use crate::expect::{SessionWatch, peer_name};
 use crate::lab::{Net, node_address};
 use crate::outcome::timing;
 use crate::parts::bfd::Bfd;
 use crate::parts::capture::{Capture, Datagram};
 use crate::parts::router::{Neighbor, Router, RouterConfig, RouterKind};
 use crate::process::Process;
-use crate::scenarios::TIMEOUT;
-use crate::scenarios::expect::{SessionWatch, peer_name};
 use crate::site::{PREFIX, Site};
-use crate::wait;
+use crate::support::bfd::{
+    BfdPeering, FAST, MULTIHOP_PORT, NODE, OBSERVATION, SINGLE_HOP_PORT, SINGLE_HOP_TTL, direct_peer, send_down,
+};
+use crate::wait::{self, TIMEOUT};
 
 /// The routers that implement BFD.
 const KINDS: [RouterKind; 2] = [RouterKind::Frr, RouterKind::Bird];
@@ -42,7 +41,7 @@ fn peer_event(name: &'static str, peer: IpAddr) -> Pattern {
 }
 
 /// Packets are sent at 75 to 100% of the negotiated interval (RFC 5880 §6.8.7).
-pub(in crate::scenarios) fn pace(site: &mut Site) -> Result<()> {
+pub(super) fn pace(site: &mut Site) -> Result<()> {
     // The high multiplier keeps the sessions up on a busy machine.
     let timers = Bfd { tx: 100, rx: 100, multiplier: 10 };
     let peerings = BfdPeering::start(site, &KINDS, timers)?;
@@ -84,7 +83,7 @@ fn expect_paced(packets: &[Datagram], from: IpAddr, to: IpAddr, interval: Durati
 }
 
 /// With routers that have no BFD, a session that never came up is not a failure (RFC 5882 §3.2) and transmits slowly.
-pub(in crate::scenarios) fn never_up(site: &mut Site) -> Result<()> {
+pub(super) fn never_up(site: &mut Site) -> Result<()> {
     let node = node_address(NODE);
     let mut spec = site.spec(NODE, &[]);
     let mut routers = Vec::new();

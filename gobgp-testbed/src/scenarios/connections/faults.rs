@@ -4,21 +4,18 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 
-use super::{
-    DOWNTIME, Fixture, LAN_VIPS, arp_spec, expect_alive, expect_no_state, expect_no_tunnel, expect_reset_on_request,
-    expect_usable, keeping,
-};
+use super::moves::{expect_no_state, expect_reset_on_request, expect_usable};
+use crate::clock;
 use crate::cluster::Cluster;
+use crate::expect::{NetworkChange, hosts_with, start_multipath_router};
 use crate::host::Host;
 use crate::lab::{CLIENT_HOST, Net};
 use crate::parts::kubeproxy::ProxyMode;
 use crate::parts::pods::{set_ready_endpoints, set_rollout_slice};
-use crate::parts::release::Release;
 use crate::parts::router::{Family, RouterKind};
 use crate::parts::streams::{self, IdleStream};
-use crate::scenarios::TIMEOUT;
-use crate::scenarios::expect::{NetworkChange, hosts_with, start_multipath_router};
-use crate::{clock, wait};
+use crate::support::connections::{DOWNTIME, Fixture, LAN_VIPS, arp_spec, expect_alive, expect_no_tunnel};
+use crate::wait::{self, TIMEOUT};
 
 pub(super) fn mtu(cluster: &mut Cluster) -> Result<()> {
     let router = start_multipath_router(&mut cluster.site, RouterKind::Bird)?;
@@ -164,40 +161,4 @@ pub(super) fn return_path(cluster: &mut Cluster) -> Result<()> {
     expect_no_tunnel(cluster.site.node(2)?)?;
     on_n2.wait_reset(TIMEOUT)?;
     expect_alive("the stop of another node", &[&on_n1])
-}
-
-pub(super) fn upgrade(cluster: &mut Cluster, release: Release) -> Result<()> {
-    let program = release.program()?;
-    start_multipath_router(&mut cluster.site, RouterKind::Bird)?;
-    let mut fixture = Fixture::new(cluster, &LAN_VIPS, ProxyMode::Nftables)?;
-    let by_default =
-        |cluster: &Cluster, number| arp_spec(cluster, number).map(|spec| spec.without("servicesKeepConnections"));
-    fixture.start(cluster, |cluster, number| {
-        let spec = by_default(cluster, number)?.program(program.clone());
-        Ok(if release == Release::Format5 { spec } else { keeping(spec) })
-    })?;
-    let on_n1 = fixture.open()?;
-    fixture.roll_out(2)?;
-    let on_n2 = fixture.open()?;
-    fixture.set_ready(&[1, 2, 3])?;
-
-    // Each release forwards to the other.
-    for number in [1, 2] {
-        fixture.stop(number)?;
-        let spec = keeping(by_default(cluster, number)?).flag("kubeProxyHealthAddress", "off");
-        fixture.start_vipcast(cluster, number, spec)?;
-        wait::holds("the connections", DOWNTIME, || expect_alive("an upgrade", &[&on_n1, &on_n2]))?;
-    }
-    fixture.roll_out(3)?;
-    let on_n3 = fixture.open()?;
-    fixture.roll_out(1)?;
-    expect_alive("two rollouts between the releases", &[&on_n1, &on_n2, &on_n3])?;
-
-    fixture.stop(3)?;
-    let n3 = cluster.site.node(3)?.clone();
-    ensure!(expect_no_tunnel(&n3).is_err(), "the release has left no tunnel");
-    let spec = by_default(cluster, 3)?.flag("kubeProxyHealthAddress", "off");
-    fixture.start_vipcast(cluster, 3, spec)?;
-    wait::until("the tunnel to be removed", TIMEOUT, || expect_no_tunnel(&n3))?;
-    on_n3.wait_reset(TIMEOUT)
 }

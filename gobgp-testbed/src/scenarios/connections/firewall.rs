@@ -8,16 +8,17 @@ use anyhow::{Context, Result, ensure};
 use serde_json::json;
 use socket2::{Domain, Protocol, Socket, Type};
 
-use super::{Fixture, KEEP, LAN_VIPS, arp_spec, expect_alive, set_node_address, wait_unreachable};
+use super::moves::{set_node_address, wait_unreachable};
 use crate::cluster::Cluster;
+use crate::expect::{NetworkChange, start_multipath_router};
 use crate::host::Host;
 use crate::lab::{CLIENT_HOST, Net, node_ipv4};
 use crate::parts::kubeproxy::ProxyMode;
 use crate::parts::probe::internet_checksum;
 use crate::parts::router::RouterKind;
 use crate::parts::tunnel;
-use crate::scenarios::TIMEOUT;
-use crate::scenarios::expect::{NetworkChange, start_multipath_router};
+use crate::support::connections::{Fixture, KEEP, LAN_VIPS, arp_spec, expect_alive};
+use crate::wait::TIMEOUT;
 
 const TUNNEL_PORT: u16 = 7481;
 /// The host number of a client outside the source ranges.

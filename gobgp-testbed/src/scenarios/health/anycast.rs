@@ -4,15 +4,14 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 
-use super::with_mock_check;
+use super::fixture::with_mock_check;
 use crate::events::event;
+use crate::expect::{LO, SessionWatch, VIP_ADDRESS, external, timed, wait_equal, wait_paths};
 use crate::lab::{NODE_AS, node_address};
 use crate::parts::healthz::{Healthz, Response};
 use crate::parts::router::{BgpPath, RouterConfig, RouterKind};
-use crate::scenarios::TIMEOUT;
-use crate::scenarios::expect::{LO, SessionWatch, VIP_ADDRESS, external, timed, wait_equal, wait_paths};
 use crate::site::{PREFIX, Site};
-use crate::wait;
+use crate::wait::{self, TIMEOUT};
 
 /// The node with the default behavior, which withdraws its route while it is unhealthy.
 const NODE: u8 = 1;

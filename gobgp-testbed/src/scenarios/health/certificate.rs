@@ -2,15 +2,15 @@
 
 use anyhow::{Result, ensure};
 
-use super::{CHECK_ADDRESS, spec_with_default_check};
+use super::fixture::{CHECK_ADDRESS, spec_with_default_check};
 use crate::cluster::Cluster;
 use crate::events::event;
+use crate::expect::wait_equal;
 use crate::lab::node_address;
 use crate::parts::pki::Pki;
 use crate::parts::router::{RouterConfig, RouterKind};
-use crate::scenarios::TIMEOUT;
-use crate::scenarios::expect::wait_equal;
 use crate::site::PREFIX;
+use crate::wait::TIMEOUT;
 
 /// The only node that runs vipcast.
 const NODE: u8 = 1;

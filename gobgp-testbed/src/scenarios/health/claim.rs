@@ -4,14 +4,14 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 
+use crate::clock;
 use crate::cluster::Cluster;
 use crate::events::event;
+use crate::expect::print_timing;
 use crate::lab::node_address;
 use crate::parts::router::{RouterConfig, RouterKind};
-use crate::scenarios::TIMEOUT;
-use crate::scenarios::expect::print_timing;
 use crate::site::PREFIX;
-use crate::{clock, wait};
+use crate::wait::{self, TIMEOUT};
 
 /// How long an unhealthy node leaves a free lease to others, less the time it needs to notice that it is free.
 const CLAIM_DELAY: Duration = Duration::from_secs(28);

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
 
-use super::CHECK_ADDRESS;
+use super::fixture::CHECK_ADDRESS;
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::lab::{management_address, node_address, node_numbers};
@@ -13,9 +13,9 @@ use crate::outcome::SetupFailed;
 use crate::parts::etcd::Etcd;
 use crate::parts::router::{Router, RouterConfig, RouterKind};
 use crate::parts::vipcast::{VipcastSpec, socket};
-use crate::scenarios::TIMEOUT;
+use crate::paths;
 use crate::site::{PREFIX, Site, step};
-use crate::{paths, wait};
+use crate::wait::{self, TIMEOUT};
 
 /// An argument of the command, which no log line may show.
 const SECRET: &str = "hunter2hunter2";

@@ -5,16 +5,15 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
-use super::spec_with_default_check;
+use super::fixture::spec_with_default_check;
 use crate::cluster::Cluster;
 use crate::events::event;
+use crate::expect::{start_multipath_router, wait_equal};
 use crate::lab::node_address;
 use crate::parts::apiserver::PORT;
 use crate::parts::router::{Router, RouterKind};
-use crate::scenarios::TIMEOUT;
-use crate::scenarios::expect::{start_multipath_router, wait_equal};
 use crate::site::PREFIX;
-use crate::wait;
+use crate::wait::{self, TIMEOUT};
 
 /// The timeout for an API server to start on a busy machine.
 const API_START: Duration = Duration::from_secs(60);

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 
-use super::CHECK_ADDRESS;
+use super::fixture::CHECK_ADDRESS;
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::host::capture;
@@ -16,9 +16,9 @@ use crate::parts::apiserver::PORT;
 use crate::parts::pki::KeyPairFiles;
 use crate::parts::router::{Router, RouterConfig, RouterKind};
 use crate::process::Process;
-use crate::scenarios::{TIMEOUT, services};
 use crate::site::PREFIX;
-use crate::wait;
+use crate::support::services;
+use crate::wait::{self, TIMEOUT};
 
 /// The timeout for an API server to start on a busy machine.
 const API_START: Duration = Duration::from_secs(120);

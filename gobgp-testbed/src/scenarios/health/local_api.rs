@@ -2,18 +2,18 @@
 
 use anyhow::{Result, ensure};
 
-use super::spec_with_default_check;
+use super::fixture::spec_with_default_check;
+use crate::clock;
 use crate::cluster::Cluster;
 use crate::events::event;
-use crate::host::Host;
-use crate::parts::apiserver::PORT;
-use crate::parts::router::RouterKind;
-use crate::scenarios::TIMEOUT;
-use crate::scenarios::expect::{
+use crate::expect::{
     DEBUG_LEVEL, LO, NetworkChange, SessionWatch, VIP_ADDRESS, counted_packets, print_timing, start_multipath_router,
     timed, wait_equal,
 };
-use crate::{clock, wait};
+use crate::host::Host;
+use crate::parts::apiserver::PORT;
+use crate::parts::router::RouterKind;
+use crate::wait::{self, TIMEOUT};
 
 /// The nodes whose API servers are killed and frozen.
 const KILLED_NODE: u8 = 1;

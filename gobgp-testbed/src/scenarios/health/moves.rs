@@ -5,10 +5,11 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
-use super::candidate_lease::{Health, expect_health};
-use super::with_mock_check;
+use super::fixture::with_mock_check;
+use crate::clock;
 use crate::cluster::Cluster;
 use crate::events::{event, field};
+use crate::expect::{LO, VIP_ADDRESS};
 use crate::lab::{Net, node_address, node_numbers};
 use crate::outcome::timing;
 use crate::parts::healthz::{Healthz, Response};
@@ -16,10 +17,9 @@ use crate::parts::probe::Probe;
 use crate::parts::router::{Router, RouterConfig, RouterKind};
 use crate::parts::vipcast::VipcastSpec;
 use crate::process::Process;
-use crate::scenarios::TIMEOUT;
-use crate::scenarios::expect::{LO, VIP_ADDRESS};
 use crate::site::PREFIX;
-use crate::{clock, wait};
+use crate::support::candidate_lease::{Health, expect_health};
+use crate::wait::{self, TIMEOUT};
 
 /// The interval between pings.
 const PING_INTERVAL: Duration = Duration::from_millis(5);

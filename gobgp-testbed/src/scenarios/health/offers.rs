@@ -5,16 +5,16 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
-use super::candidate_lease::{Health, expect_health};
 use super::shared_lack::expect_impairment;
+use crate::clock;
 use crate::cluster::Cluster;
+use crate::expect::{print_timing, wait_candidates};
 use crate::lab::{VIP, node_address, node_numbers};
 use crate::parts::router::{Neighbor, RouterConfig, RouterKind};
 use crate::parts::vipcast::VipcastSpec;
-use crate::scenarios::TIMEOUT;
-use crate::scenarios::expect::{print_timing, wait_candidates};
 use crate::site::PREFIX;
-use crate::{clock, wait};
+use crate::support::candidate_lease::{Health, expect_health};
+use crate::wait::{self, TIMEOUT};
 
 const LEADER: u8 = 1;
 const FOLLOWER: u8 = 2;

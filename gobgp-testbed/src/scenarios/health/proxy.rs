@@ -13,11 +13,11 @@ use crate::parts::apiserver::PORT;
 use crate::parts::router::{RouterConfig, RouterKind};
 use crate::parts::service::EVENTS;
 use crate::process::Process;
-use crate::scenarios::TIMEOUT;
-use crate::scenarios::control::Control;
-use crate::scenarios::preflight::{Verdict, inspect};
 use crate::site::PREFIX;
-use crate::{clock, paths, wait};
+use crate::support::control::Control;
+use crate::support::preflight::{Verdict, inspect};
+use crate::wait::{self, TIMEOUT};
+use crate::{clock, paths};
 
 /// The node whose API server is replaced by the proxy, and the node to whose server the proxy forwards.
 const WORKER: u8 = 1;

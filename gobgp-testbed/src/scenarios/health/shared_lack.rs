@@ -6,16 +6,16 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
+use crate::clock;
 use crate::cluster::Cluster;
+use crate::expect::{NetworkChange, PREFIX6, VIP_ADDRESS, print_timing};
 use crate::lab::{Net, VIP, VIP6, next_node, node_address, node_address6, node_numbers};
 use crate::outcome::timing;
 use crate::parts::api::LEASE;
 use crate::parts::router::{Family, Neighbor, Router, RouterConfig, RouterKind};
 use crate::parts::vipcast::VipcastSpec;
-use crate::scenarios::TIMEOUT;
-use crate::scenarios::expect::{NetworkChange, PREFIX6, VIP_ADDRESS, print_timing};
 use crate::site::PREFIX;
-use crate::{clock, wait};
+use crate::wait::{self, TIMEOUT};
 
 /// Longer than a leader waits before it hands over for a lost session or family.
 const OBSERVATION: Duration = Duration::from_secs(5);

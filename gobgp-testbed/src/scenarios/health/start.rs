@@ -4,16 +4,16 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 
-use super::CHECK_ADDRESS;
+use super::fixture::CHECK_ADDRESS;
 use crate::clock;
 use crate::cluster::Cluster;
+use crate::expect::print_timing;
 use crate::lab::node_address;
 use crate::outcome::timing;
 use crate::parts::router::{Router, RouterConfig, RouterKind};
 use crate::parts::vipcast::VipcastSpec;
-use crate::scenarios::TIMEOUT;
-use crate::scenarios::expect::print_timing;
 use crate::site::PREFIX;
+use crate::wait::TIMEOUT;
 
 /// How often each variant is measured. The median discards one slow start.
 const RUNS: usize = 3;

@@ -20,8 +20,8 @@ use crate::cluster::Cluster;
 use crate::lab::node_numbers;
 use crate::parts::api::{Api, object_path};
 use crate::parts::metallb::{self, Crds, Installation};
-use crate::scenarios::TIMEOUT;
-use crate::{paths, wait};
+use crate::paths;
+use crate::wait::{self, TIMEOUT};
 
 /// Used unless `TESTBED_SEEDS` is set.
 const DEFAULT_SEEDS: &str = "1";

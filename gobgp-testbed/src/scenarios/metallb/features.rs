@@ -14,9 +14,12 @@ use serde_json::{Value, json};
 use self::objects::{
     FAR_BFD, FAR_LEAF, FAR_LEAF_AS, FAR_NODE_AS, SPINE, SPINE_AS, bfd_profile, configuration, pool, secret, spine_peer,
 };
-use super::{HOLD_TIME, arp_observer, expect_routes, l2_owners, session_socket, wait_l2_owner, wait_routes};
+use crate::clock;
 use crate::cluster::Cluster;
 use crate::events::event;
+use crate::expect::{
+    MAIN_SLICE, NetworkChange, expect_not_denied, expect_not_logged, neighbor_host, print_timing, wait_warning,
+};
 use crate::host::Host;
 use crate::lab::{NODE_AS, Net, VIP, node_address};
 use crate::outcome::timing;
@@ -29,12 +32,11 @@ use crate::parts::responders::{Responders, longest};
 use crate::parts::router::{Neighbor, Router, RouterConfig, RouterKind};
 use crate::parts::service::{Service, ready_on};
 use crate::process::Process;
-use crate::scenarios::TIMEOUT;
-use crate::scenarios::expect::{
-    MAIN_SLICE, NetworkChange, expect_not_denied, expect_not_logged, neighbor_host, print_timing, wait_warning,
+use crate::support::metallb::{
+    HOLD_TIME, arp_observer, expect_routes, l2_owners, session_socket, wait_l2_owner, wait_routes,
 };
-use crate::scenarios::monitoring::expect_metrics;
-use crate::{clock, wait};
+use crate::support::monitoring::expect_metrics;
+use crate::wait::{self, TIMEOUT};
 
 /// The nodes in the rack of the near leaf, and the only node in that of the far leaf.
 const NEAR_NODES: &[u8] = &[1, 2];

@@ -13,18 +13,17 @@ use serde_json::{Value, json};
 
 use self::guide::Guide;
 use self::traffic::{BGP_CLUSTER, Program, Traffic};
-use super::{session_socket, wait_routes};
 use crate::cluster::Cluster;
 use crate::events::event;
+use crate::expect::start_multipath_router;
 use crate::lab::{NODE_AS, node_numbers};
 use crate::parts::kubelet::Kubelet;
 use crate::parts::metallb::{self, Installation};
 use crate::parts::router::{BgpPath, Router, RouterKind};
 use crate::process::Process;
-use crate::scenarios::TIMEOUT;
-use crate::scenarios::expect::start_multipath_router;
-use crate::scenarios::manifests::account;
-use crate::wait;
+use crate::support::manifests::account;
+use crate::support::metallb::{session_socket, wait_routes};
+use crate::wait::{self, TIMEOUT};
 
 /// The API paths of the DaemonSet that the guide creates, and of MetalLB's peers.
 const DAEMON_SET: &str = "/apis/apps/v1/namespaces/kube-system/daemonsets/kube-vip-ds";

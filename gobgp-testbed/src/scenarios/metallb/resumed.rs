@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use serde_json::json;
 
-use super::arp_observer;
+use crate::clock;
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::lab::Net;
@@ -16,20 +16,14 @@ use crate::parts::arp::{self, Kind, Observer, Packet};
 use crate::parts::metallb::{Crds, Installation, object};
 use crate::parts::service::{Service, ready_on};
 use crate::process::Process;
-use crate::scenarios::TIMEOUT;
-use crate::scenarios::control::Control;
-use crate::site::Site;
-use crate::{clock, wait};
+use crate::support::metallb::arp_observer;
+use crate::support::metallb::resumption::expect_silent_resumption;
+use crate::wait::TIMEOUT;
 
 const ADDRESS_COUNT: u32 = 90;
 /// With this budget the first announcements are one burst, so the freeze cannot fall between two bursts.
 const BURST_RATE: u32 = 20_000;
-/// The number of the host that sends requests only after the frozen node's deadline.
-const LATE_CLIENT: u8 = 73;
-/// How long the node is observed once it runs again.
-const OBSERVATION: Duration = Duration::from_secs(1);
-/// An owner defends an address after 50 ms, and at most once a second.
-const DEFENSE_TIME: Duration = Duration::from_millis(1050);
+
 /// Two leases may have to expire: the coordinator's, and then the owner's.
 const TAKEOVER_TIMEOUT: Duration = TIMEOUT.saturating_mul(2);
 
@@ -76,7 +70,7 @@ fn select_node(installation: &Installation, number: u8) -> Result<()> {
     installation.api.apply(&object("L2Advertisement", "many", spec))
 }
 
-/// Polls faster than [`wait::until`], because a burst lasts only milliseconds.
+/// Polls faster than `wait::until`, because a burst lasts only milliseconds.
 fn wait_first_announcement(observer: &Observer, node: u8) -> Result<()> {
     let start = clock::now();
     let is_announcement = |packet: &Packet| packet.node == node && matches!(packet.kind, Kind::Announcement(_));
@@ -85,47 +79,4 @@ fn wait_first_announcement(observer: &Observer, node: u8) -> Result<()> {
         sleep(Duration::from_micros(200));
     }
     Ok(())
-}
-
-/// Resumes the process of `node`, whose addresses another node serves.
-///
-/// It must answer no request that has arrived after its deadline. It may complete the one system call for which it had
-/// checked the deadline. If that is an announcement, the owner's must follow.
-pub(super) fn expect_silent_resumption(
-    site: &mut Site,
-    observer: &Observer,
-    process: &Process,
-    node: u8,
-    addresses: &[Ipv4Addr],
-) -> Result<()> {
-    let late_client = Observer::start(&site.host("late", LATE_CLIENT)?, LATE_CLIENT)?;
-    late_client.request(addresses)?;
-    observer.take_packets()?;
-    process.thaw()?;
-
-    let expect_no_reply = || {
-        let mut replies = late_client.take_packets()?;
-        replies.retain(|packet| packet.node == node && matches!(packet.kind, Kind::Reply(_)));
-        ensure!(replies.is_empty(), "n{node} has answered after its deadline: {replies:?}");
-        late_client.request(addresses)
-    };
-    wait::holds("the resumed node's silence", OBSERVATION, expect_no_reply)?;
-    // On a slow machine the process may not have run yet.
-    let control = Control::of(site.node(node)?);
-    wait::until("the resumed node to respond", TIMEOUT, || control.expect_ready())?;
-    expect_no_reply()?;
-
-    let mut packets = observer.take_packets()?;
-    let is_claim = |packet: &&Packet| packet.node == node && !matches!(packet.kind, Kind::Probe(_));
-    let stale: Vec<Packet> = packets.iter().filter(is_claim).copied().collect();
-    println!("    figure: stale packets of the resumed node: {}", stale.len());
-    ensure!(stale.len() <= 1, "n{node} has sent {} packets after its deadline, first {:?}", stale.len(), stale.first());
-
-    let Some(&Packet { kind: announcement @ Kind::Announcement(_), .. }) = stale.first() else { return Ok(()) };
-    wait::promptly("the owner's announcement to follow", DEFENSE_TIME.saturating_sub(OBSERVATION), || {
-        packets.extend(observer.take_packets()?);
-        let last = packets.iter().rfind(|packet| packet.kind == announcement);
-        ensure!(last.is_some_and(|packet| packet.node != node), "n{node} has sent the last {announcement:?}");
-        Ok(())
-    })
 }

@@ -6,20 +6,17 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use serde_json::json;
 
-use super::observe::{status_document, wait_nodes};
-use super::{OTHER_IP, WEB_IP, start_bgp_nodes, start_kube_proxy, stop_forwarding};
 use crate::cluster::Cluster;
+use crate::expect::{MAIN_SLICE, VIP_ADDRESS, host_prefix, policy_local, register_node, start_multipath_router, timed};
 use crate::lab::{VIP, management_address};
 use crate::parts::api::Api;
 use crate::parts::router::{Router, RouterConfig, RouterKind};
 use crate::parts::service::{ADDRESSES, Service, not_ready_on, ready_on, terminating_on};
 use crate::parts::{apiserver, kubeproxy};
 use crate::process::Process;
-use crate::scenarios::TIMEOUT;
-use crate::scenarios::expect::{
-    MAIN_SLICE, VIP_ADDRESS, host_prefix, policy_local, register_node, start_multipath_router, timed,
-};
-use crate::wait;
+use crate::support::services::observe::{status_document, wait_nodes};
+use crate::support::services::{OTHER_IP, WEB_IP, start_bgp_nodes, start_kube_proxy, stop_forwarding};
+use crate::wait::{self, TIMEOUT};
 
 /// How long a route must stay to show that it is not being withdrawn.
 const OBSERVATION: Duration = Duration::from_millis(500);

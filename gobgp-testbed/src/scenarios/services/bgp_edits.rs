@@ -5,19 +5,18 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use serde_json::json;
 
-use super::observe::wait_nodes;
-use super::{IPV6_SLICE, OTHER_IP, SPARE_IP, WEB_IP, annotate, spec};
 use crate::cluster::Cluster;
 use crate::events::event;
+use crate::expect::{MAIN_SLICE, SessionWatch, dual_stack, host_prefix, start_multipath_router, timed};
 use crate::lab::NODE_AS;
 use crate::parts::api::Api;
 use crate::parts::prometheus::wait_alert;
 use crate::parts::router::{Router, RouterConfig, RouterKind};
 use crate::parts::service::{ADDRESSES, Service, ready_on};
-use crate::scenarios::TIMEOUT;
-use crate::scenarios::expect::{MAIN_SLICE, SessionWatch, dual_stack, host_prefix, start_multipath_router, timed};
-use crate::scenarios::monitoring::expect_metrics;
-use crate::wait;
+use crate::support::monitoring::expect_metrics;
+use crate::support::services::observe::wait_nodes;
+use crate::support::services::{IPV6_SLICE, OTHER_IP, SPARE_IP, WEB_IP, annotate, spec};
+use crate::wait::{self, TIMEOUT};
 
 const ALL_NODES: &[u8] = &[1, 2, 3];
 /// The annotation that makes vipcast ignore a Service.

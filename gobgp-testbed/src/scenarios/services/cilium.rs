@@ -6,20 +6,19 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use serde_json::{Value, json};
 
-use super::observe::{status_document, wait_nodes};
-use super::pool::POOL as CONFIG_MAPS;
-use super::{OTHER_IP, WEB_IP, create_nodes, ready_service, start_bgp_nodes};
 use crate::cluster::Cluster;
+use crate::expect::{MAIN_SLICE, NetworkChange, host_prefix, start_multipath_router};
 use crate::host::Host;
 use crate::json::Lookup as _;
 use crate::parts::egress::EGRESS;
 use crate::parts::healthz::{Healthz, Response};
 use crate::parts::router::RouterKind;
 use crate::parts::service::{ADDRESSES, Service, ready_on};
-use crate::scenarios::TIMEOUT;
-use crate::scenarios::control::Control;
-use crate::scenarios::expect::{MAIN_SLICE, NetworkChange, host_prefix, start_multipath_router};
-use crate::wait;
+use crate::support::control::Control;
+use crate::support::services::observe::{status_document, wait_nodes};
+use crate::support::services::pool::POOL as CONFIG_MAPS;
+use crate::support::services::{OTHER_IP, WEB_IP, create_nodes, ready_service, start_bgp_nodes};
+use crate::wait::{self, TIMEOUT};
 
 /// Where the agent reports its health.
 const AGENT_PORT: u16 = 9879;

@@ -6,18 +6,17 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use serde_json::json;
 
-use super::observe::{expect_bound_on, owners, wait_bound_on, wait_nodes, wait_owner};
-use super::{WEB_HOST, WEB_IP, lan_address, lan_spec, spec, start_lan_node, write_foreign_status};
 use crate::cluster::Cluster;
 use crate::events::event;
+use crate::expect::MAIN_SLICE;
 use crate::lab::Net;
 use crate::parts::api::Api;
 use crate::parts::client_go::{Candidate, CandidateConfig, Timing, Version};
 use crate::parts::router::{RouterConfig, RouterKind};
 use crate::parts::service::{Service, ready_on};
-use crate::scenarios::TIMEOUT;
-use crate::scenarios::expect::MAIN_SLICE;
-use crate::wait;
+use crate::support::services::observe::{expect_bound_on, owners, wait_bound_on, wait_nodes, wait_owner};
+use crate::support::services::{WEB_HOST, WEB_IP, lan_address, lan_spec, spec, start_lan_node, write_foreign_status};
+use crate::wait::{self, TIMEOUT};
 
 /// Longer than the lease of [`Timing::FAST`], after which vipcast could take it.
 const PAST_EXPIRY: Duration = Duration::from_secs(7);

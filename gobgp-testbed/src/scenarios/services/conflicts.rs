@@ -4,18 +4,17 @@ use std::net::IpAddr;
 
 use anyhow::{Context, Result, ensure};
 
-use super::observe::{owners, wait_bound_on, wait_owner};
 use super::tenants::wait_reservation;
-use super::{CONTROL_PLANE_HOST, SERVICES_LEASE, lan_address, lan_spec, ready_service};
 use crate::cluster::Cluster;
 use crate::events::event;
+use crate::expect::{NetworkChange, neighbor_host};
 use crate::host::Host;
 use crate::lab::Net;
 use crate::parts::api::LEASES;
 use crate::parts::service::Service;
-use crate::scenarios::TIMEOUT;
-use crate::scenarios::expect::{NetworkChange, neighbor_host};
-use crate::wait;
+use crate::support::services::observe::{owners, wait_bound_on, wait_owner};
+use crate::support::services::{CONTROL_PLANE_HOST, SERVICES_LEASE, lan_address, lan_spec, ready_service};
+use crate::wait::{self, TIMEOUT};
 
 /// The host number of an address that another host in the LAN has.
 const FOREIGN_HOST: u8 = 78;

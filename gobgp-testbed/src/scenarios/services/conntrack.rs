@@ -4,17 +4,16 @@ use std::net::{IpAddr, Ipv6Addr, UdpSocket};
 
 use anyhow::{Result, ensure};
 
-use super::observe::wait_host;
-use super::{IPV6_SLICE, WEB_HOST, lan_address, start_lan_node};
 use crate::cluster::Cluster;
 use crate::events::event;
+use crate::expect::{MAIN_SLICE, NetworkChange, dual_stack};
 use crate::host::Host;
 use crate::lab::Net;
 use crate::parts::service::{ADDRESSES, Service, ready_on};
-use crate::scenarios::TIMEOUT;
-use crate::scenarios::expect::{MAIN_SLICE, NetworkChange, dual_stack};
-use crate::scenarios::monitoring::expect_metrics;
-use crate::wait;
+use crate::support::monitoring::expect_metrics;
+use crate::support::services::observe::wait_host;
+use crate::support::services::{IPV6_SLICE, WEB_HOST, lan_address, start_lan_node};
+use crate::wait::{self, TIMEOUT};
 
 /// The port that the Service's annotation selects for flushing.
 const FLUSHED_PORT: u16 = 5060;

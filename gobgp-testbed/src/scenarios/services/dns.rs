@@ -4,14 +4,13 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 
-use super::observe::{wait_bound_on, wait_host, wait_owner};
-use super::{WEB_HOST, lan_address, start_lan_node};
 use crate::cluster::Cluster;
+use crate::expect::{MAIN_SLICE, dual_stack};
 use crate::lab::Net;
 use crate::parts::service::{ADDRESSES, Service, ready_on};
-use crate::scenarios::TIMEOUT;
-use crate::scenarios::expect::{MAIN_SLICE, dual_stack};
-use crate::wait;
+use crate::support::services::observe::{wait_bound_on, wait_host, wait_owner};
+use crate::support::services::{WEB_HOST, lan_address, start_lan_node};
+use crate::wait::{self, TIMEOUT};
 
 /// A Service follows its name, and keeps its address through a resolver failure and a restart.
 pub(super) fn names(cluster: &mut Cluster) -> Result<()> {

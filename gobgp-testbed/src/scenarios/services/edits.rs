@@ -5,19 +5,19 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
-use super::observe::wait_owner;
-use super::pool::{POOL, POOL_NAME};
-use super::{KUBE_SYSTEM_SERVICES, SERVICES_LEASE, lan_address, lan_spec, write_foreign_status};
+use crate::clock;
 use crate::cluster::Cluster;
 use crate::events::event;
+use crate::expect::{MAIN_SLICE, NetworkChange, neighbor_host, print_timing};
 use crate::http_status::{CONFLICT, OK};
 use crate::lab::Net;
 use crate::outcome::timing;
 use crate::parts::api::Api;
 use crate::parts::service::{ADDRESSES, SERVICES, Service, ready_on};
-use crate::scenarios::TIMEOUT;
-use crate::scenarios::expect::{MAIN_SLICE, NetworkChange, neighbor_host, print_timing};
-use crate::{clock, wait};
+use crate::support::services::observe::wait_owner;
+use crate::support::services::pool::{POOL, POOL_NAME};
+use crate::support::services::{KUBE_SYSTEM_SERVICES, SERVICES_LEASE, lan_address, lan_spec, write_foreign_status};
+use crate::wait::{self, TIMEOUT};
 
 /// The pool's only IPv6 address.
 const IPV6_ADDRESS: &str = "fd90::1";

@@ -5,20 +5,20 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use serde_json::json;
 
-use super::observe::{owners, wait_bound_on, wait_host, wait_nodes};
-use super::{
-    CONTROL_PLANE_HOST, OTHER_IP, SELECTOR, WEB_HOST, WEB_IP, create_nodes, lan_address, lan_spec, ready_service, spec,
-    start_kube_proxy, stop_forwarding,
-};
+use crate::clock;
 use crate::cluster::Cluster;
 use crate::events::event;
+use crate::expect::{host_prefix, print_timing, start_multipath_router};
 use crate::outcome::timing;
 use crate::parts::api::{Api, NODES};
 use crate::parts::kubeproxy;
 use crate::parts::router::RouterKind;
-use crate::scenarios::TIMEOUT;
-use crate::scenarios::expect::{host_prefix, print_timing, start_multipath_router};
-use crate::{clock, wait};
+use crate::support::services::observe::{owners, wait_bound_on, wait_host, wait_nodes};
+use crate::support::services::{
+    CONTROL_PLANE_HOST, OTHER_IP, SELECTOR, WEB_HOST, WEB_IP, create_nodes, lan_address, lan_spec, ready_service, spec,
+    start_kube_proxy, stop_forwarding,
+};
+use crate::wait::{self, TIMEOUT};
 
 const EXCLUDE_LABEL: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
 

@@ -8,19 +8,19 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use serde_json::json;
 
-use super::observe::{expect_bound_on, owners, wait_bound_on, wait_host, wait_owner};
-use super::{CONTROL_PLANE_HOST, IPV6_SLICE, SECOND_NEIGHBOR, WEB_HOST, lan_address, lan_spec};
+use crate::clock;
 use crate::cluster::Cluster;
 use crate::events::event;
+use crate::expect::{MAIN_SLICE, dual_stack, neighbor_host, policy_local, print_timing, wait_first_reply};
 use crate::lab::Net;
 use crate::lan::AddressMonitor;
 use crate::parts::api::{Api, LEASE};
 use crate::parts::probe::Probe;
 use crate::parts::service::{ADDRESSES, Service, ready_on};
 use crate::process::Process;
-use crate::scenarios::TIMEOUT;
-use crate::scenarios::expect::{MAIN_SLICE, dual_stack, neighbor_host, policy_local, print_timing, wait_first_reply};
-use crate::{clock, wait};
+use crate::support::services::observe::{expect_bound_on, owners, wait_bound_on, wait_host, wait_owner};
+use crate::support::services::{CONTROL_PLANE_HOST, IPV6_SLICE, SECOND_NEIGHBOR, WEB_HOST, lan_address, lan_spec};
+use crate::wait::{self, TIMEOUT};
 
 /// The number of Services that `--servicesElection` spreads over the nodes.
 const SPREAD_COUNT: u8 = 16;

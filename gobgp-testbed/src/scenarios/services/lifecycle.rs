@@ -6,10 +6,12 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use serde_json::json;
 
-use super::observe::{status_document, wait_nodes};
-use super::{WEB_IP, spec};
+use crate::clock;
 use crate::cluster::Cluster;
 use crate::events::event;
+use crate::expect::{
+    MAIN_SLICE, SessionWatch, VIP_ADDRESS, host_prefix, print_timing, start_multipath_router, wait_first_reply,
+};
 use crate::lab::node_address;
 use crate::outcome::timing;
 use crate::parts::api::LEASE;
@@ -17,12 +19,10 @@ use crate::parts::probe::Probe;
 use crate::parts::router::{Router, RouterKind};
 use crate::parts::service::{Service, ready_on};
 use crate::process::Process;
-use crate::scenarios::TIMEOUT;
-use crate::scenarios::expect::{
-    MAIN_SLICE, SessionWatch, VIP_ADDRESS, host_prefix, print_timing, start_multipath_router, wait_first_reply,
-};
 use crate::site::PREFIX;
-use crate::{clock, wait};
+use crate::support::services::observe::{status_document, wait_nodes};
+use crate::support::services::{WEB_IP, spec};
+use crate::wait::{self, TIMEOUT};
 
 const PING_INTERVAL: Duration = Duration::from_millis(2);
 /// The longest gap between replies during a rolling restart.

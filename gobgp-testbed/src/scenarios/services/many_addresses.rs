@@ -11,8 +11,9 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use serde_json::json;
 
-use super::{WEB_HOST, lan_spec};
+use crate::clock;
 use crate::cluster::Cluster;
+use crate::expect::{MAIN_SLICE, NEIGHBOR, STATUS_PORT, neighbor_host, print_timing};
 use crate::host::Host;
 use crate::lab::{Net, node_address, node_address6, node_host_number};
 use crate::parts::api::Api;
@@ -20,9 +21,8 @@ use crate::parts::arp::{self, Observer};
 use crate::parts::probe::Probe;
 use crate::parts::service::{ADDRESSES, Service, ready_on};
 use crate::process::Process;
-use crate::scenarios::TIMEOUT;
-use crate::scenarios::expect::{MAIN_SLICE, NEIGHBOR, STATUS_PORT, neighbor_host, print_timing};
-use crate::{clock, wait};
+use crate::support::services::{WEB_HOST, lan_spec};
+use crate::wait::{self, TIMEOUT};
 
 /// With up to this many Service addresses, a node binds each one on its interface.
 const MAX_INTERFACE_ADDRESSES: usize = 64;

@@ -1,27 +1,20 @@
 //! Ordinary mistakes with Services and pools appear in the status of every node, in Events and in `check`.
 
 use anyhow::{Result, ensure};
-use serde_json::{Value, json};
+use serde_json::json;
 
-use super::observe::status_document;
-use super::pool::{POOL, POOL_NAME};
-use super::{annotate, create_nodes, lan_spec, write_foreign_status};
 use crate::cluster::Cluster;
+use crate::expect::wait_warning;
 use crate::json::Lookup as _;
-use crate::lab::{NODE_AS, management_address};
-use crate::parts::api::{Api, NODES};
-use crate::parts::metallb::{Crds, Installation, object};
-use crate::parts::router::{RouterConfig, RouterKind};
-use crate::parts::service::{ADDRESSES, Service, ready_on};
+use crate::lab::management_address;
+use crate::parts::service::{ADDRESSES, Service};
 use crate::parts::vipcast::VipcastSpec;
-use crate::scenarios::TIMEOUT;
-use crate::scenarios::expect::{MAIN_SLICE, wait_warning};
-use crate::scenarios::preflight::{Verdict, inspect};
-use crate::wait;
-
-/// One of these nodes allocates and places the addresses, and the other has to reach the same findings.
-pub(super) const RUNNING_NODES: [u8; 2] = [1, 2];
-const EXCLUDE_LABEL: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
+use crate::support::preflight::{Verdict, inspect};
+use crate::support::services::mistakes::{RUNNING_NODES, create, expect_reported, wait_causes};
+use crate::support::services::observe::status_document;
+use crate::support::services::pool::{POOL, POOL_NAME};
+use crate::support::services::{annotate, create_nodes, lan_spec, write_foreign_status};
+use crate::wait::{self, TIMEOUT};
 
 /// ARP mode with a pool of one address.
 pub(super) fn with_config_map(cluster: &mut Cluster) -> Result<()> {
@@ -90,64 +83,6 @@ pub(super) fn with_config_map(cluster: &mut Cluster) -> Result<()> {
     api.delete(&format!("{POOL}/{POOL_NAME}"))
 }
 
-/// An L2 pool whose only node is excluded, and a BGP pool whose router starts late.
-pub(super) fn with_objects(cluster: &mut Cluster) -> Result<()> {
-    let mut installation = Installation::new(cluster, Crds::Vipcast)?;
-    let api = cluster.api(1)?;
-    let label = |value: Value| json!({"metadata": {"labels": {"edge": "yes", EXCLUDE_LABEL: value}}});
-    api.merge(&format!("{NODES}/n1"), &label(json!("")))?;
-    let router = RouterConfig::new(RouterKind::Bird);
-    let peer = json!({"myASN": NODE_AS, "peerASN": router.asn, "peerAddress": RouterKind::Bird.address()});
-    let on_edge = json!({"ipAddressPools": ["lan"], "nodeSelectors": [{"matchLabels": {"edge": "yes"}}]});
-    api.apply(&object("IPAddressPool", "lan", json!({"addresses": ["10.77.0.200-10.77.0.209"]})))?;
-    api.apply(&object("IPAddressPool", "routed", json!({"addresses": ["10.90.0.200/24"], "avoidBuggyIPs": true})))?;
-    api.apply(&object("L2Advertisement", "lan", on_edge))?;
-    api.apply(&object("BGPAdvertisement", "routed", json!({"ipAddressPools": ["routed"]})))?;
-    api.apply(&object("BGPPeer", "router", peer))?;
-    for number in RUNNING_NODES {
-        let spec = installation.spec(cluster, number)?;
-        cluster.site.vipcast(number, &spec)?;
-    }
-
-    let in_pool = |pool| create(&api, pool, &[("metallb.io/address-pool", pool)]);
-    let (lan, mistyped, routed) = (in_pool("lan")?, in_pool("lna")?, in_pool("routed")?);
-    let expected = [
-        (&lan, "every node that L2Advertisement lan selects has the label"),
-        (&mistyped, "pool \"lna\" does not exist"),
-        (&routed, "no node that can serve 10.90.0.1 has a BGP session"),
-    ];
-    expect_reported(cluster, &installation.spec(cluster, 1)?, &expected)?;
-    wait_causes(cluster, "resource", &["10.90.0.200/24 covers 10.90.0.0-10.90.0.255"])?;
-    let events = routed.events()?;
-    ensure!(events.iter().all(|event| !event.starts_with("Normal Served")), "the Events are {events:#?}");
-
-    // While n1 is excluded, it depends on the session of n2.
-    cluster.site.router(RouterKind::Bird, router)?;
-    mistyped.delete()?;
-    wait_causes(cluster, "service", &[EXCLUDE_LABEL])?;
-    api.merge(&format!("{NODES}/n1"), &label(Value::Null))?;
-    wait_causes(cluster, "service", &[])
-}
-
-fn create(api: &Api, name: &str, annotations: &[(&str, &str)]) -> Result<Service> {
-    let service = Service::create(api, name, annotations, &json!({}))?;
-    service.set_endpoints(MAIN_SLICE, &[ready_on("n3")])?;
-    Ok(service)
-}
-
-/// Each Service has its cause in all outputs, and no other Service has a finding.
-fn expect_reported(cluster: &Cluster, spec: &VipcastSpec, expected: &[(&Service, &str)]) -> Result<()> {
-    let causes: Vec<&str> = expected.iter().map(|(_, cause)| *cause).collect();
-    wait_causes(cluster, "service", &causes)?;
-    let checks = inspect(cluster.site.node(1)?, spec)?.checks;
-    for (service, cause) in expected {
-        wait_warning(|| service.events(), cause)?;
-        let check = checks.get(&format!("Service default/{}", service.name));
-        ensure!(check.is_some_and(|check| check.text.contains(cause)), "check lacks {cause:?}: {checks:#?}");
-    }
-    Ok(())
-}
-
 /// A working Service has these causes as advice: in Normal Events and in the status, while `check` passes it.
 fn expect_advice(cluster: &Cluster, spec: &VipcastSpec, service: &Service, causes: &[&str]) -> Result<()> {
     wait::until(&format!("the advice {causes:?}"), TIMEOUT, || {
@@ -165,18 +100,4 @@ fn expect_advice(cluster: &Cluster, spec: &VipcastSpec, service: &Service, cause
     let check = checks.get(&format!("Service default/{}", service.name));
     ensure!(check.is_some_and(|check| check.verdict == Verdict::Good), "check reports {check:?}");
     Ok(())
-}
-
-/// Waits until each node has exactly these findings about objects of one kind.
-pub(super) fn wait_causes(cluster: &Cluster, kind: &str, expected: &[&str]) -> Result<()> {
-    wait::until(&format!("the findings {expected:?}"), TIMEOUT * 2, || {
-        for number in RUNNING_NODES {
-            let status = status_document(cluster.site.node(number)?)?;
-            let all = status.get("findings").and_then(Value::as_array).into_iter().flatten();
-            let found: Vec<&Value> = all.filter(|finding| finding.text_at("/object/kind") == kind).collect();
-            let is_found = |cause: &&str| found.iter().any(|finding| finding.text_at("/cause").contains(cause));
-            ensure!(found.len() == expected.len() && expected.iter().all(is_found), "n{number} has {found:#?}");
-        }
-        Ok(())
-    })
 }

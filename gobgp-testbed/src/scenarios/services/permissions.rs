@@ -3,10 +3,9 @@
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
-use super::observe::wait_nodes;
-use super::{ENDPOINTS, OTHER_IP, WEB_IP, spec};
 use crate::cluster::Cluster;
 use crate::events::event;
+use crate::expect::{MAIN_SLICE, policy_local, print_timing};
 use crate::json::Lookup as _;
 use crate::lab::management_address;
 use crate::parts::api::{Api, NODES};
@@ -14,9 +13,10 @@ use crate::parts::apiserver;
 use crate::parts::router::{Router, RouterConfig, RouterKind};
 use crate::parts::service::{ADDRESSES, SLICES, Service, ready_on};
 use crate::parts::vipcast::VipcastSpec;
-use crate::scenarios::TIMEOUT;
-use crate::scenarios::expect::{MAIN_SLICE, policy_local, print_timing};
-use crate::{clock, paths, wait};
+use crate::support::services::observe::wait_nodes;
+use crate::support::services::{ENDPOINTS, OTHER_IP, WEB_IP, spec};
+use crate::wait::{self, TIMEOUT};
+use crate::{clock, paths};
 
 const RBAC: &str = "/apis/rbac.authorization.k8s.io/v1";
 /// The account of vipcast, which starts without any permission.

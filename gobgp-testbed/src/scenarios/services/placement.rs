@@ -6,13 +6,9 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use serde_json::json;
 
-use super::observe::{owners, wait_bound_on, wait_host, wait_owner};
-use super::{
-    CONTROL_PLANE_HOST, SELECTOR, WEB_HOST, create_nodes, lan_address, lan_spec, ready_service, start_lan_node,
-    write_foreign_status,
-};
 use crate::cluster::Cluster;
 use crate::events::event;
+use crate::expect::{MAIN_SLICE, NetworkChange, neighbor_host, policy_local, print_timing, wait_warning};
 use crate::host::Host;
 use crate::lab::Net;
 use crate::lan::AddressMonitor;
@@ -20,10 +16,14 @@ use crate::parts::api::{Api, LEASES, NODES};
 use crate::parts::apiserver;
 use crate::parts::probe::Probe;
 use crate::parts::service::{ADDRESSES, Service, ready_on, terminating_on};
-use crate::scenarios::TIMEOUT;
-use crate::scenarios::expect::{MAIN_SLICE, NetworkChange, neighbor_host, policy_local, print_timing, wait_warning};
-use crate::scenarios::readme::blocks;
-use crate::{clock, paths, wait};
+use crate::support::markdown::blocks;
+use crate::support::services::observe::{owners, wait_bound_on, wait_host, wait_owner};
+use crate::support::services::{
+    CONTROL_PLANE_HOST, SELECTOR, WEB_HOST, create_nodes, lan_address, lan_spec, ready_service, start_lan_node,
+    write_foreign_status,
+};
+use crate::wait::{self, TIMEOUT};
+use crate::{clock, paths};
 
 const PING_INTERVAL: Duration = Duration::from_millis(5);
 /// Longer than the lifetime that the stopped process has left on the address.

@@ -7,7 +7,6 @@ use std::rc::Rc;
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
-use super::{SERVICES_LEASE, spec};
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::parts::api::Api;
@@ -15,28 +14,14 @@ use crate::parts::prometheus::wait_alert;
 use crate::parts::router::{Router, RouterConfig, RouterKind};
 use crate::parts::service::{ADDRESSES, Service};
 use crate::process::Process;
-use crate::scenarios::TIMEOUT;
-use crate::wait;
+use crate::support::services::pool::{POOL, POOL_NAME, POOL_SIZE, make_pool};
+use crate::support::services::{SERVICES_LEASE, spec};
+use crate::wait::{self, TIMEOUT};
 
-/// The API path of the collection that holds the pool's ConfigMap.
-pub(in crate::scenarios) const POOL: &str = "/api/v1/namespaces/kube-system/configmaps";
-/// The name of that ConfigMap.
-pub(super) const POOL_NAME: &str = "kubevip";
-/// The number of addresses in the pool of [`make_pool`].
-const POOL_SIZE: u8 = 40;
 /// The scenario fills the pool in four batches: before and after each of two changes of the allocator.
 const BATCH_SIZE: u8 = POOL_SIZE / 4;
 /// A pool address that was assigned before vipcast managed the pool.
 const PREASSIGNED: &str = "10.90.1.7";
-
-/// Creates a pool of [`POOL_SIZE`] addresses.
-pub(in crate::scenarios) fn make_pool(api: &Api) -> Result<()> {
-    let config_map = json!({
-        "apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": POOL_NAME},
-        "data": {"range-global": format!("10.90.1.1-10.90.1.{POOL_SIZE}")},
-    });
-    api.create(POOL, &config_map)
-}
 
 /// The address in a Service's status.
 fn assigned_address(service: &Service) -> Result<String> {

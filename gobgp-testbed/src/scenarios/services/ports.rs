@@ -1,22 +1,20 @@
 //! `--onlyAllowTrafficServicePorts`, which hides a node's listeners at the addresses of Services.
 
-use std::net::IpAddr;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use serde_json::json;
 
-use super::observe::wait_owner;
-use super::{lan_address, lan_spec};
+use super::unbound;
 use crate::cluster::Cluster;
-use crate::host::Host;
+use crate::expect::{MAIN_SLICE, STATUS_PORT, neighbor_host};
 use crate::lab::node_address;
 use crate::parts::api::LEASES;
 use crate::parts::probe::Probe;
 use crate::parts::service::{Service, ready_on};
-use crate::scenarios::TIMEOUT;
-use crate::scenarios::expect::{MAIN_SLICE, STATUS_PORT, neighbor_host};
-use crate::wait;
+use crate::support::services::observe::{query_health, wait_owner};
+use crate::support::services::{lan_address, lan_spec};
+use crate::wait::{self, TIMEOUT};
 
 /// The host number of the Service's address.
 const FILTERED_HOST: u8 = 77;
@@ -65,11 +63,5 @@ pub(super) fn ports(cluster: &mut Cluster) -> Result<()> {
         Ok(())
     })?;
     web.delete()?;
-    super::unbound::check(cluster)
-}
-
-/// Requests `/healthz` from vipcast's status port at this address.
-pub(super) fn query_health(client: &Host, address: IpAddr) -> Result<String> {
-    let url = format!("http://{address}:{STATUS_PORT}/healthz");
-    client.exec("curl", &["--silent", "--show-error", "--max-time", "1", &url])
+    unbound::check(cluster)
 }

@@ -5,18 +5,17 @@ use std::net::IpAddr;
 use anyhow::{Result, ensure};
 use serde_json::json;
 
-use super::observe::{status_document, wait_nodes};
-use super::{OTHER_IP, SPARE_IP, WEB_IP, cluster_ip, lan_address, spec, start_bgp_nodes};
 use crate::cluster::Cluster;
+use crate::expect::{MAIN_SLICE, STATUS_PORT, policy_local, register_node};
 use crate::host::Host;
 use crate::lab::{NODE_AS, Net, VIP, node_address};
 use crate::parts::api::NODES;
 use crate::parts::router::{RouterConfig, RouterKind};
 use crate::parts::service::{ADDRESSES, SERVICES, Service, ready_on};
-use crate::scenarios::TIMEOUT;
-use crate::scenarios::expect::{MAIN_SLICE, STATUS_PORT, policy_local, register_node};
 use crate::site::PREFIX;
-use crate::wait;
+use crate::support::services::observe::{status_document, wait_nodes};
+use crate::support::services::{OTHER_IP, SPARE_IP, WEB_IP, cluster_ip, lan_address, spec, start_bgp_nodes};
+use crate::wait::{self, TIMEOUT};
 
 /// The host number of a Node on which no vipcast runs.
 const OTHER_NODE_HOST: u8 = 90;

@@ -6,17 +6,16 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use serde_json::json;
 
-use super::{ENDPOINTS, KUBE_SYSTEM_SERVICES, spec};
 use crate::cluster::Cluster;
+use crate::expect::{LO, MAIN_SLICE, host_prefix};
 use crate::lab::{NODE_AS, Net};
 use crate::parts::api::Api;
 use crate::parts::router::{Router, RouterConfig, RouterKind};
 use crate::parts::service::{ADDRESSES, Service, ready_on};
 use crate::parts::vipcast::VipcastSpec;
 use crate::process::Process;
-use crate::scenarios::TIMEOUT;
-use crate::scenarios::expect::{LO, MAIN_SLICE, host_prefix};
-use crate::wait;
+use crate::support::services::{ENDPOINTS, KUBE_SYSTEM_SERVICES, spec};
+use crate::wait::{self, TIMEOUT};
 
 // The Services, by the last number of their address.
 /// Has no class, and sets `LOCAL_PREF`.

@@ -10,15 +10,15 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
-use super::lan_spec;
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::parts::api::{Api, LEASES};
 use crate::parts::arp;
 use crate::parts::release::Release;
+use crate::paths;
 use crate::process::Process;
-use crate::scenarios::TIMEOUT;
-use crate::{paths, wait};
+use crate::support::services::lan_spec;
+use crate::wait::{self, TIMEOUT};
 
 /// More than the 256 addresses above which the plan is sharded (docs/design/placement.md).
 const SERVICE_COUNT: u32 = 300;

@@ -6,21 +6,20 @@ use anyhow::{Result, ensure};
 use serde_json::{Value, json};
 
 use super::conflicts::{TAKE_ADDRESS_FLAG, occupy, wait_refused};
-use super::observe::{expect_bound_on, wait_bound_on, wait_host, wait_nodes, wait_owner};
-use super::{
-    IPV6_SLICE, KUBE_SYSTEM_SERVICES, SELECTOR, WEB_HOST, WEB_IP, annotate, create_nodes, lan_address, lan_spec,
-    ready_service, start_bgp_nodes,
-};
 use crate::cluster::Cluster;
 use crate::events::event;
+use crate::expect::{MAIN_SLICE, NetworkChange, neighbor_host, wait_warning};
 use crate::json::Lookup as _;
 use crate::lab::Net;
 use crate::parts::api::{Api, LEASES, NODES};
 use crate::parts::router::{RouterConfig, RouterKind};
 use crate::parts::service::{ADDRESSES, Service, ready_on};
-use crate::scenarios::TIMEOUT;
-use crate::scenarios::expect::{MAIN_SLICE, NetworkChange, neighbor_host, wait_warning};
-use crate::wait;
+use crate::support::services::observe::{expect_bound_on, wait_bound_on, wait_host, wait_nodes, wait_owner};
+use crate::support::services::{
+    self, IPV6_SLICE, KUBE_SYSTEM_SERVICES, SELECTOR, WEB_HOST, WEB_IP, annotate, create_nodes, lan_address, lan_spec,
+    ready_service, start_bgp_nodes,
+};
+use crate::wait::{self, TIMEOUT};
 
 const INTERFACE: &str = "kube-vip.io/serviceInterface";
 const VIP_HOST: &str = "kube-vip.io/vipHost";
@@ -163,7 +162,7 @@ pub(super) fn reserved(cluster: &mut Cluster) -> Result<()> {
     let route = "default table 76 nexthop via 10.76.0.1 nexthop via 10.76.0.2";
     let _route = NetworkChange::ip(&n2, &format!("route add {route}"), &format!("route del {route}"))?;
     let other_rack = start_bgp_nodes(cluster, &[2], &[&bird])?;
-    let vip = lan_address(super::CONTROL_PLANE_HOST);
+    let vip = lan_address(services::CONTROL_PLANE_HOST);
     let control_plane = lan_spec(cluster, 3)?.without("services").switch("controlplane").flag("address", vip);
     cluster.site.vipcast(3, &control_plane)?;
     wait_reservation(&api, "plndr-svcs-lock-reserved.n2")?;

@@ -6,18 +6,17 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use serde_json::json;
 
-use super::observe::{status_document, wait_nodes};
-use super::{OTHER_IP, WEB_IP, ready_service, spec};
 use crate::cluster::Cluster;
+use crate::expect::{NetworkChange, counted_packets};
 use crate::host::Host;
 use crate::json::Lookup as _;
 use crate::lab::{NODE_AS, node_address};
 use crate::parts::probe::Probe;
 use crate::parts::router::{RouterConfig, RouterKind};
-use crate::scenarios::TIMEOUT;
-use crate::scenarios::expect::{NetworkChange, counted_packets};
-use crate::scenarios::readme::blocks;
-use crate::wait;
+use crate::support::markdown::blocks;
+use crate::support::services::observe::{status_document, wait_nodes};
+use crate::support::services::{OTHER_IP, WEB_IP, ready_service, spec};
+use crate::wait::{self, TIMEOUT};
 
 const NODE: u8 = 2;
 /// The AS of the routing daemon in docs/configure/routers.md.

@@ -5,12 +5,12 @@
 use anyhow::Result;
 use serde_json::json;
 
-use super::lan_spec;
 use crate::cluster::Cluster;
+use crate::expect::MAIN_SLICE;
 use crate::parts::machine;
 use crate::parts::service::{ADDRESSES, SERVICES, Service, ready_on};
 use crate::paths;
-use crate::scenarios::expect::MAIN_SLICE;
+use crate::support::services::lan_spec;
 
 /// Builds a link `lan0` with a neighbor in VLAN 100 and an administrator's `lan0.200`. It then runs vipcast and moves
 /// the Service from VLAN to VLAN, once across a crash. `request` sets the Service's annotation. The upper-case

@@ -14,7 +14,7 @@ use crate::lab::{NODE_AS, Net, node_numbers};
 use crate::parts::metallb::object;
 use crate::parts::router::RouterKind;
 use crate::random::Random;
-use crate::scenarios::metallb::BareLan;
+use crate::support::metallb::BareLan;
 
 /// The namespaces of the Services.
 pub(super) const NAMESPACES: [&str; 2] = ["default", "team"];

@@ -11,14 +11,14 @@ use serde_json::Value;
 use super::edits::{INTERNAL_ROUTER, LISTED_POOLS, MIRRORED, ipv4_addresses};
 use super::{MARKER, MARKER_NETWORK};
 use crate::cluster::Cluster;
+use crate::expect::DEFAULT_LOCAL_PREF;
 use crate::json::Lookup as _;
 use crate::lab::{NODE_AS, Net, OPS_HOST, node_address};
 use crate::parts::api::Api;
 use crate::parts::arp::Observer;
 use crate::parts::router::{BgpPath, Router, RouterConfig, RouterKind};
 use crate::parts::{bird, metallb};
-use crate::scenarios::expect::DEFAULT_LOCAL_PREF;
-use crate::scenarios::metallb::{BareLan, HOLD_TIME, arp_observer};
+use crate::support::metallb::{BareLan, HOLD_TIME, arp_observer};
 
 /// The API client, a host on each LAN and the two routers through which the load balancer is observed.
 pub(super) struct Observers {

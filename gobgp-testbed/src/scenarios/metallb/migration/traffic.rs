@@ -6,7 +6,9 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use serde_json::json;
 
+use crate::clock;
 use crate::cluster::Cluster;
+use crate::expect::{MAIN_SLICE, neighbor_host, print_timing};
 use crate::lab::management_address;
 use crate::outcome::timing;
 use crate::parts::metallb;
@@ -15,11 +17,9 @@ use crate::parts::router::Router;
 use crate::parts::service::{Service, ready_on};
 use crate::parts::tcp_traffic::{self, TcpProbe};
 use crate::process::Process;
-use crate::scenarios::TIMEOUT;
-use crate::scenarios::expect::{MAIN_SLICE, neighbor_host, print_timing};
-use crate::scenarios::metallb::wait_routes;
-use crate::scenarios::services::start_kube_proxy;
-use crate::{clock, wait};
+use crate::support::metallb::wait_routes;
+use crate::support::services::start_kube_proxy;
+use crate::wait::{self, TIMEOUT};
 
 /// The Services' addresses, by how they are announced and by their `externalTrafficPolicy`.
 const L2_CLUSTER: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 100);

@@ -1,0 +1,42 @@
+//! Extracts code blocks and commands from the documentation.
+
+use anyhow::{Context, Result};
+
+use crate::parts::readme::repository_file;
+
+/// Returns the second-level section whose title starts with `title`.
+fn find_section<'a>(text: &'a str, title: &str) -> Option<&'a str> {
+    text.split("\n## ").find(|section| section.starts_with(title))
+}
+
+/// Returns the first code block of a section of `text`, in any language.
+pub(crate) fn first_block<'a>(text: &'a str, title: &str) -> Option<&'a str> {
+    let block = find_section(text, title)?.split("```").nth(1)?;
+    let (_language, code) = block.split_once('\n')?;
+    Some(code)
+}
+
+/// Reads a page. `PATH#TITLE` reads only the section with that one-word title, as if it were a page of its own.
+fn read(page: &str) -> Result<String> {
+    let Some((path, anchor)) = page.split_once('#') else { return repository_file(page) };
+    let text = repository_file(path)?;
+    let title_line = format!("{anchor}\n");
+    let section = text.split("\n## ").find(|section| section.to_lowercase().starts_with(&title_line));
+    let section = section.with_context(|| format!("{page} does not exist"))?;
+    Ok(section.replace("\n### ", "\n## "))
+}
+
+/// Returns the code blocks in `language` from one section of the file `page`.
+pub(crate) fn blocks(page: &str, section: &str, language: &str) -> Result<Vec<String>> {
+    let text = read(page)?;
+    let opening = format!("```{language}\n");
+    let section = find_section(&text, section).context("no such section")?;
+    let blocks = section.split(&opening).skip(1).filter_map(|rest| rest.split("```").next());
+    Ok(blocks.map(str::to_owned).collect())
+}
+
+/// Splits the command at the start of `text` into arguments, stopping at a pipe or redirection.
+pub(crate) fn leading_arguments(text: &str) -> Vec<String> {
+    let command = text.split(['|', '>']).next().unwrap_or_default().replace("\\\n", " ");
+    command.split_whitespace().map(|word| word.trim_matches('\'').to_owned()).collect()
+}
