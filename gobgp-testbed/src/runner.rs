@@ -27,7 +27,7 @@ use self::selection::{Rules, Selection};
 use crate::outcome::Outcome;
 use crate::run::Run;
 use crate::scenarios::tags::Phase;
-use crate::scenarios::{self, all};
+use crate::scenarios::{self, AREAS, all};
 use crate::site::{Site, check_tools};
 use crate::{clock, paths};
 
@@ -36,8 +36,10 @@ const WORKERS_PER_CPU: usize = 2;
 
 /// Prints the name, tier, area and description of every scenario.
 pub fn list() {
-    for scenario in all() {
-        println!("{:28} {:6} {:12} {}", scenario.name, scenario.tags.tier, scenario.tags.area, scenario.description);
+    for area in AREAS {
+        for scenario in area.scenarios {
+            println!("{:28} {:6} {:12} {}", scenario.name, scenario.tags.tier, area.name, scenario.description);
+        }
     }
 }
 

@@ -2,7 +2,8 @@
 
 use anyhow::{Context, Result, bail};
 
-use crate::scenarios::tags::{Area, Tier};
+use crate::scenarios::Area;
+use crate::scenarios::tags::Tier;
 
 /// The parsed command line.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -63,7 +64,7 @@ mod tests {
             parsed,
             Options {
                 tier: Tier::Full,
-                areas: vec![Area::Arp],
+                areas: vec![Area { name: "arp", scenarios: &[] }],
                 filters: vec!["72", "bfd"],
                 workers: Some(1),
                 repeat: Some(10)

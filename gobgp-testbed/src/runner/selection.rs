@@ -69,7 +69,7 @@ fn is_selected(scenario: &Scenario, options: &Options<'_>) -> bool {
         return scenario.tags.tier <= options.tier;
     }
     let is_named = options.filters.iter().any(|filter| matches_filter(scenario.name, filter));
-    is_named || options.areas.contains(&scenario.tags.area)
+    is_named || options.areas.iter().any(|area| area.contains(scenario))
 }
 
 /// A filter that is a complete name selects only that scenario. Any other filter matches as a substring.
@@ -83,7 +83,7 @@ mod tests {
     use super::*;
     use crate::parts::readme::repository_file;
     use crate::parts::release::Release;
-    use crate::scenarios::tags::Area;
+    use crate::scenarios::AREAS;
 
     fn select(arguments: &[&str]) -> Result<Selection> {
         Selection::new(&Options::parse(arguments)?)
@@ -145,9 +145,10 @@ mod tests {
     fn every_area_is_documented_and_has_a_scenario_in_the_gate() {
         let guide = repository_file("docs/design/CONTRIBUTING.md").unwrap();
         let gate = select(&[]).unwrap().scenarios;
-        for area in Area::all() {
-            assert!(guide.contains(&format!("`{area}`")), "{area}");
-            assert!(gate.iter().any(|scenario| scenario.tags.area == area), "{area}");
+        for area in AREAS {
+            let name = area.name;
+            assert!(guide.contains(&format!("`{name}`")), "{name}");
+            assert!(gate.iter().any(|scenario| area.contains(scenario)), "{name}");
         }
     }
 

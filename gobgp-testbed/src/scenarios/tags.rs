@@ -1,9 +1,6 @@
-//! What a scenario declares to the runner: its area, tier, phase and prerequisite.
+//! What a scenario declares to the runner: its tier, phase and prerequisite.
 
 use std::fmt;
-use std::str::FromStr;
-
-use anyhow::{Context, Error, Result};
 
 use crate::parts::release::Release;
 use crate::parts::router::Generation;
@@ -11,7 +8,6 @@ use crate::parts::router::Generation;
 /// When and how a scenario runs.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Tags {
-    pub(crate) area: Area,
     pub(crate) tier: Tier,
     pub(crate) phase: Phase,
     pub(crate) prerequisite: Option<Prerequisite>,
@@ -20,16 +16,16 @@ pub(crate) struct Tags {
 }
 
 impl Tags {
-    pub(crate) const fn quick(area: Area) -> Self {
-        Self { tier: Tier::Quick, ..Self::full(area) }
+    pub(crate) const fn quick() -> Self {
+        Self { tier: Tier::Quick, ..Self::full() }
     }
 
-    pub(crate) const fn gate(area: Area) -> Self {
-        Self { tier: Tier::Gate, ..Self::full(area) }
+    pub(crate) const fn gate() -> Self {
+        Self { tier: Tier::Gate, ..Self::full() }
     }
 
-    pub(crate) const fn full(area: Area) -> Self {
-        Self { area, tier: Tier::Full, phase: Phase::Ordinary, prerequisite: None, causes_stalls: false }
+    pub(crate) const fn full() -> Self {
+        Self { tier: Tier::Full, phase: Phase::Ordinary, prerequisite: None, causes_stalls: false }
     }
 
     pub(crate) const fn one_per_cpu(self) -> Self {
@@ -74,58 +70,6 @@ impl Tags {
     const fn needs(self, prerequisite: Prerequisite) -> Self {
         assert!(self.prerequisite.is_none(), "a scenario can declare only one prerequisite");
         Self { prerequisite: Some(prerequisite), ..self }
-    }
-}
-
-/// The part of vipcast that a scenario guards. `docs/design/CONTRIBUTING.md` maps the source directories to these.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Area {
-    Addresses,
-    Api,
-    Arp,
-    Balancer,
-    Bfd,
-    Bgp,
-    Config,
-    Connections,
-    Egress,
-    Election,
-    Failover,
-    Fencing,
-    Health,
-    Install,
-    Metallb,
-    Providers,
-    Services,
-    Status,
-    Stores,
-    Upgrade,
-}
-
-impl Area {
-    /// The areas of all scenarios, in alphabetical order.
-    pub(crate) fn all() -> Vec<Self> {
-        let mut areas: Vec<Self> = super::all().map(|scenario| scenario.tags.area).collect();
-        areas.sort_by_cached_key(Self::to_string);
-        areas.dedup();
-        areas
-    }
-}
-
-impl fmt::Display for Area {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(&format!("{self:?}").to_lowercase())
-    }
-}
-
-impl FromStr for Area {
-    type Err = Error;
-
-    fn from_str(name: &str) -> Result<Self> {
-        let areas = Self::all();
-        let names: Vec<String> = areas.iter().map(Self::to_string).collect();
-        let area = areas.into_iter().find(|area| area.to_string().eq_ignore_ascii_case(name));
-        area.with_context(|| format!("--area takes one of {}, got {name:?}", names.join(", ")))
     }
 }
 

@@ -6,121 +6,121 @@ mod flags;
 mod reload;
 mod runtime;
 
-use super::{Area, Run, Scenario, Tags};
+use super::{Run, Scenario, Tags};
 
 pub(super) const SCENARIOS: &[Scenario] = &[
     Scenario {
         name: "13-mistakes",
         description: "all configuration errors are reported together with exit code 1, without host changes or traffic",
-        tags: Tags::gate(Area::Config),
+        tags: Tags::gate(),
         run: Run::Cluster(commandline::config_errors),
     },
     Scenario {
         name: "13-words-and-secrets",
         description: "environment variables override flags, typos are reported, passwords are never logged, and JSON \
              logs contain only JSON",
-        tags: Tags::gate(Area::Config),
+        tags: Tags::gate(),
         run: Run::Cluster(commandline::precedence::precedence_and_secrets),
     },
     Scenario {
         name: "13-full-pipe",
         description: "stdout and stderr are a full pipe: vipcast advertises, answers and shuts down",
-        tags: Tags::full(Area::Config),
+        tags: Tags::full(),
         run: Run::Site(runtime::full_pipe),
     },
     Scenario {
         name: "13-read-only",
         description: "the control socket's directory is read-only, full or forbidden: status, drain and undrain work",
-        tags: Tags::full(Area::Config),
+        tags: Tags::full(),
         run: Run::Site(runtime::read_only),
     },
     Scenario {
         name: "13-failed-start",
         description: "systemd receives no READY=1 from a start that fails",
-        tags: Tags::full(Area::Config),
+        tags: Tags::full(),
         run: Run::Site(runtime::failed_start),
     },
     Scenario {
         name: "50-old-start",
         description: "`/kube-vip /kube-vip start` with a 0.3 manifest's environment advertises without warnings",
-        tags: Tags::full(Area::Config),
+        tags: Tags::full(),
         run: Run::Site(flags::old_start),
     },
     Scenario {
         name: "50-same-settings",
         description: "kube-vip and vipcast both serve the VIP with the same unusual or unused settings",
-        tags: Tags::full(Area::Config),
+        tags: Tags::full(),
         run: Run::Cluster(flags::differential::same_settings),
     },
     Scenario {
         name: "50-healthz",
         description: "health_check_port: /healthz responds unless the process is frozen, and does not block shutdown",
-        tags: Tags::full(Area::Config),
+        tags: Tags::full(),
         run: Run::Site(flags::healthz),
     },
     Scenario {
         name: "51-files-of-kube-vip",
         description: "unmodified files from three kube-vip versions (two for `start -c`) establish MD5 sessions with \
              two routers",
-        tags: Tags::full(Area::Config),
+        tags: Tags::full(),
         run: Run::Site(files::kube_vip::kube_vip_formats),
     },
     Scenario {
         name: "51-files-native",
         description: "one file for three nodes, with a per-node VIP and community, and passwords containing commas and \
              colons",
-        tags: Tags::gate(Area::Config),
+        tags: Tags::gate(),
         run: Run::Site(files::native_format),
     },
     Scenario {
         name: "51-files-by-rack",
         description: "one file selects router and AS by rack label; an unlabelled node waits",
-        tags: Tags::full(Area::Config),
+        tags: Tags::full(),
         run: Run::Cluster(files::by_rack),
     },
     Scenario {
         name: "51-files-errors",
         description: "all errors in a file are reported together with line, column and key; no password is printed and \
              nothing starts",
-        tags: Tags::full(Area::Config),
+        tags: Tags::full(),
         run: Run::Site(files::errors::config_errors),
     },
     Scenario {
         name: "52-reload-attributes",
         description: "a reload changes communities, MED and description without resetting sessions",
-        tags: Tags::full(Area::Config),
+        tags: Tags::full(),
         run: Run::Site(reload::attributes),
     },
     Scenario {
         name: "52-reload-peers",
         description: "adding, changing and removing a peer (Cease 6/3) does not affect another peer's BGP or BFD \
              session",
-        tags: Tags::full(Area::Config).one_per_cpu(),
+        tags: Tags::full().one_per_cpu(),
         run: Run::Site(reload::peers::run),
     },
     Scenario {
         name: "52-reload-invalid",
         description: "an invalid mounted file and changes that need a restart are reported and not applied; SIGHUP \
              reloads",
-        tags: Tags::full(Area::Config),
+        tags: Tags::full(),
         run: Run::Site(reload::invalid::run),
     },
     Scenario {
         name: "52-reload-vips",
         description: "replacing a VIP withdraws it before unbinding it and resets no session",
-        tags: Tags::gate(Area::Config),
+        tags: Tags::gate(),
         run: Run::Site(reload::vips::bgp_mode),
     },
     Scenario {
         name: "52-reload-lan",
         description: "replacing a VIP in ARP mode causes no packet loss on another VIP",
-        tags: Tags::full(Area::Config).exclusive(),
+        tags: Tags::full().exclusive(),
         run: Run::Cluster(reload::vips::arp_mode),
     },
     Scenario {
         name: "52-reload-often",
         description: "300 reloads by SIGHUP leak no file descriptors or threads",
-        tags: Tags::full(Area::Config),
+        tags: Tags::full(),
         run: Run::Site(reload::leaks::repeated_reloads),
     },
 ];

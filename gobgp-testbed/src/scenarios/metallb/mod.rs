@@ -11,72 +11,72 @@ mod resumed;
 mod vrf;
 mod weights;
 
-use super::{Area, Run, Scenario, Tags};
+use super::{Run, Scenario, Tags};
 
 pub(super) const SCENARIOS: &[Scenario] = &[
     Scenario {
         name: "55-gateway",
         description: "with the generated permissions and older CRDs, endpoints without a node are reported, an annotation \
              announces them, and no status write is repeated",
-        tags: Tags::full(Area::Metallb).needs_metallb(),
+        tags: Tags::full().needs_metallb(),
         run: Run::Cluster(gateway::run),
     },
     Scenario {
         name: "82-metallb-differential",
         description: "seeded edits of objects and Services yield the same addresses, ARP answers and routes as with \
              MetalLB",
-        tags: Tags::full(Area::Metallb).needs_metallb(),
+        tags: Tags::full().needs_metallb(),
         run: Run::Cluster(differential::run),
     },
     Scenario {
         name: "82-metallb-features",
         description: "peers per rack, a session shared with the control plane, conflict probes and fast failover; \
              Services survive invalid objects, an API outage and deleted CRDs",
-        tags: Tags::full(Area::Metallb).one_per_cpu(),
+        tags: Tags::full().one_per_cpu(),
         run: Run::Cluster(features::run),
     },
     Scenario {
         name: "82-metallb-migration",
         description: "the migration guide moves L2 and BGP Services from MetalLB to vipcast and back, under traffic",
         // It starts kubectl and helm many times while it measures outages.
-        tags: Tags::full(Area::Metallb).exclusive().needs_metallb(),
+        tags: Tags::full().exclusive().needs_metallb(),
         run: Run::Cluster(migration::run),
     },
     Scenario {
         name: "82-metallb-responder",
         description: "L2 addresses are not bound: no outage after a kill, no exposed listener, a LAN without node \
              addresses, egress, and a floating IP that stays",
-        tags: Tags::gate(Area::Metallb).one_per_cpu(),
+        tags: Tags::gate().one_per_cpu(),
         run: Run::Cluster(responder::run),
     },
     Scenario {
         name: "82-metallb-resumed",
         description: "a node that is frozen in a burst of 90 announcements sends at most one when it resumes",
-        tags: Tags::gate(Area::Metallb).one_per_cpu(),
+        tags: Tags::gate().one_per_cpu(),
         run: Run::Cluster(resumed::run),
     },
     Scenario {
         name: "82-metallb-mistakes",
         description: "the same for the exclusion label, a mistyped pool and ECMP without a session",
-        tags: Tags::quick(Area::Metallb),
+        tags: Tags::quick(),
         run: Run::Cluster(mistakes::with_objects),
     },
     Scenario {
         name: "82-metallb-pool-options",
         description: "the same for the annotations of an IPAddressPool",
-        tags: Tags::full(Area::Metallb),
+        tags: Tags::full(),
         run: Run::Cluster(pool_options::with_objects),
     },
     Scenario {
         name: "82-metallb-vrf",
         description: "BGPPeers with BFD and TCP-MD5 in two VRFs (Debian kernel); a missing VRF affects only its peer",
-        tags: Tags::full(Area::Metallb).needs_machine(),
+        tags: Tags::full().needs_machine(),
         run: Run::Cluster(vrf::run),
     },
     Scenario {
         name: "82-metallb-weights",
         description: "FRR gives nodes with one and three ready pods a quarter and three quarters of 2,000 flows",
-        tags: Tags::full(Area::Metallb),
+        tags: Tags::full(),
         run: Run::Cluster(weights::run),
     },
 ];

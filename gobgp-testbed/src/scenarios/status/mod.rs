@@ -9,133 +9,133 @@ mod overview;
 mod preflight;
 mod socket;
 
-use super::{Area, Run, Scenario, Tags};
+use super::{Run, Scenario, Tags};
 
 pub(super) const SCENARIOS: &[Scenario] = &[
     Scenario {
         name: "44-status",
         description: "`vipcast status` agrees with each router, and reports a wrong password and a route that cannot \
              be sent",
-        tags: Tags::full(Area::Status),
+        tags: Tags::full(),
         run: Run::Site(anycast::status),
     },
     Scenario {
         name: "44-status-last-words",
         description: "`status` shows BFD and a router's shutdown message; `vipcast log debug` changes the log level",
-        tags: Tags::full(Area::Status).one_per_cpu(),
+        tags: Tags::full().one_per_cpu(),
         run: Run::Site(anycast::shutdown_message),
     },
     Scenario {
         name: "44-status-large",
         description: "the probes and SIGUSR1 work with 10,000 addresses, one of which has 1,000 Services",
-        tags: Tags::full(Area::Status).exclusive(),
+        tags: Tags::full().exclusive(),
         run: Run::Cluster(large::run),
     },
     Scenario {
         name: "44-socket",
         description: "distinct errors for a control socket that is in use, stale, missing or not permitted",
-        tags: Tags::full(Area::Status),
+        tags: Tags::full(),
         run: Run::Site(socket::availability),
     },
     Scenario {
         name: "44-socket-garbage",
         description: "malformed, idle and excess control connections affect neither session nor route",
-        tags: Tags::full(Area::Status),
+        tags: Tags::full(),
         run: Run::Site(socket::bad_clients),
     },
     Scenario {
         name: "44-lease-failures",
         description: "`status` and `check` report a hanging admission webhook; `status` reports an expired certificate",
-        tags: Tags::full(Area::Status),
+        tags: Tags::full(),
         run: Run::Cluster(lease_failures::lease_failures),
     },
     Scenario {
         name: "48-check",
         description: "`vipcast check` exits with 1 on errors, reports conflicting timers and starts nothing",
-        tags: Tags::full(Area::Status),
+        tags: Tags::full(),
         run: Run::Site(outage_estimates::check),
     },
     Scenario {
         name: "48-outages",
         description: "outages predicted by `check` for a killed process and an API partition match what the client \
              measures",
-        tags: Tags::full(Area::Status),
+        tags: Tags::full(),
         run: Run::Cluster(outage_estimates::estimates_hold),
     },
     Scenario {
         name: "57-valid",
         description: "`vipcast check` passes on a healthy node and changes nothing; it also runs unprivileged and \
              checks the Services lease and pool",
-        tags: Tags::full(Area::Status),
+        tags: Tags::full(),
         run: Run::Cluster(preflight::valid_configuration),
     },
     Scenario {
         name: "57-invalid",
         description: "`check` reports remedies for refusing, silent and unreachable peers, missing permissions and a \
              VIP in a local subnet",
-        tags: Tags::full(Area::Status),
+        tags: Tags::full(),
         run: Run::Cluster(preflight::invalid_configuration),
     },
     Scenario {
         name: "57-other-speaker",
         description: "`check` names another local BGP speaker and does not connect to that speaker's router",
-        tags: Tags::full(Area::Status),
+        tags: Tags::full(),
         run: Run::Cluster(preflight::other_speaker),
     },
     Scenario {
         name: "57-routers",
         description: "`check` reports the AS of four routers, a wrong local AS, and a node that they do not know",
-        tags: Tags::full(Area::Status),
+        tags: Tags::full(),
         run: Run::Site(preflight::routers),
     },
     Scenario {
         name: "90-alerts",
         description: "no alert in docs/alerts.yaml fires on a healthy cluster, and each fires on its fault",
-        tags: Tags::full(Area::Status),
+        tags: Tags::full(),
         run: Run::Cluster(monitoring::alerts::alerts),
     },
     Scenario {
         name: "90-pages",
         description: "/, /metrics, /status and /readyz on a leader and a drained node, with links and mobile layout; \
              every query in docs/dashboard.json returns data",
-        tags: Tags::full(Area::Status),
+        tags: Tags::full(),
         run: Run::Cluster(monitoring::pages::pages),
     },
     Scenario {
         name: "90-describe",
         description: "Events, the node label and metrics reflect a handover and a lost session",
-        tags: Tags::gate(Area::Status),
+        tags: Tags::gate(),
         run: Run::Cluster(monitoring::describe::describe),
     },
     Scenario {
         name: "90-findings",
         description: "a wrong interface appears in every output; a node without vipcast and a deleted namespace do not",
-        tags: Tags::full(Area::Status),
+        tags: Tags::full(),
         run: Run::Cluster(monitoring::findings::findings),
     },
     Scenario {
         name: "90-settings-differ",
         description: "a node with another VIP is a finding on all nodes, and `drain` refuses to lose the VIP to it",
-        tags: Tags::full(Area::Status),
+        tags: Tags::full(),
         run: Run::Cluster(monitoring::mistakes::settings_differ),
     },
     Scenario {
         name: "90-host-mistakes",
         description: "a wrong --port, a certificate without the VIP, InfiniBand and dropped heartbeats are findings",
-        tags: Tags::full(Area::Status),
+        tags: Tags::full(),
         run: Run::Cluster(monitoring::mistakes::on_the_host),
     },
     Scenario {
         name: "90-network-mistakes",
         description: "a wrong AS is shown once; a prefix limit, a taken address and unserved Services are findings",
-        tags: Tags::full(Area::Status),
+        tags: Tags::full(),
         run: Run::Cluster(monitoring::mistakes::in_the_network),
     },
     Scenario {
         name: "91-cluster-status",
         description: "kubectl vipcast lists owners, nodes and pools with the generated RBAC rules, directly, through the \
              API server's proxy and without the API; it marks unreachable nodes",
-        tags: Tags::full(Area::Status),
+        tags: Tags::full(),
         run: Run::Cluster(overview::run),
     },
 ];
