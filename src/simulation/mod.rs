@@ -179,8 +179,10 @@ fn the_first_seeds_and_those_that_have_found_a_fault_pass() {
 }
 
 #[test]
-fn the_first_seeds_with_churn_pass() {
-    assert_eq!(command::execute(&["churn", "0..150"]), Ok(()));
+fn the_first_seeds_with_churn_and_those_that_have_found_a_fault_pass() {
+    for seeds in ["0..150", "15321"] {
+        assert_eq!(command::execute(&["churn", seeds]), Ok(()));
+    }
 }
 
 #[test]

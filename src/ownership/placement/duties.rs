@@ -47,7 +47,8 @@ impl Duty {
         let Some(entry) = entry else { return self.keep_if_ending() };
         if *entry.owner == *node {
             return match entry.phase {
-                Phase::Offered { .. } => self.await_successor(now, is_api_down),
+                // The successor's route may beat only the entry's attributes.
+                Phase::Offered { .. } => Self { fence: entry.fence, ..self }.await_successor(now, is_api_down),
                 // No successor follows, so there is nothing to overlap with.
                 Phase::Releasing { .. } => None,
                 // The assignment is to an earlier epoch of this node.
@@ -216,5 +217,22 @@ impl Duties {
     fn put(&mut self, address: IpAddr, duty: Option<Duty>) {
         self.limits.put(address, duty.and_then(|duty| duty.limit));
         self.all.put(address, duty);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_owner_that_accepts_an_offer_applies_the_attributes_that_it_has_missed() {
+        let now = Instant::from_boot(Duration::from_secs(100));
+        let duty = Duty { term: 7, fence: FenceAttributes::BEST, tenure: Tenure::Settled, limit: None, since: now };
+        let fence = FenceAttributes { prepend: 12, ..FenceAttributes::BEST };
+        let phase = Phase::Offered { since: 3, to: "n2".into() };
+        let entry = Entry { owner: "n1".into(), term: 7, fence, needs_probe: false, phase };
+
+        let expected = Duty { fence, tenure: Tenure::Ending, limit: Some(now + HANDOVER_LIMIT), ..duty };
+        assert_eq!(duty.wind_down(now, Some(&entry), "n1", false), Some(expected));
     }
 }
