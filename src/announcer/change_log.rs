@@ -20,7 +20,7 @@ pub(super) fn log_failures(operation: Operation, before: &Map<Vip, BindFailure>,
     for (vip, failure) in new_failures.iter().take(MAX_LINES) {
         tracing::error!(
             %vip,
-            reason = failure.text,
+            reason = failure.to_string(),
             event = "address_change_failed",
             "failed to {operation} the address; retrying"
         );

@@ -1,5 +1,6 @@
 //! Runs the announcer's kernel requests in a background task.
 
+use std::any::Any;
 use std::future::Future;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -11,7 +12,7 @@ use super::binder::{Binder, Outcomes};
 use super::operation::{FinishedJob, JobError, Operation, Request};
 use crate::base::observed::BindFailure;
 use crate::base::vip::Vip;
-use crate::host::net::Addresses;
+use crate::host::net::{self, Addresses};
 
 /// The timeout for kernel requests. They take milliseconds unless another program holds the RTNL lock.
 pub(super) const KERNEL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -59,7 +60,7 @@ impl Job {
         let result = match (&mut job.task).await {
             Ok(result) => result,
             // The task has panicked or was cancelled.
-            Err(_) => Err(BindFailure::local("update addresses: internal error; please report this bug")),
+            Err(_) => Err(BindFailure::local(("update addresses: internal error", "please report this bug"))),
         };
         let operation = job.operation;
         let vips = std::mem::take(&mut job.vips);
@@ -84,7 +85,9 @@ async fn await_kernel<B: Binder>(request: impl Future<Output = Outcomes<B::Error
 }
 
 fn bind_failure<B: Binder>(error: B::Error) -> BindFailure {
-    let text = error.to_string();
+    // The released trait requires only `Display`, so the errors of other binders have no remedy.
+    let kernel_error = (&error as &dyn Any).downcast_ref();
+    let text = kernel_error.map_or_else(|| error.to_string().into(), net::Error::message);
     if B::is_everywhere(&error) { BindFailure::everywhere(text) } else { BindFailure::local(text) }
 }
 
@@ -101,6 +104,15 @@ pub(super) async fn with_timeout<T>(limit: Duration, request: impl Future<Output
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_kernel_error_keeps_its_remedy_and_a_foreign_text_gets_none() {
+        let conflict = bind_failure::<Addresses>(net::Error::Anothers([192, 0, 2, 1].into()));
+        let cause = "bind 192.0.2.1: address already in use by another vipcast on this node";
+        assert_eq!(conflict, BindFailure::everywhere((cause, "choose another VIP")));
+        let foreign = bind_failure::<Addresses>(std::io::Error::other("a; b").into());
+        assert_eq!(foreign, BindFailure::local("open a netlink socket: a; b"));
+    }
 
     #[tokio::test]
     async fn an_unanswered_request_times_out() {

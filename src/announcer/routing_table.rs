@@ -73,7 +73,7 @@ impl TableBackend {
         self.status.outstanding.put(vip, installed_at.is_some() || is_in_flight);
         self.status.advertised.put(vip, term);
         self.status.recipients.put(vip, recipients);
-        self.status.warnings.put(vip, failure.map(|failure| format!("failed to {failure}")));
+        self.status.warnings.put(vip, failure.map(|failure| failure.clone().prefixed("failed to ")));
     }
 }
 
@@ -147,7 +147,7 @@ mod tests {
                 // The installer catches up.
                 2 => observed.desired = Set::clone(&backend.desired.get()),
                 // The installer fails or recovers.
-                _ => observed.failure = random.random_bool(0.3).then(|| "add".to_owned()),
+                _ => observed.failure = random.random_bool(0.3).then(|| "add".into()),
             }
             routes.set(observed);
 

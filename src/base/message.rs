@@ -5,7 +5,7 @@ use std::fmt;
 use super::findings::{Code, Finding, Object, Severity};
 
 /// What is wrong, before the object and the severity are known. Nothing parses its texts.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct Message {
     pub(crate) cause: String,
     pub(crate) remedy: Option<String>,
@@ -29,6 +29,24 @@ impl Message {
     pub(crate) fn into_finding(self, severity: Severity, code: Code, object: Object, default_remedy: &str) -> Finding {
         let remedy = self.remedy.unwrap_or_else(|| default_remedy.to_owned());
         Finding::new(severity, code, object, self.cause, remedy)
+    }
+}
+
+impl From<String> for Message {
+    fn from(cause: String) -> Self {
+        Self::plain(cause)
+    }
+}
+
+impl From<&str> for Message {
+    fn from(cause: &str) -> Self {
+        Self::plain(cause)
+    }
+}
+
+impl<C: Into<String>, R: Into<String>> From<(C, R)> for Message {
+    fn from((cause, remedy): (C, R)) -> Self {
+        Self::new(cause, remedy)
     }
 }
 

@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use crate::base::keyed::{Map, Set};
+use crate::base::message::Message;
 use crate::base::time::Instant;
 use crate::base::vip::Vip;
 
@@ -46,7 +47,7 @@ impl AnnouncerState {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct BindFailure {
     /// A fragment that fits after "failed to ".
-    pub(crate) text: String,
+    pub(crate) text: Message,
     pub(crate) cause: BindCause,
 }
 
@@ -62,15 +63,15 @@ pub(crate) enum BindCause {
 }
 
 impl BindFailure {
-    pub(crate) fn local(text: impl Into<String>) -> Self {
+    pub(crate) fn local(text: impl Into<Message>) -> Self {
         Self { text: text.into(), cause: BindCause::Local }
     }
 
-    pub(crate) fn everywhere(text: impl Into<String>) -> Self {
+    pub(crate) fn everywhere(text: impl Into<Message>) -> Self {
         Self { text: text.into(), cause: BindCause::Everywhere }
     }
 
-    pub(crate) fn timeout(text: impl Into<String>) -> Self {
+    pub(crate) fn timeout(text: impl Into<Message>) -> Self {
         Self { text: text.into(), cause: BindCause::Timeout }
     }
 
@@ -81,7 +82,7 @@ impl BindFailure {
 
 impl fmt::Display for BindFailure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.text)
+        self.text.fmt(f)
     }
 }
 
@@ -108,7 +109,7 @@ pub(crate) struct BackendStatus {
     /// VIPs that this node cannot announce on the LAN although another node might, with the reason.
     pub(crate) lan_errors: Map<Vip, String>,
     /// Problems to show in the status.
-    pub(crate) warnings: Map<Vip, String>,
+    pub(crate) warnings: Map<Vip, Message>,
 }
 
 impl BackendStatus {
@@ -202,8 +203,7 @@ impl CombinedStatus {
         combined.lan_errors.put(vip, last_error.cloned());
 
         let warnings = backends.iter().filter_map(|backend| backend.warnings.get(&vip));
-        let warnings: Vec<_> = warnings.map(String::as_str).collect();
-        let all_warnings = if warnings.is_empty() { None } else { Some(warnings.join("; ")) };
+        let all_warnings = warnings.cloned().reduce(|earlier, last| last.prefixed(format!("{earlier}; ")));
         combined.warnings.put(vip, all_warnings);
     }
 }
@@ -226,17 +226,17 @@ mod tests {
             outstanding: [vip(1)].into(),
             advertised: [(vip(1), 7), (vip(2), 7), (vip(3), 7)].into(),
             contested: [vip(1), vip(2)].into(),
-            warnings: [(vip(1), "a".to_owned())].into(),
+            warnings: [(vip(1), ("a", "fix a").into())].into(),
             ..BackendStatus::default()
         };
         let second = BackendStatus {
             advertised: [(vip(1), 7), (vip(2), 8)].into(),
             contested: [vip(1)].into(),
-            warnings: [(vip(1), "b".to_owned())].into(),
+            warnings: [(vip(1), ("b", "fix b").into())].into(),
             ..BackendStatus::default()
         };
         let combine = |agreement| CombinedStatus::new(agreement).update([first.clone(), second.clone()]);
-        let any = BackendStatus { warnings: [(vip(1), "a; b".to_owned())].into(), ..first.clone() };
+        let any = BackendStatus { warnings: [(vip(1), ("a; fix a; b", "fix b").into())].into(), ..first.clone() };
         let all = BackendStatus { advertised: [(vip(1), 7)].into(), contested: [vip(1)].into(), ..any.clone() };
         assert_eq!([Agreement::Any, Agreement::All].map(combine), [Some(any), Some(all)]);
     }
@@ -299,7 +299,7 @@ mod tests {
                     Target::Contested => _ = backend.contested.put(vip, value.is_some()),
                     Target::Recipients => _ = backend.recipients.put(vip, recipients),
                     Target::LanErrors => _ = backend.lan_errors.put(vip, text),
-                    Target::Warnings => _ = backend.warnings.put(vip, text),
+                    Target::Warnings => _ = backend.warnings.put(vip, text.map(Message::plain)),
                     Target::BackendCount => enabled_count = position + 1,
                 }
 

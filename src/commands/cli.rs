@@ -21,7 +21,7 @@ use crate::commands::preflight::PreflightReport;
 use crate::daemon::reload::ConfigLoader;
 use crate::daemon::status::document::BUILD;
 use crate::daemon::{app, telemetry};
-use crate::settings::{Checked, Config, ConfigErrors, Finding, RuntimeInputs, describe_outages, schema};
+use crate::settings::{Checked, Config, ConfigErrors, Diagnostic, Finding, RuntimeInputs, describe_outages, schema};
 
 use args::{Action, CheckFlags, DaemonArgs, Flags};
 use control::{Caller, ControlRequest, DrainFlags, Outcome};
@@ -154,7 +154,7 @@ fn run_daemon(args: DaemonArgs) -> Result<ExitCode, ConfigErrors> {
     if let Err(error) = telemetry::write_in_background() {
         return Ok(fail(format_args!("failed to start the log writer: {error}")));
     }
-    for Finding { subject, text } in warnings {
+    for Diagnostic { subject, text } in warnings {
         tracing::warn!(option = subject, event = "config_warning", "{text}");
     }
     for Finding { subject, text } in notes {
@@ -205,7 +205,8 @@ fn run_preflight(args: DaemonArgs, flags: CheckFlags) -> ExitCode {
 
 /// The findings of the validation and, unless `--offline` is set, those of the host, router and API checks.
 fn preflight_results(Checked { config, warnings, notes }: &Checked, flags: CheckFlags) -> PreflightReport {
-    let results = PreflightReport::from_findings(warnings, notes).with_priority_and_hooks(config, flags.offline);
+    let warnings: Vec<_> = warnings.iter().map(Diagnostic::to_finding).collect();
+    let results = PreflightReport::from_findings(&warnings, notes).with_priority_and_hooks(config, flags.offline);
     if flags.offline { results } else { results.run_checks(config) }
 }
 

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use crate::base::keyed::Map;
+use crate::base::message::Message;
 
 /// A released type that the daemon has replaced by another.
 pub(super) trait Released: Sized {
@@ -12,6 +13,22 @@ pub(super) trait Released: Sized {
 
     fn from_internal(internal: &Self::Internal) -> Self;
     fn to_internal(&self) -> Self::Internal;
+}
+
+/// The released types have a cause and its remedy in one line.
+impl Released for String {
+    type Internal = Message;
+
+    fn from_internal(internal: &Message) -> Self {
+        internal.to_string()
+    }
+
+    fn to_internal(&self) -> Message {
+        match self.split_once("; ") {
+            Some((cause, remedy)) => Message::new(cause, remedy),
+            None => Message::plain(self),
+        }
+    }
 }
 
 impl<T: Released> Released for Option<T> {

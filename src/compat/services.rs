@@ -22,7 +22,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use crate::base::message::Message;
 use crate::base::vip::{Attributes, Interface, ObjectName, PeerHost, Vip};
 use crate::compat::config::ServicesConfig;
 use crate::compat::convert::{Released, convert_fields};
@@ -336,22 +335,6 @@ pub struct Verdict {
     pub needs_address: bool,
     /// Whether it is being deleted, and waits for the cloud provider that vipcast replaces.
     pub awaits_cleanup: bool,
-}
-
-/// The released types have a cause and its remedy in one line.
-impl Released for String {
-    type Internal = Message;
-
-    fn from_internal(internal: &Message) -> Self {
-        internal.to_string()
-    }
-
-    fn to_internal(&self) -> Message {
-        match self.split_once("; ") {
-            Some((cause, remedy)) => Message::new(cause, remedy),
-            None => Message::plain(self),
-        }
-    }
 }
 
 impl Released for Verdict {

@@ -6,6 +6,7 @@ use std::time::Duration;
 use super::BfdSettings;
 use super::quoting::Quoting;
 use super::scalar::{decimal, go_bool};
+use crate::base::message::Message;
 
 /// The valid intervals, in milliseconds.
 pub(crate) const INTERVALS: RangeInclusive<u64> = MIN_MILLISECONDS..=MAX_MILLISECONDS;
@@ -41,7 +42,7 @@ enum RangeError<'a> {
 pub(super) struct ParsedBfd {
     /// `None` if BFD is off.
     pub settings: Option<BfdSettings>,
-    pub warnings: Vec<String>,
+    pub warnings: Vec<Message>,
 }
 
 /// Parses the field. An empty one turns BFD off, and an empty part selects its default.
@@ -75,7 +76,7 @@ pub(super) fn parse(text: &str, quoting: Quoting) -> Result<ParsedBfd, Vec<Strin
 
     let strict = extra_fields.contains(&STRICT);
     if extra_fields.iter().any(|part| !part.is_empty() && *part != STRICT) {
-        warnings.push("bfd fields after enabled;rx;tx;multiplier;strict are ignored".to_owned());
+        warnings.push("bfd fields after enabled;rx;tx;multiplier;strict are ignored".into());
     }
 
     match (rx, tx, multiplier) {
@@ -93,7 +94,7 @@ fn parse_interval<'a>(
     name: &'static str,
     text: &'a str,
     quoting: Quoting,
-    warnings: &mut Vec<String>,
+    warnings: &mut Vec<Message>,
 ) -> Result<Duration, RangeError<'a>> {
     if text.is_empty() {
         // Both intervals have the same default.
@@ -109,7 +110,7 @@ fn parse_interval<'a>(
             } else {
                 format!("{text} is interpreted as microseconds, that is {} ms", interval.as_millis())
             };
-            warnings.push(format!("bfd {name} {interpretation}; specify it in milliseconds"));
+            warnings.push(Message::new(format!("bfd {name} {interpretation}"), "specify it in milliseconds"));
             Ok(interval)
         }
         Some(_) | None => Err(RangeError::Interval { name, value: quoting.plain(text) }),
@@ -157,7 +158,10 @@ mod tests {
     #[test]
     fn large_intervals_are_microseconds_with_a_warning() {
         let warning = |name, us, ms| {
-            format!("bfd {name} {us} is interpreted as microseconds, that is {ms} ms; specify it in milliseconds")
+            Message::new(
+                format!("bfd {name} {us} is interpreted as microseconds, that is {ms} ms"),
+                "specify it in milliseconds",
+            )
         };
         assert_eq!(
             parse("true;300000;10000;3", Quoting::Allowed),
@@ -166,7 +170,7 @@ mod tests {
                 warnings: vec![warning("rx", "300000", "300"), warning("tx", "10000", "10")]
             })
         );
-        let hidden = "bfd tx is interpreted as microseconds; specify it in milliseconds".to_owned();
+        let hidden = Message::new("bfd tx is interpreted as microseconds", "specify it in milliseconds");
         assert_eq!(
             parse("true;;1000000;3", Quoting::Hidden),
             Ok(ParsedBfd { settings: Some(bfd(300, 1000, 3)), warnings: vec![hidden] })
@@ -205,7 +209,7 @@ mod tests {
         let extra_field_warning = "bfd fields after enabled;rx;tx;multiplier;strict are ignored";
         assert_eq!(
             parse("true;;;;7;strict", Quoting::Allowed).map(|parsed| parsed.warnings),
-            Ok(vec![extra_field_warning.to_owned()])
+            Ok(vec![extra_field_warning.into()])
         );
     }
 

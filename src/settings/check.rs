@@ -55,7 +55,7 @@ use super::options::{
     ANSWER_PING, ARP_BURST_RATE, DRAIN_ON_CORDON, EXCLUDE_LABEL, HEARTBEAT_PORT, INTERFACE, KUBECONFIG,
     KUBERNETES_ADDRESS, NODE_LABELING, PORT, PRESERVE_VIP, RETURN_PATH, SERVICES_HOLDOVER, SHARE_CONTROL_PLANE_VIP,
 };
-use super::{Config, ConfigErrors, Finding, MetalConfig, ProviderConfig, RawConfig};
+use super::{Config, ConfigErrors, Diagnostic, Finding, MetalConfig, ProviderConfig, RawConfig};
 use reader::{Reader, Validated};
 use vips::ControlPlaneVips;
 
@@ -76,7 +76,7 @@ pub(crate) struct Checked {
     /// The configuration.
     pub(crate) config: Config,
     /// Warnings about questionable settings.
-    pub(crate) warnings: Vec<Finding>,
+    pub(crate) warnings: Vec<Diagnostic>,
     /// Notes about options that have no effect, as in kube-vip.
     pub(crate) notes: Vec<Finding>,
 }
@@ -93,14 +93,15 @@ pub(crate) fn check(raw: &RawConfig, command: Command, facts: &HostFacts) -> Res
             Ok(checked) => return Ok(checked),
             Err(errors) => {
                 let reader = Reader::new(&raw, facts);
-                raw = fallback::without_tolerated(&reader, &errors).ok_or(errors)?;
+                raw = fallback::without_tolerated(&reader, &errors)
+                    .ok_or_else(|| ConfigErrors(errors.iter().map(Diagnostic::to_finding).collect()))?;
             }
         }
     }
 }
 
 /// One validation pass, in which even the invalid settings that [`fallback`] tolerates are errors.
-fn check_strictly(raw: &RawConfig, command: Command, facts: &HostFacts) -> Result<Checked, ConfigErrors> {
+fn check_strictly(raw: &RawConfig, command: Command, facts: &HostFacts) -> Result<Checked, Vec<Diagnostic>> {
     let mut reader = Reader::new(raw, facts);
     let config = validate(&mut reader, command);
     // Also validate the booleans that nothing else reads.

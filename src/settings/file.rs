@@ -33,6 +33,7 @@ use super::mpbgp::MpBgp;
 use super::option_keys::Setting;
 use super::scalar::BYTE_ORDER_MARK;
 use super::{ConfigErrors, Finding, PeerSettings, describe_invisible};
+use crate::base::message::Message;
 use crate::base::vip::Vip;
 pub use place::Place;
 use place::Source;
@@ -80,7 +81,7 @@ pub struct File {
     /// False for all of kube-vip's formats.
     is_vipcast_format: bool,
     /// The first invisible character, which may explain the file's errors and unknown keys.
-    invisible: Option<SyntaxError>,
+    invisible: Option<(Position, Message)>,
 }
 
 impl File {
@@ -92,10 +93,10 @@ impl File {
         let text = text.trim_start_matches(BYTE_ORDER_MARK);
         let source = Source(Arc::from(name));
         let invisible = find_invisible(text);
-        let root = match parse_mapping(name, text) {
-            Ok(root) => root,
-            Err(errors) => return Err(syntax_errors(&source, invisible.into_iter().chain(errors).collect())),
-        };
+        let root = parse_mapping(name, text).map_err(|errors| {
+            let hint = invisible.iter().map(|(at, text)| SyntaxError { at: *at, text: text.to_string() });
+            syntax_errors(&source, hint.chain(errors).collect())
+        })?;
 
         // kube-vip has neither key.
         let is_vipcast_format = ["apiVersion", "kind"].iter().any(|key| root.get(key).is_some());
@@ -160,8 +161,8 @@ impl File {
         };
         // A warning is also printed with the errors, and cannot stop a file whose errors are tolerated.
         let has_findings = !options.errors.is_empty() || !options.warnings.is_empty();
-        if has_findings && let Some(SyntaxError { at, text }) = &self.invisible {
-            options.warn(&self.source.at(*at, ""), text);
+        if has_findings && let Some((at, text)) = &self.invisible {
+            options.warn(&self.source.at(*at, ""), text.clone());
         }
         options
     }
@@ -214,7 +215,7 @@ fn parse_mapping(name: &str, text: &str) -> Result<Node, Vec<SyntaxError>> {
 }
 
 /// The first invisible character that is in neither a comment nor quotes. The text need not be valid YAML.
-fn find_invisible(text: &str) -> Option<SyntaxError> {
+fn find_invisible(text: &str) -> Option<(Position, Message)> {
     for (line, content) in (1..).zip(text.lines()) {
         let mut open_quote = None;
         for (column, character) in (1..).zip(content.chars()) {
@@ -225,7 +226,7 @@ fn find_invisible(text: &str) -> Option<SyntaxError> {
                 (None, '#') => break,
                 (None, _) => {
                     if let Some(text) = describe_invisible(character) {
-                        return Some(SyntaxError { at: Position { line, column }, text });
+                        return Some((Position { line, column }, text));
                     }
                 }
             }

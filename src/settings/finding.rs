@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use crate::base::message::Message;
 use crate::base::text::escape;
 
 /// One sentence about one option. Never holds a password.
@@ -16,6 +17,23 @@ pub struct Finding {
 impl fmt::Display for Finding {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}: {}", escape(&self.subject), escape(&self.text))
+    }
+}
+
+/// A [`Finding`] whose remedy is still apart from its cause.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Diagnostic {
+    pub(crate) subject: String,
+    pub(crate) text: Message,
+}
+
+impl Diagnostic {
+    pub(crate) fn to_finding(&self) -> Finding {
+        Finding { subject: self.subject.clone(), text: self.text.to_string() }
+    }
+
+    pub(crate) fn plain(Finding { subject, text }: Finding) -> Self {
+        Self { subject, text: Message::plain(text) }
     }
 }
 

@@ -2,8 +2,10 @@
 //!
 //! They are valid in a password or a description, so they are reported only beside an error.
 
+use crate::base::message::Message;
+
 /// The problem and its remedy, as a phrase that follows the name of the input. `None` for an ordinary character.
-pub(crate) fn describe_invisible(character: char) -> Option<String> {
+pub(crate) fn describe_invisible(character: char) -> Option<Message> {
     let (name, remedy) = match character {
         '\u{a0}' | '\u{2007}' | '\u{202f}' => ("a no-break space", "remove it, or type an ordinary space"),
         '\u{ad}' | '\u{200b}'..='\u{200f}' | '\u{2060}' | '\u{feff}' => ("an invisible character", "remove it"),
@@ -12,5 +14,5 @@ pub(crate) fn describe_invisible(character: char) -> Option<String> {
         }
         _ => return None,
     };
-    Some(format!("contains {name} (U+{:04X}); {remedy}", u32::from(character)))
+    Some(Message::new(format!("contains {name} (U+{:04X})", u32::from(character)), remedy))
 }

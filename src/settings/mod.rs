@@ -43,6 +43,7 @@ pub(crate) use check::{Checked, HostFacts, check, is_valid_vip, virtual_ip};
 pub(crate) use egress::{EgressConfig, KeepConnectionsConfig};
 pub(crate) use fence::{FenceMode, OriginFence, OriginSetting};
 pub use file::{File, FileOptions, Place, schema};
+pub(crate) use finding::Diagnostic;
 pub use finding::{ConfigErrors, Finding};
 pub(crate) use health::{HealthConfig, HealthTarget};
 pub(crate) use invisible::describe_invisible;

@@ -9,6 +9,7 @@ use super::items::{self, Scope};
 use super::option_keys::Setting;
 use super::options::{BGP_PEER_OPTIONS, METAL_KEY_FILE, PEER_PASS_FILE, PROVIDER_CONFIG};
 use super::scalar::BYTE_ORDER_MARK;
+use crate::base::message::Message;
 
 /// The longest TCP-MD5 key that Linux accepts (`TCP_MD5SIG_MAXKEYLEN`), in bytes.
 const MAX_KEY_LENGTH: usize = 80;
@@ -51,7 +52,7 @@ impl FilePassword {
     pub const TRIMMED: &'static str = "the trailing line break is not part of the password";
 
     /// A warning if the password contains characters that an editor adds but does not display.
-    pub(crate) fn invisible_characters(password: &SecretString) -> Option<String> {
+    pub(crate) fn invisible_characters(password: &SecretString) -> Option<Message> {
         let text = password.expose_secret();
         let line = text.trim_matches([BYTE_ORDER_MARK, '\r', '\n']);
 
@@ -73,7 +74,7 @@ impl FilePassword {
         }
 
         let remedy = "remove the extra characters unless the router's password includes them too";
-        Some(format!("the password includes {}; {remedy}", extras.join(" and ")))
+        Some(Message::new(format!("the password includes {}", extras.join(" and ")), remedy))
     }
 
     /// Reads the content of a file; one line break at its end is not part of the password.

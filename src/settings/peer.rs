@@ -14,11 +14,13 @@ use super::mpbgp::{Key, MpBgp};
 use super::quoting::Quoting;
 use super::scalar::{decimal, go_bool, is_interface_name};
 use super::{Hops, PeerHost, PeerSettings, password_rules};
+use crate::base::message::Message;
 pub(super) use crate::base::peer::BGP_PORT;
 use crate::wire::bgp::AS_TRANS;
 
 /// The warning for peer AS 0, which turns off the AS check in kube-vip.
-pub(super) const ANY_AS_WARNING: &str = "AS 0 accepts a peer in any external AS; set the router's AS number";
+pub(super) const ANY_AS_WARNING: (&str, &str) =
+    ("AS 0 accepts a peer in any external AS", "set the router's AS number");
 
 /// Starts a host that is an interface instead of an address.
 pub(super) const UNNUMBERED_PREFIX: &str = "unnumbered:";
@@ -72,7 +74,7 @@ pub(super) struct ParsedPeer {
     pub peer: PeerSettings,
     pub mpbgp: MpBgp,
     /// Warnings about the peer.
-    pub warnings: Vec<String>,
+    pub warnings: Vec<Message>,
 }
 
 /// Parses a list into one result per peer, skipping empty items.
@@ -147,23 +149,24 @@ impl<'a> Fields<'a> {
     }
 
     /// Warnings about values that are valid but probably not what the operator meant.
-    fn warnings(&self, host: &PeerHost, asn: Option<u32>) -> Vec<String> {
+    fn warnings(&self, host: &PeerHost, asn: Option<u32>) -> Vec<Message> {
         let mut warnings = Vec::new();
         let ends_with_password = self.count == Self::COUNT_UP_TO_PASSWORD;
         if ends_with_password && go_bool(self.password).is_some() {
-            warnings.push("the password looks like a boolean; to enable multihop, add a colon: host:AS::true");
+            let remedy = "to enable multihop, add a colon: host:AS::true";
+            warnings.push(Message::new("the password looks like a boolean", remedy));
         }
         // An unnumbered peer usually has no AS, so it gets no warning.
         if self.asn == ANY_AS_NUMBER && host.address().is_some() {
-            warnings.push(ANY_AS_WARNING);
+            warnings.push(ANY_AS_WARNING.into());
         }
         if asn == Some(BGP_PORT.into()) {
-            warnings.push("179 is read as the AS number; the port is the fifth field");
+            warnings.push(Message::new("179 is read as the AS number", "the port is the fifth field"));
         }
         if self.password.trim() != self.password {
-            warnings.push("the password begins or ends with white space, which is part of it");
+            warnings.push("the password begins or ends with white space, which is part of it".into());
         }
-        warnings.into_iter().map(str::to_owned).collect()
+        warnings
     }
 }
 

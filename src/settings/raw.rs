@@ -10,7 +10,7 @@ use super::options::{
 };
 use super::scalar::go_bool;
 use super::typo::intended_variable;
-use super::{FileOptions, Finding, Place};
+use super::{Diagnostic, FileOptions, Finding, Place};
 
 /// Where a value came from.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -72,7 +72,7 @@ pub struct RawConfig {
     /// The options that were set, and have been reset to their defaults, by [`Spec::flag`].
     removed: Vec<&'static str>,
     /// Warnings about input that was discarded.
-    pub(super) discarded: Vec<Finding>,
+    pub(super) discarded: Vec<Diagnostic>,
 }
 
 impl RawConfig {
@@ -129,7 +129,7 @@ impl RawConfig {
     }
 
     /// Records a warning about discarded input.
-    pub(crate) fn warn(&mut self, warning: Finding) {
+    pub(crate) fn warn(&mut self, warning: Diagnostic) {
         self.discarded.push(warning);
     }
 
@@ -218,10 +218,10 @@ impl RawConfig {
     }
 
     /// One finding for each misspelled variable.
-    pub(super) fn misspelled(&self) -> impl Iterator<Item = Finding> {
-        self.misspelled.iter().map(|(name, intended)| Finding {
+    pub(super) fn misspelled(&self) -> impl Iterator<Item = Diagnostic> {
+        self.misspelled.iter().map(|(name, intended)| Diagnostic {
             subject: name.clone(),
-            text: format!("unknown variable; did you mean {intended}?"),
+            text: ("unknown variable", format!("did you mean {intended}?")).into(),
         })
     }
 

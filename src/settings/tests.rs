@@ -43,18 +43,28 @@ fn raw(flags: &[(&str, &str)], variables: &[(&str, &str)]) -> RawConfig {
     RawConfig::new(flags, variables.iter().map(|(name, text)| ((*name).to_owned(), (*text).to_owned())))
 }
 
-fn facts() -> HostFacts {
+pub(crate) fn facts() -> HostFacts {
     HostFacts { host_name: Some("Node-1".to_owned()), ..HostFacts::default() }
 }
 
 /// Checks `BASE`, with the flags of the same name replaced. A list is replaced too, not added to.
-fn checked(flags: &[(&str, &str)], variables: &[(&str, &str)], facts: &HostFacts) -> Result<Checked, ConfigErrors> {
+pub(crate) fn checked(
+    flags: &[(&str, &str)],
+    variables: &[(&str, &str)],
+    facts: &HostFacts,
+) -> Result<Checked, ConfigErrors> {
     let kept = BASE.iter().filter(|(flag, _)| !flags.iter().any(|(other, _)| other == flag));
     let all: Vec<_> = kept.chain(flags).copied().collect();
     check(&raw(&all, variables), Command::Manager, facts)
 }
 
-fn lines(findings: &[Finding]) -> Vec<String> {
+impl std::fmt::Display for Diagnostic {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.to_finding().fmt(f)
+    }
+}
+
+fn lines(findings: &[impl ToString]) -> Vec<String> {
     findings.iter().map(ToString::to_string).collect()
 }
 

@@ -516,8 +516,8 @@ impl Announcements {
         let conflict = announced.and_then(|announced| announced.conflict.as_ref());
         let warning = match error {
             Some(_) if is_secondary => None,
-            Some(error) => Some(format!("cannot announce by ARP/NDP: {error}")),
-            None => conflict.map(|conflict| format!("address conflict: {}", conflict.text)),
+            Some(error) => Some(format!("cannot announce by ARP/NDP: {error}").into()),
+            None => conflict.map(|conflict| conflict.text.clone().prefixed("address conflict: ")),
         };
 
         let is_contested = announced.is_some_and(|announced| announced.is_contested || self.is_cut_off(announced));

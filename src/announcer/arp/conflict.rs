@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use crate::base::message::Message;
 use crate::base::time::Instant;
 use crate::host::net::Mac;
 use crate::host::net::lan::{ClaimKind, ObservedClaim};
@@ -20,13 +21,13 @@ pub(super) struct Conflict {
     /// When the last packet of that host arrived.
     seen_at: Instant,
     /// Names the host, what it does, and the remedy.
-    pub(super) text: String,
+    pub(super) text: Message,
 }
 
 impl Conflict {
     /// `host` names the other host.
     pub(super) fn new(observed: &ObservedClaim, host: &str, is_expected: bool, now: Instant) -> Self {
-        let text = format!("{host} {}", describe_claim(observed.claim, is_expected));
+        let text = describe_claim(observed.claim, is_expected).prefixed(format!("{host} "));
         Self { mac: observed.mac, claim: observed.claim, is_expected, seen_at: now, text }
     }
 
@@ -48,18 +49,18 @@ impl Conflict {
 }
 
 /// What the other host does, and the remedy.
-const fn describe_claim(claim: ClaimKind, is_expected: bool) -> &'static str {
+fn describe_claim(claim: ClaimKind, is_expected: bool) -> Message {
     if is_expected {
-        return "also has the VIP; this is expected during a leader change";
+        return Message::new("also has the VIP", "this is expected during a leader change");
     }
+    let remedy = "remove the address from that host";
     match claim {
         ClaimKind::AnnouncedByKubeVip => {
-            "announces the VIP and appears to run kube-vip or MetalLB; stop it and remove the address from that host"
+            Message::new("announces the VIP and appears to run kube-vip or MetalLB", format!("stop it and {remedy}"))
         }
-        ClaimKind::Announced => "announces the VIP without holding the lease; remove the address from that host",
+        ClaimKind::Announced => Message::new("announces the VIP without holding the lease", remedy),
         ClaimKind::Answered => {
-            "answers for the VIP (an unknown host, or a node where kube-vip crashed); remove the address from that \
-             host"
+            Message::new("answers for the VIP (an unknown host, or a node where kube-vip crashed)", remedy)
         }
     }
 }

@@ -10,6 +10,7 @@ use std::time::Duration;
 use crate::announcer::job::{KERNEL_TIMEOUT, with_timeout};
 use crate::base::clock::{Timer, now};
 use crate::base::keyed::{Map, Set};
+use crate::base::message::Message;
 use crate::base::publish;
 use crate::base::time::{Instant, LogThrottle};
 use crate::base::vip::{Facts, Vip};
@@ -92,7 +93,7 @@ impl RouteInstaller {
             }
 
             if let Some(reason) = &failure {
-                self.log_failure(reason);
+                self.log_failure(&reason.to_string());
             }
 
             if scope == Scope::All {
@@ -127,14 +128,14 @@ impl RouteInstaller {
     }
 
     /// Reconciles with a timeout. Returns the failure, as a fragment that fits after "failed to ".
-    async fn try_reconcile(&mut self, desired: &Set<Vip>, scope: Scope) -> Option<String> {
+    async fn try_reconcile(&mut self, desired: &Set<Vip>, scope: Scope) -> Option<Message> {
         match with_timeout(KERNEL_TIMEOUT, self.reconcile(desired, scope)).await {
             Ok(Ok(())) => None,
-            Ok(Err(error)) => Some(error.to_string()),
+            Ok(Err(error)) => Some(error.message()),
             Err(timeout) => {
                 // The kernel may still add a route, even after a later listing has shown none.
                 self.managed.keep_all();
-                Some(timeout.to_string())
+                Some(timeout.to_string().into())
             }
         }
     }
@@ -246,7 +247,7 @@ pub(super) struct InstalledRoutes {
     /// may be in flight.
     pub(super) desired: Set<Vip>,
     /// The last error.
-    pub(super) failure: Option<String>,
+    pub(super) failure: Option<Message>,
 }
 
 /// The routes that a reconciliation considers.

@@ -17,7 +17,7 @@ use super::manifest::{self, ManifestRequest, crds, viewer};
 use crate::base::text::escape;
 use crate::daemon::checks::catalog;
 use crate::settings::options::{ARP_TAKE, Kind, OPTIONS, SINGLE_NODE, Spec};
-use crate::settings::{Command, Finding, compatibility, describe_invisible, distance, reference};
+use crate::settings::{Command, Diagnostic, compatibility, describe_invisible, distance, reference};
 
 /// The argument of `reference`.
 const PAGE: &str = "page";
@@ -75,7 +75,7 @@ pub(crate) struct DaemonArgs {
     pub(crate) command: Command,
     pub(crate) flags: Flags,
     /// Set if positional arguments were ignored.
-    pub(crate) warning: Option<Finding>,
+    pub(crate) warning: Option<Diagnostic>,
 }
 
 /// The flags of `check`.
@@ -135,16 +135,15 @@ fn find_unsafe_switch(matches: &ArgMatches) -> Option<&'static str> {
 }
 
 /// The warning about positional arguments of the daemon, if there are any.
-fn positional_warning(matches: &ArgMatches) -> Option<Finding> {
+fn positional_warning(matches: &ArgMatches) -> Option<Diagnostic> {
     let (_, sub_matches) = matches.subcommand()?;
     // Only the subcommands of the daemon define this argument.
     let Ok(Some(positionals)) = sub_matches.try_get_many::<String>(POSITIONAL) else { return None };
     let count = positionals.count();
-    let text = format!(
-        "{count} ignored (not shown, in case of a password); write booleans as --flag=false, because \"--flag false\" \
-         enables the flag, and write lists without spaces"
-    );
-    Some(Finding { subject: "positional arguments".to_owned(), text })
+    let cause = format!("{count} ignored (not shown, in case of a password)");
+    let remedy =
+        "write booleans as --flag=false, because \"--flag false\" enables the flag, and write lists without spaces";
+    Some(Diagnostic { subject: "positional arguments".to_owned(), text: (cause, remedy).into() })
 }
 
 fn daemon_args(command: Command, global: &ArgMatches, sub_matches: &ArgMatches) -> DaemonArgs {
@@ -406,7 +405,7 @@ impl UsageError {
 
 /// Describes an invisible character in the rejected argument. The shell does not split words at one.
 fn find_invisible(error: &clap::Error) -> Option<String> {
-    error.to_string().chars().find_map(describe_invisible)
+    error.to_string().chars().find_map(describe_invisible).map(|message| message.to_string())
 }
 
 /// Finds the intended flag if clap does not, for example for transposed letters.

@@ -8,7 +8,7 @@ use super::{facts, file};
 use crate::integrations::kube::local::parse_kubernetes_addr;
 use crate::settings::options::{KUBERNETES_ADDRESS, METAL_KEY_FILE, OPTIONS, PROVIDER_CONFIG, Spec, named};
 use crate::settings::{
-    Checked, Command, ConfigErrors, Finding, HostFacts, RawConfig, RuntimeInputs, check, intended_variable,
+    Checked, Command, ConfigErrors, Diagnostic, Finding, HostFacts, RawConfig, RuntimeInputs, check, intended_variable,
 };
 
 /// The subcommand with its flags and variables. Files are not included, because they can change.
@@ -57,7 +57,7 @@ impl Invocation {
 /// Adds a warning if the Kubernetes client cannot use `kubernetes_addr`.
 fn warn_of_invalid_kubernetes_addr(raw: &RawConfig, mut checked: Checked) -> Checked {
     if let Err(error) = parse_kubernetes_addr(&checked.config.kubernetes_addr) {
-        checked.warnings.push(Finding { subject: raw.name(&KUBERNETES_ADDRESS), text: error.to_string() });
+        checked.warnings.push(Diagnostic { subject: raw.name(&KUBERNETES_ADDRESS), text: error.to_string().into() });
     }
     checked
 }

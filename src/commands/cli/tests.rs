@@ -172,7 +172,7 @@ fn the_daemon_ignores_positional_arguments_with_a_warning() {
         _ => None,
     };
     assert_eq!(warning("vipcast manager --arp"), None);
-    let text = warning("vipcast check --peerPass open sesame").unwrap().text;
+    let text = warning("vipcast check --peerPass open sesame").unwrap().text.to_string();
     assert!(text.starts_with("1 ignored") && !text.contains("sesame"), "{text}");
 }
 

@@ -54,7 +54,7 @@ impl Released for Told {
             heard: internal.contested.iter().copied().collect(),
             audience: Released::from_internal(&internal.recipients),
             untold: to_btree_map(&internal.lan_errors),
-            remarks: to_btree_map(&internal.warnings),
+            remarks: Released::from_internal(&internal.warnings),
         }
     }
 
@@ -65,7 +65,7 @@ impl Released for Told {
             contested: self.heard.iter().copied().collect(),
             recipients: self.audience.to_internal(),
             lan_errors: to_keyed_map(&self.untold),
-            warnings: to_keyed_map(&self.remarks),
+            warnings: self.remarks.to_internal(),
         }
     }
 }
@@ -89,11 +89,11 @@ impl Released for Failure {
     type Internal = BindFailure;
 
     fn from_internal(internal: &BindFailure) -> Self {
-        Self { text: internal.text.clone(), is_everywhere: internal.is_everywhere() }
+        Self { text: internal.to_string(), is_everywhere: internal.is_everywhere() }
     }
 
     fn to_internal(&self) -> BindFailure {
-        if self.is_everywhere { BindFailure::everywhere(&self.text) } else { BindFailure::local(&self.text) }
+        if self.is_everywhere { BindFailure::everywhere(&*self.text) } else { BindFailure::local(&*self.text) }
     }
 }
 

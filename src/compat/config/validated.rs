@@ -242,9 +242,11 @@ pub struct Checked {
 
 convert_fields! {
     Checked => settings::Checked,
-    cloned: [warnings, notes],
-    converted: [config = config]
+    cloned: [notes],
+    converted: [config = config, warnings = warnings]
 }
+
+convert_fields! { Finding => settings::Diagnostic, cloned: [subject], converted: [text = text] }
 
 #[cfg(test)]
 mod tests {

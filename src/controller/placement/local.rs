@@ -107,7 +107,7 @@ mod tests {
         announcer.backend.lan_errors.insert(vip(3), "no carrier".to_owned());
         announcer.backend.advertised.insert(vip(4), 7);
         announcer.backend.outstanding.insert(vip(5));
-        announcer.backend.warnings.insert(vip(6), "slow".to_owned());
+        announcer.backend.warnings.insert(vip(6), "slow".into());
         let expected: BTreeSet<IpAddr> = (1..=5).map(|number| vip(number).address()).collect();
         assert_eq!(states.update(&announcer, &BTreeMap::new()), expected);
         assert_eq!(states.update(&announcer, &BTreeMap::new()), BTreeSet::new());

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use super::discovery::{static_backends, watch_api_servers};
 use super::redirect::Redirect;
 use crate::base::findings::Findings;
+use crate::base::message::Message;
 use crate::base::observed::AnnouncerState;
 use crate::base::publish;
 use crate::base::tasks::Tasks;
@@ -30,13 +31,11 @@ pub(crate) struct Balancer {
 
 impl Balancer {
     /// Why the load balancer is not listening, for `vipcast status`.
-    pub(crate) fn problem(&self) -> Option<String> {
+    pub(crate) fn problem(&self) -> Option<Message> {
         let error = self.listen_error.get();
         let error = error.as_deref()?;
-        let port = self.port;
-        Some(format!(
-            "load balancer failed to listen on port {port}: {error}; free the port or configure a different one"
-        ))
+        let cause = format!("load balancer failed to listen on port {}: {error}", self.port);
+        Some(Message::new(cause, "free the port or configure a different one"))
     }
 }
 

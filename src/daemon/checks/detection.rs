@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use super::lasting::Lasting;
-use super::state::split_remedy;
 use crate::base::findings::{Code, Finding, Kind, Severity, summarize};
+use crate::base::message::Message;
 use crate::base::time::{Instant, PROMISE_INTERVALS};
 use crate::base::vip::NodeHealth;
 use crate::daemon::status::snapshot::Snapshot;
@@ -24,7 +24,7 @@ const DELAY: Duration = GONE_AFTER.saturating_add(Duration::from_secs(5));
 /// Reports the faults that last.
 pub(super) struct DetectionCheck {
     unanswered: Lasting<String>,
-    problem: Lasting<String>,
+    problem: Lasting<Message>,
     bfd: Lasting<PeerKey>,
 }
 
@@ -57,8 +57,8 @@ impl DetectionCheck {
         // The interval is zero unless the configuration asks for heartbeats. A node without sessions has its own finding.
         let is_expected = !evidence.interval.is_zero() && snapshot.condition.health == NodeHealth::Healthy;
         let problem = if is_expected { evidence.problem.clone() } else { None };
-        let problem = self.problem.sample(now, problem).pop_first()?;
-        let (cause, remedy) = split_remedy(&problem, "give the node a routable address");
+        let Message { cause, remedy } = self.problem.sample(now, problem).pop_first()?;
+        let remedy = remedy.as_deref().unwrap_or("give the node a routable address");
         let cause = format!("are not available, so a failover waits for the lease to expire: {cause}");
         let remedy = format!("{remedy}, or set --heartbeatInterval 0");
         Some(Finding::warning(HEARTBEATS_UNAVAILABLE, Kind::Other.named("heartbeats"), cause, remedy))
@@ -130,7 +130,7 @@ mod tests {
 
     #[test]
     fn heartbeats_that_are_off_are_no_finding() {
-        let off = Evidence { problem: Some("no address".to_owned()), ..Evidence::default() };
+        let off = Evidence { problem: Some("no address".into()), ..Evidence::default() };
         assert_eq!(codes_after(&[(40, "")], &off), [vec![]]);
         let on = Evidence { interval: Duration::from_millis(100), ..off };
         assert_eq!(codes_after(&[(20, ""), (20, "")], &on), [vec![], vec![HEARTBEATS_UNAVAILABLE]]);

@@ -16,7 +16,7 @@ use crate::ownership::paxos::survey::{Outcome, Survey};
 use crate::ownership::peering::is_on_this_host;
 use crate::protocols::bgp::adj_out::Unsendable;
 use crate::protocols::bgp::{Obstacle, PeerKey, PeerStatus};
-use crate::settings::{Config, LeaseConfig, advise_on_med};
+use crate::settings::{Config, Diagnostic, LeaseConfig, advise_on_med};
 
 const CONFIG_WARNING: Code = Code::new("config_warning");
 const CONFIG_REJECTED: Code = Code::new("config_rejected");
@@ -74,16 +74,11 @@ pub(super) fn check_all(config: &Config, snapshot: &Snapshot, now: Instant) -> V
     findings
 }
 
-/// Splits a message that ends with its remedy.
-pub(super) fn split_remedy<'a>(message: &'a str, default: &'a str) -> (&'a str, &'a str) {
-    message.rsplit_once("; ").unwrap_or((message, default))
-}
-
 fn check_configuration(reload: &ReloadStatus) -> Vec<Finding> {
     let mut findings = Vec::new();
-    for warning in &reload.warnings {
-        let (cause, remedy) = split_remedy(&warning.text, "change or remove the setting");
-        findings.push(Finding::warning(CONFIG_WARNING, Kind::Setting.named(&warning.subject), cause, remedy));
+    for Diagnostic { subject, text } in reload.warnings.iter().cloned() {
+        let object = Kind::Setting.named(subject);
+        findings.push(text.into_finding(Severity::Warning, CONFIG_WARNING, object, "change or remove the setting"));
     }
     let object = Kind::Setting.named("configuration");
     if let Some(rejection) = &reload.rejected {
@@ -120,7 +115,7 @@ fn check_sessions(peers: &BTreeMap<PeerKey, PeerStatus>) -> Vec<Finding> {
             findings.push(mismatch.finding(&key.to_string(), &peer.names));
             continue;
         }
-        let error = peer.last_error.as_deref().unwrap_or("waiting for a connection");
+        let error = peer.last_error.clone().unwrap_or_else(|| "waiting for a connection".into());
         let code = if peer.established_count == 0 { PEER_UNREACHABLE } else { SESSION_DOWN };
         // An error without an obstacle has arisen on this node, before any attempt.
         let default = match peer.last_error {
@@ -135,10 +130,7 @@ fn check_sessions(peers: &BTreeMap<PeerKey, PeerStatus>) -> Vec<Finding> {
             Some(_) | None if has_session => format!("{OTHER_RACK}; otherwise {specific}"),
             Some(_) | None => specific.to_owned(),
         };
-        // An error is also logged, so it may repeat its remedy.
-        let error = error.trim_end_matches(specific).trim_end_matches([';', ':', ' ']);
-        let cause = format!("no session: {error}");
-        findings.push(Finding::new(severity, code, Kind::Peer.named(key), cause, remedy));
+        findings.push(error.prefixed("no session: ").into_finding(severity, code, Kind::Peer.named(key), &remedy));
     }
     findings
 }
@@ -177,17 +169,12 @@ fn check_addresses(snapshot: &Snapshot) -> Vec<Finding> {
             BindCause::Everywhere => "check that no other host has the address",
             BindCause::Timeout => "check this node's load and the kernel's log",
         };
-        let (cause, remedy) = split_remedy(&failure.text, default);
-        findings.push(Finding::error(
-            BIND_FAILED,
-            Kind::Address.named(vip.address()),
-            format!("failed to {cause}"),
-            remedy,
-        ));
+        let message = failure.text.clone().prefixed("failed to ");
+        findings.push(message.into_finding(Severity::Error, BIND_FAILED, Kind::Address.named(vip.address()), default));
     }
     for (vip, warning) in &snapshot.announcer.backend.warnings {
-        let (cause, remedy) = split_remedy(warning, remedy);
-        findings.push(Finding::error(ADDRESS_PROBLEM, Kind::Address.named(vip.address()), cause, remedy));
+        let object = Kind::Address.named(vip.address());
+        findings.push(warning.clone().into_finding(Severity::Error, ADDRESS_PROBLEM, object, remedy));
     }
     for (vip, status) in snapshot.elastic_ips.iter().flatten() {
         let Some(failure) = &status.failure else { continue };
@@ -334,9 +321,8 @@ fn check_balancers(snapshot: &Snapshot) -> Vec<Finding> {
     let mut findings = Vec::new();
     for balancer in snapshot.balancers.iter() {
         if let Some(problem) = balancer.problem() {
-            let (cause, remedy) = split_remedy(&problem, "free the port");
             let object = Kind::Setting.named(format!("port {}", balancer.port));
-            findings.push(Finding::error(BALANCER_PORT, object, cause, remedy));
+            findings.push(problem.into_finding(Severity::Error, BALANCER_PORT, object, "free the port"));
         }
 
         let servers = balancer.servers.all();
@@ -361,7 +347,8 @@ pub(super) fn check_hooks(progress: &Progress) -> impl Iterator<Item = Finding> 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::vip::ObjectName;
+    use crate::base::observed::BindFailure;
+    use crate::base::vip::{ObjectName, Vip};
     use crate::ownership::election::groups::ElectionState;
     use crate::ownership::paxos::voting::{Greeting, VotingState};
     use crate::protocols::bgp::fsm::StateName;
@@ -370,7 +357,7 @@ mod tests {
     const NOW: Instant = Instant::from_boot(Duration::ZERO);
 
     fn down() -> PeerStatus {
-        PeerStatus { last_error: Some("connection reset".to_owned()), ..PeerStatus::unknown(NOW, false) }
+        PeerStatus { last_error: Some("connection reset".into()), ..PeerStatus::unknown(NOW, false) }
     }
 
     fn up() -> PeerStatus {
@@ -423,12 +410,41 @@ mod tests {
     #[test]
     fn a_conflict_with_another_speaker_keeps_its_own_remedy() {
         let blocked = PeerStatus {
-            last_error: Some(format!("bird has a session; {CONFLICT_REMEDY}")),
+            last_error: Some(("bird has a session", CONFLICT_REMEDY).into()),
             obstacle: Some(Obstacle::OtherSpeaker),
             ..down()
         };
         let finding = check_sessions(&peers([blocked])).remove(0);
         assert_eq!([finding.cause, finding.remedy], ["no session: bird has a session", CONFLICT_REMEDY]);
+    }
+
+    #[test]
+    fn a_semicolon_in_a_setting_does_not_start_the_remedy() {
+        use crate::settings::tests::{checked, facts};
+        let parts = |flags: &[(&str, &str)], variables: &[(&str, &str)]| {
+            let warnings = checked(flags, variables, &facts()).unwrap().warnings;
+            let finding = check_configuration(&ReloadStatus { warnings, ..ReloadStatus::initial(NOW) }).remove(0);
+            [finding.cause, finding.remedy]
+        };
+        let cause = "bgp_as is \"65000\" and --localAS is \"a; b\", which is ignored: a variable takes precedence over \
+                     a flag, as in kube-vip";
+        assert_eq!(parts(&[("localAS", "a; b")], &[("bgp_as", "65000")]), [cause, "change or remove the setting"]);
+        let remedy = "expected first, ipv4, ipv6 or dual (using the default instead)";
+        assert_eq!(parts(&[("dnsMode", "a; b")], &[]), ["\"a; b\" is not a valid mode", remedy]);
+    }
+
+    #[test]
+    fn a_semicolon_in_a_foreign_error_does_not_start_the_remedy() {
+        let vip = Vip::new([192, 0, 2, 1].into());
+        let mut snapshot = Snapshot::empty(NOW);
+        snapshot.announcer.failures.insert(vip, BindFailure::everywhere("bind: a; b"));
+        snapshot.announcer.backend.warnings.insert(vip, "send: a; b".into());
+        let findings = check_addresses(&snapshot).into_iter().map(|finding| [finding.cause, finding.remedy]);
+        let expected = [
+            ["failed to bind: a; b", "check that no other host has the address"],
+            ["send: a; b", "check that the interface works, and that no other host has the address"],
+        ];
+        assert_eq!(findings.collect::<Vec<_>>(), expected);
     }
 
     #[test]

@@ -16,10 +16,10 @@ use crate::daemon::telemetry;
 use crate::host::net;
 use crate::ownership::claims;
 use crate::protocols::bgp::{self, SpeakerConfig};
-use crate::settings::{Checked, Config, Finding};
+use crate::settings::{Checked, Config, Diagnostic};
 
 /// The warning about each changed option that is read only at startup.
-const NEEDS_RESTART: &str = "cannot change while vipcast runs; restart it to apply the new value";
+const NEEDS_RESTART: (&str, &str) = ("cannot change while vipcast runs", "restart it to apply the new value");
 
 impl Reloader {
     /// Applies a valid configuration. If there are `provider_errors`, it has the last valid provider data.
@@ -39,7 +39,7 @@ impl Reloader {
         };
 
         for option in &needs_restart {
-            warnings.push(Finding { subject: option.clone(), text: NEEDS_RESTART.to_owned() });
+            warnings.push(Diagnostic { subject: option.clone(), text: NEEDS_RESTART.into() });
         }
         self.log_new_warnings(cause, warnings);
 

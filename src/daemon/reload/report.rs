@@ -8,7 +8,7 @@ use super::{Reloader, Trigger};
 use crate::base::clock::now;
 use crate::base::vip::Vip;
 use crate::protocols::bgp::Changes;
-use crate::settings::{Config, Finding};
+use crate::settings::{Config, Diagnostic};
 
 impl Reloader {
     /// Reports new errors and keeps the running configuration.
@@ -94,11 +94,11 @@ impl Reloader {
     }
 
     /// Publishes the warnings, and logs those that the previous configuration did not have.
-    pub(super) fn log_new_warnings(&self, cause: Trigger, warnings: Vec<Finding>) {
+    pub(super) fn log_new_warnings(&self, cause: Trigger, warnings: Vec<Diagnostic>) {
         let status = self.status();
         // The initial warnings were logged at startup.
         if cause != Trigger::Start {
-            for Finding { subject, text } in warnings.iter().filter(|warning| !status.warnings.contains(warning)) {
+            for Diagnostic { subject, text } in warnings.iter().filter(|warning| !status.warnings.contains(warning)) {
                 tracing::warn!(option = subject, event = "reload_warning", "{text}");
             }
         }

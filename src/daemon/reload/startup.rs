@@ -7,7 +7,7 @@ use crate::base::publish;
 use crate::base::time::Instant;
 use crate::daemon::reload::ConfigLoader;
 use crate::integrations::provider::Reported;
-use crate::settings::{Checked, Config, ConfigErrors, Finding};
+use crate::settings::{Checked, Config, ConfigErrors, Diagnostic};
 
 /// The interval between attempts, which picks up file changes.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -31,7 +31,7 @@ pub(crate) async fn wait_for_config(
         // This reads files and may block.
         match tokio::task::block_in_place(|| try_load(loader, &provider_data)) {
             Ok(Checked { config, warnings, .. }) => {
-                for Finding { subject, text } in warnings {
+                for Diagnostic { subject, text } in warnings {
                     tracing::warn!(option = subject, event = "config_warning", "{text}");
                 }
                 return config;
@@ -112,6 +112,7 @@ mod tests {
     use std::sync::atomic::{AtomicBool, Ordering};
 
     use super::*;
+    use crate::settings::Finding;
     use crate::settings::options::{NODE_PRIORITY, named};
     use crate::settings::{Command, HostFacts, RawConfig, RuntimeInputs, check};
 

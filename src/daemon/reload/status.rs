@@ -1,7 +1,7 @@
 //! What `vipcast status` shows about reloads.
 
 use crate::base::time::Instant;
-use crate::settings::Finding;
+use crate::settings::Diagnostic;
 
 /// The reload state, for status output.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -14,7 +14,7 @@ pub(crate) struct ReloadStatus {
     /// The changed settings that require a restart.
     pub(crate) needs_restart: Vec<String>,
     /// The warnings about the last valid configuration.
-    pub(crate) warnings: Vec<Finding>,
+    pub(crate) warnings: Vec<Diagnostic>,
 }
 
 /// An entry for the event history.

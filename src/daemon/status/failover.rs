@@ -142,7 +142,7 @@ mod summary {
         pub(crate) fn new(Summary { leases, incidents }: &Summary, evidence: &Evidence, heartbeats: bool) -> Self {
             // One lease that no successor monitors is enough to make a failover slow.
             let reason = if leases.is_empty() {
-                Some(evidence.problem.clone().unwrap_or_else(|| "this node holds no lease".to_owned()))
+                Some(evidence.problem.clone().unwrap_or_else(|| "this node holds no lease".into()).to_string())
             } else {
                 leases.values().find_map(|lease| lease.reason.clone())
             };

@@ -9,6 +9,7 @@ use std::time::Duration;
 use rtnetlink::packet_core::ErrorMessage;
 
 use super::lan;
+use crate::base::message::Message;
 use crate::wire::arp::Mac;
 
 /// EPERM: a capability is missing. Like the codes below, it is negated, as in a netlink reply.
@@ -26,12 +27,11 @@ pub(super) const EADDRNOTAVAIL: i32 = -libc::EADDRNOTAVAIL;
 
 /// A failed address, link or route operation.
 #[derive(Debug, thiserror::Error)]
+#[error("{}", self.message())]
 pub enum Error {
     /// A netlink socket could not be opened.
-    #[error("open a netlink socket: {0}")]
     Socket(#[from] std::io::Error),
     /// The kernel rejected a request.
-    #[error("{what} {object}: {source}{}", hint(source))]
     Kernel {
         /// The operation.
         what: &'static str,
@@ -41,16 +41,10 @@ pub enum Error {
         source: rtnetlink::Error,
     },
     /// The request timed out.
-    #[error("list network interfaces: timed out after {} s", .0.as_secs())]
     Silent(Duration),
     /// There is no such link.
-    #[error("find the interface {:?}; available interfaces: {}", .0, .1.join(", "))]
     NoInterface(String, Vec<String>),
     /// A VIP is the node's own address.
-    #[error(
-        "use the VIP {address}: it is bound on {interface} as /{length}, so it is the node's own address; choose an \
-         unused address. Only if kube-vip left it behind with that prefix length, remove it from {interface}"
-    )]
     OwnAddress {
         /// The address.
         address: IpAddr,
@@ -60,24 +54,50 @@ pub enum Error {
         interface: String,
     },
     /// Another host answers for the address.
-    #[error(
-        "bind {}: address already in use by {}; choose another VIP, remove the address from that host, or override \
-         with --arpTakeAddress (vip_arp_take_address)",
-        .0,
-        lan::describe_host(*.1, *.0)
-    )]
     Taken(IpAddr, Mac),
     /// Another vipcast on this host has the address.
-    #[error("bind {0}: address already in use by another vipcast on this node; choose another VIP")]
     Anothers(IpAddr),
     /// Ownership expires before the minimum address lifetime.
-    #[error("bind {0}: the lease expires in less than one second")]
     TooLate(IpAddr),
     /// The kernel accepted the address, but does not list it.
-    #[error(
-        "bind {0}: the address was removed immediately; check for a network manager that removes foreign addresses"
-    )]
     NotThere(IpAddr),
+}
+
+impl Error {
+    pub(crate) fn message(&self) -> Message {
+        match self {
+            Self::Socket(error) => format!("open a netlink socket: {error}").into(),
+            Self::Kernel { what, object, source } => format!("{what} {object}: {source}{}", hint(source)).into(),
+            Self::Silent(limit) => format!("list network interfaces: timed out after {} s", limit.as_secs()).into(),
+            Self::NoInterface(name, all) => Message::new(
+                format!("find the interface {name:?}"),
+                format!("available interfaces: {}", all.join(", ")),
+            ),
+            Self::OwnAddress { address, length, interface } => Message::new(
+                format!(
+                    "use the VIP {address}: it is bound on {interface} as /{length}, so it is the node's own address"
+                ),
+                format!(
+                    "choose an unused address. Only if kube-vip left it behind with that prefix length, remove it from \
+                     {interface}"
+                ),
+            ),
+            Self::Taken(address, mac) => Message::new(
+                format!("bind {address}: address already in use by {}", lan::describe_host(*mac, *address)),
+                "choose another VIP, remove the address from that host, or override with --arpTakeAddress \
+                 (vip_arp_take_address)",
+            ),
+            Self::Anothers(address) => Message::new(
+                format!("bind {address}: address already in use by another vipcast on this node"),
+                "choose another VIP",
+            ),
+            Self::TooLate(address) => format!("bind {address}: the lease expires in less than one second").into(),
+            Self::NotThere(address) => Message::new(
+                format!("bind {address}: the address was removed immediately"),
+                "check for a network manager that removes foreign addresses",
+            ),
+        }
+    }
 }
 
 /// A remedy for common error codes.

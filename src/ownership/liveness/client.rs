@@ -53,7 +53,7 @@ impl Liveness {
     /// as the reason why there are no heartbeats.
     pub(super) fn new(problem: &str, fenced: Sender<Option<Until>>) -> (Self, DetectorEnds) {
         let (interests, interests_rx) = channel(Interests::new());
-        let initial_evidence = Evidence { problem: Some(problem.to_owned()), ..Evidence::default() };
+        let initial_evidence = Evidence { problem: Some(problem.into()), ..Evidence::default() };
         let (evidence_tx, evidence) = channel(initial_evidence);
         let liveness = Self { interests, evidence, summary: Sender::default(), fenced };
         (liveness, DetectorEnds { interests: interests_rx, evidence: evidence_tx })

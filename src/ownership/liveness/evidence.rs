@@ -10,6 +10,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use super::contact::{Contact, Group, Key};
+use crate::base::message::Message;
 use crate::base::time::Instant;
 
 /// What an election or Service placement needs from the detector.
@@ -67,7 +68,7 @@ pub(crate) struct Evidence {
     /// This process, if it can receive heartbeats.
     pub(crate) own: Option<Contact>,
     /// Why this process cannot receive heartbeats, if that is so.
-    pub(crate) problem: Option<String>,
+    pub(crate) problem: Option<Message>,
     /// The heartbeat interval.
     pub(crate) interval: Duration,
     /// The promises to this process that are in force.
@@ -237,14 +238,28 @@ impl Evidence {
 }
 
 /// Why this process cannot receive heartbeats.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Unreachable {
-    #[error("starting")]
     Starting,
-    #[error("{interface} has no address for heartbeats; give the node one in the VIPs' subnet")]
     NoLanAddress { interface: String },
-    #[error("no BGP session has a routable local address for heartbeats, and the node has none on lo")]
     NoRoutableAddress,
-    #[error("cannot receive heartbeats on {ip}: {cause}; set another --heartbeatPort")]
     Bind { ip: IpAddr, cause: String },
+}
+
+impl Unreachable {
+    pub(super) fn message(&self) -> Message {
+        match self {
+            Self::Starting => Message::plain("starting"),
+            Self::NoLanAddress { interface } => Message::new(
+                format!("{interface} has no address for heartbeats"),
+                "give the node one in the VIPs' subnet",
+            ),
+            Self::NoRoutableAddress => Message::plain(
+                "no BGP session has a routable local address for heartbeats, and the node has none on lo",
+            ),
+            Self::Bind { ip, cause } => {
+                Message::new(format!("cannot receive heartbeats on {ip}: {cause}"), "set another --heartbeatPort")
+            }
+        }
+    }
 }

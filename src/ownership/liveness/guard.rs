@@ -329,7 +329,7 @@ impl Guard {
     /// Why the stored record names no successors.
     fn explain_missing_successors(&self) -> String {
         if let Some(problem) = &self.evidence.problem {
-            return problem.clone();
+            return problem.to_string();
         }
         let Some(Contact { node, address, .. }) = self.candidates.first() else {
             return "no other healthy node runs a vipcast with heartbeats on this network".to_owned();

@@ -345,9 +345,12 @@ impl Peer {
 
     /// Updates conflict detection and password rotation, and then logs and publishes the transition.
     fn on_state_change(&mut self, now: Instant, side: Side, from: StateName, to: StateName, reason: &Reason) {
-        let mut text = self.dialer.describe_reason(from, reason, self.settings.hops, &self.context.status);
+        let text = self.dialer.describe_reason(from, reason, self.settings.hops, &self.context.status);
+        // The state machine returns the reason of a blocked attempt as plain text.
+        let blocked = self.conflict.reason().filter(|blocked| blocked.to_string() == text);
+        let mut text = blocked.cloned().unwrap_or_else(|| text.into());
         if let Some(hint) = self.conflict.track(now, to, self.fsm.state().name(), reason) {
-            text = format!("{text}; {hint}");
+            text = hint.prefixed(format!("{text}; "));
         }
         let local = self.links[self.fsm.furthest()].local();
         if to == StateName::Established
@@ -357,9 +360,9 @@ impl Peer {
         }
 
         if let Some(mismatch) = self.reporter.mismatch(reason, self.local_as, self.settings.asn) {
-            text = format!("{text}; the peer {}", mismatch.cause());
+            text = format!("{text}; the peer {}", mismatch.cause()).into();
             if matches!(mismatch, Mismatch::Capabilities(_)) && self.fsm.is_falling_back(side) {
-                text = format!("{text}; retrying with other address families");
+                text = format!("{text}; retrying with other address families").into();
             } else {
                 self.context.status.update(|status| status.mismatch = Some(mismatch));
             }

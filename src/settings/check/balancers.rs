@@ -164,7 +164,7 @@ fn parse_kube_vip_balancer(reader: &mut Reader<'_>) -> Validated<BalancerConfig>
     }
     let is_http = match parse_is_http(reader.text(&LB_TYPE).unwrap_or_default()) {
         Ok(is_http) => is_http,
-        Err(reason) => return reader.reject(&LB_TYPE, reason),
+        Err(reason) => return reader.reject(&LB_TYPE, reason.to_string()),
     };
     Ok(BalancerConfig { port: port?, at_vips: binds_to_vip || servers.is_empty(), servers, is_http })
 }

@@ -133,8 +133,8 @@ fn fit_keepalive_to_hold_time(reader: &mut Reader<'_>, keepalive: u64, hold: u64
         return reader.reject(&KEEPALIVE, text);
     }
     if keepalive >= hold {
-        let reason = format!("is not shorter than the {hold} s of {}; a third of it is usual", reader.name(&HOLD_TIME));
-        return reader.reject(&KEEPALIVE, format!("{keepalive} s {reason}"));
+        let cause = format!("{keepalive} s is not shorter than the {hold} s of {}", reader.name(&HOLD_TIME));
+        return reader.reject(&KEEPALIVE, (cause, "a third of it is usual"));
     }
     Ok(keepalive)
 }
@@ -146,8 +146,8 @@ fn parse_hold_time(reader: &mut Reader<'_>) -> Validated<u64> {
         return reader.reject(&HOLD_TIME, format!("{text:?} is not a valid hold time; {expected}"));
     };
     if hold == 0 && enabled::has_bgp(reader) && enabled::uses_election(reader) {
-        let text = "0 disables the hold timer, so routers keep a failed leader's route indefinitely; use 3 or more";
-        reader.warn(&HOLD_TIME, text);
+        let cause = "0 disables the hold timer, so routers keep a failed leader's route indefinitely";
+        reader.warn(&HOLD_TIME, (cause, "use 3 or more"));
     }
     Ok(hold)
 }

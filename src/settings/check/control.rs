@@ -37,10 +37,8 @@ pub(super) fn parse_metrics_address(reader: &mut Reader<'_>) -> Validated<Option
     }
 
     let expected = "expected a value such as :2112 or 127.0.0.1:2112, or off";
-    reader.warn(
-        &HTTP,
-        format!("the metrics server is disabled: {text:?} is not an IP address with a fixed port; {expected}"),
-    );
+    let cause = format!("the metrics server is disabled: {text:?} is not an IP address with a fixed port");
+    reader.warn(&HTTP, (cause, expected));
     Ok(None)
 }
 

@@ -4,6 +4,7 @@
 
 use super::reader::Reader;
 use super::vip_options::VipOptions;
+use crate::base::message::Message;
 use crate::settings::file::PlacedSetting;
 use crate::settings::items::{Item, Settings};
 use crate::settings::option_keys::{EXTENDED_NEXT_HOP, LOCAL_PREF, PEERS, PREPEND, Setting};
@@ -35,9 +36,9 @@ impl SettingGroup<'_> {
     }
 
     /// Warns with `text` if the group sets `key`. The message starts with the key.
-    fn warn_if_set(&self, reader: &mut Reader<'_>, key: &str, text: &str) {
+    fn warn_if_set(&self, reader: &mut Reader<'_>, key: &str, text: impl Into<Message>) {
         if self.settings.contains_key(key) {
-            reader.warn_at(self.subject.clone(), format!("{}{key} {text}", self.prefix));
+            reader.warn_at(self.subject.clone(), text.into().prefixed(format!("{}{key} ", self.prefix)));
         }
     }
 }
@@ -70,7 +71,7 @@ pub(super) fn check_vip_settings(
         if let Some(Setting::Peers(selected_hosts)) = group.settings.get(PEERS)
             && !peers.iter().any(|peer| selected_hosts.contains(&peer.host))
         {
-            let text = "matches none of this node's peers, so the VIP is not advertised; list a configured peer";
+            let text = ("matches none of this node's peers, so the VIP is not advertised", "list a configured peer");
             group.warn_if_set(reader, PEERS, text);
         }
     }

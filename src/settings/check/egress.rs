@@ -52,10 +52,8 @@ fn parse_fwmark_mask(reader: &mut Reader<'_>) -> Validated<u32> {
 
     if mask & KUBERNETES_MARK_BITS != 0 {
         let remedy = "choose other bits unless kube-proxy is absent or uses others";
-        reader.warn(
-            &FWMARK_MASK,
-            format!("{mask:#x} overlaps the marks of Kubernetes, {KUBERNETES_MARK_BITS:#x}; {remedy}"),
-        );
+        let cause = format!("{mask:#x} overlaps the marks of Kubernetes, {KUBERNETES_MARK_BITS:#x}");
+        reader.warn(&FWMARK_MASK, (cause, remedy));
     }
     Ok(mask)
 }
@@ -69,7 +67,7 @@ fn parse_networks(reader: &mut Reader<'_>, spec: &'static Spec) -> Vec<IpNetwork
             Ok(network) => networks.push(network),
             Err(_) => reader.warn(
                 spec,
-                format!("{} is ignored; expected networks such as 10.244.0.0/16,fd00::/48", shortened(item)),
+                (format!("{} is ignored", shortened(item)), "expected networks such as 10.244.0.0/16,fd00::/48"),
             ),
         }
     }

@@ -8,7 +8,7 @@ use super::{balancers, enabled, health, metal, provided, vips};
 use crate::settings::health::TCP_SCHEME;
 use crate::settings::options::{self, Group, Mode, OPTIONS, Spec, support};
 use crate::settings::scalar::split_host_port;
-use crate::settings::{ConfigErrors, Finding, RawConfig};
+use crate::settings::{Diagnostic, RawConfig};
 
 // What a warning appends to the text of the error that it replaces.
 const UNUSED: &str = "ignored, because this configuration does not use it";
@@ -16,7 +16,7 @@ const DEFAULTED: &str = "using the default instead";
 
 /// Returns the raw options without the invalid ones that are tolerated, each of which gets a warning instead. Returns
 /// `None` if none of `errors` is tolerated.
-pub(super) fn without_tolerated(reader: &Reader<'_>, ConfigErrors(errors): &ConfigErrors) -> Option<RawConfig> {
+pub(super) fn without_tolerated(reader: &Reader<'_>, errors: &[Diagnostic]) -> Option<RawConfig> {
     let mut raw = reader.raw.clone();
     let mut has_changed = false;
     if enabled::is_bgp_off(reader) {
@@ -25,7 +25,7 @@ pub(super) fn without_tolerated(reader: &Reader<'_>, ConfigErrors(errors): &Conf
     }
 
     // The list of errors also carries these warnings, which are no reason to drop a value.
-    let warnings = reader.raw.conflicts();
+    let warnings: Vec<_> = reader.raw.conflicts().into_iter().map(Diagnostic::plain).collect();
     for &spec in OPTIONS.iter().filter(|spec| !reader.is_default(spec)) {
         let subject = reader.name(spec);
         let Some(error) = errors.iter().find(|error| error.subject == subject && !warnings.contains(error)) else {
@@ -39,7 +39,10 @@ pub(super) fn without_tolerated(reader: &Reader<'_>, ConfigErrors(errors): &Conf
             continue;
         };
         raw.remove(spec);
-        raw.warn(Finding { subject, text: format!("{} ({outcome})", error.text) });
+        let mut text = error.text.clone();
+        let last_part = text.remedy.as_mut().unwrap_or(&mut text.cause);
+        *last_part = format!("{last_part} ({outcome})");
+        raw.warn(Diagnostic { subject, text });
         has_changed = true;
     }
     if has_changed { Some(raw) } else { None }

@@ -83,14 +83,14 @@ pub(super) fn warn_if_ineffective(reader: &mut Reader<'_>, config: &Config) {
     if config.election.is_none() {
         let text = format!("has no effect without {}: all nodes advertise equal routes", reader.name(&LEADER_ELECTION));
         if config.bgp.standby {
-            reader.warn(&STANDBY, &text);
+            reader.warn(&STANDBY, text.as_str());
         }
         if config.bgp.as_path_fence.is_some() {
-            reader.warn(&AS_PATH_FENCE, &text);
+            reader.warn(&AS_PATH_FENCE, text.as_str());
         }
         let elects_services = config.services.as_ref().is_some_and(|services| services.election != Election::None);
         if config.bgp_fence == FenceMode::Origin && !elects_services {
-            reader.warn(&FENCE, &text);
+            reader.warn(&FENCE, text.as_str());
         }
         return;
     }
@@ -112,9 +112,8 @@ fn warn_of_ibgp_peers(reader: &mut Reader<'_>, config: &Config) {
     let ibgp_peers = config.bgp.peers.iter().filter(|peer| config.bgp.is_ibgp(peer));
     let ibgp_peers: Vec<String> = ibgp_peers.map(PeerSettings::name).collect();
     if !ibgp_peers.is_empty() {
-        let text =
-            "in the local AS, where paths are not prepended; LOCAL_PREF selects the newest leader's route instead";
-        reader.warn(&AS_PATH_FENCE, format!("{}: {text}", ibgp_peers.join(", ")));
+        let cause = format!("{}: in the local AS, where paths are not prepended", ibgp_peers.join(", "));
+        reader.warn(&AS_PATH_FENCE, (cause, "LOCAL_PREF selects the newest leader's route instead"));
     }
 }
 
@@ -136,22 +135,21 @@ fn is_fixed(config: &Config, peer: &PeerSettings, attribute: fn(&Attributes) -> 
 }
 
 fn warn_of_tie(reader: &mut Reader<'_>, peer: &PeerSettings) {
-    let text = format!(
+    let cause = format!(
         "{}: both med and local-pref are fixed and iBGP paths are not prepended, so this router cannot tell a \
-         standby route from the leader's; set at most one of them",
+         standby route from the leader's",
         peer.name()
     );
-    reader.warn(&STANDBY, text);
+    reader.warn(&STANDBY, (cause, "set at most one of them"));
 }
 
 fn warn_of_missing_bfd(reader: &mut Reader<'_>, config: &Config, peer: &PeerSettings) {
     let detection = router_detection(peer, config.bgp.hold_time);
-    let text = format!(
-        "{}: without BFD, this router switches to a standby route only after {}, as set by {}; enable bfd for this \
-         peer",
+    let cause = format!(
+        "{}: without BFD, this router switches to a standby route only after {}, as set by {}",
         peer.name(),
         detection.time,
         detection.mechanism
     );
-    reader.warn(&STANDBY, text);
+    reader.warn(&STANDBY, (cause, "enable bfd for this peer"));
 }

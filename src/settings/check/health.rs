@@ -7,6 +7,7 @@ use std::time::Duration;
 use super::health_url::check_url;
 use super::reader::{Invalid, Reader, Validated};
 use super::{enabled, lease_store};
+use crate::base::message::Message;
 use crate::base::vip::Vip;
 use crate::settings::health::TCP_SCHEME;
 use crate::settings::hooks::{HookError, Placeholder, Program};
@@ -56,9 +57,8 @@ pub(super) fn parse_health_check(
         return Ok(None);
     }
     if !is_custom && !has_default_check(reader) {
-        let reason = "health checks are off by default when the lease is not in Kubernetes; set a health check address \
-                      to enable them";
-        warn_if_unused(reader, reason);
+        let reason = "health checks are off by default when the lease is not in Kubernetes";
+        warn_if_unused(reader, (reason, "set a health check address to enable them"));
         return Ok(None);
     }
 
@@ -127,7 +127,7 @@ fn parse_command(reader: &mut Reader<'_>, text: &str) -> Validated<Program> {
             let text = "contains a placeholder other than {{node}}; remove it, or move the command into a script";
             reader.reject(&HEALTH_COMMAND, text)
         }
-        Err(reason) => reader.reject(&HEALTH_COMMAND, reason),
+        Err(reason) => reader.reject(&HEALTH_COMMAND, reason.to_string()),
     }
 }
 
@@ -165,7 +165,7 @@ fn number_or<N: TryFrom<u64>>(reader: &mut Reader<'_>, spec: &'static Spec, defa
     } else {
         return reader.number(spec);
     };
-    reader.warn(spec, format!("{number} {cause}, so {max} is used; set {min} to {max}"));
+    reader.warn(spec, (format!("{number} {cause}, so {max} is used"), format!("set {min} to {max}")));
     N::try_from(max).map_err(|_| Invalid)
 }
 
@@ -195,11 +195,11 @@ fn warn_if_without_tls(reader: &mut Reader<'_>, target: &HealthTarget) {
         HealthTarget::Command(_) => "the health check runs a command",
         HealthTarget::Own { .. } | HealthTarget::Url(_) => return,
     };
-    reader.warn_if_set(&[&HEALTH_CA, &HEALTH_SERVER_NAME], &format!("has no effect: {reason}"));
+    reader.warn_if_set(&[&HEALTH_CA, &HEALTH_SERVER_NAME], format!("has no effect: {reason}"));
 }
 
 /// Warns about options that are set while the check is disabled.
-fn warn_if_unused(reader: &mut Reader<'_>, reason: &str) {
+fn warn_if_unused(reader: &mut Reader<'_>, reason: impl Into<Message>) {
     let specs = [
         &HEALTH_COMMAND,
         &HEALTH_PERIOD,
@@ -209,5 +209,5 @@ fn warn_if_unused(reader: &mut Reader<'_>, reason: &str) {
         &HEALTH_SERVER_NAME,
         &HEALTH_FAIL_OPEN,
     ];
-    reader.warn_if_set(&specs, &format!("has no effect: {reason}"));
+    reader.warn_if_set(&specs, reason.into().prefixed("has no effect: "));
 }

@@ -2,6 +2,7 @@
 
 use std::net::IpAddr;
 
+use crate::base::message::Message;
 use crate::base::vip::Vip;
 use crate::settings::health::TCP_SCHEME;
 use crate::settings::scalar::{has_only_url_characters, is_host_name, is_port};
@@ -9,61 +10,45 @@ use crate::settings::scalar::{has_only_url_characters, is_host_name, is_port};
 const EXPECTED_URL: &str = "expected a URL like https://10.0.0.1:6443/readyz or tcp://127.0.0.1:80, off, or nothing for /readyz of this \
      node's own API server";
 
-/// Why a health check URL is invalid.
-#[derive(Debug, thiserror::Error)]
-pub(super) enum UrlError<'a> {
-    /// The URL is not quoted, because it may contain a password.
-    #[error("the URL contains \"@\"; remove the user name and password")]
-    Credentials,
-    #[error("{0:?} is not a URL; {EXPECTED_URL}")]
-    Scheme(&'a str),
-    #[error("{0:?} contains an invalid character; {EXPECTED_URL}")]
-    Character(&'a str),
-    #[error("{0:?} has no host; {EXPECTED_URL}")]
-    Host(&'a str),
-    #[error("{0:?} has an invalid port; {EXPECTED_URL}")]
-    Port(&'a str),
-    #[error("{0:?} has no port; expected tcp://HOST:PORT")]
-    TcpPort(&'a str),
-    #[error("{0:?} has a path, but a TCP check sends no request; expected tcp://HOST:PORT, or use http://")]
-    TcpPath(&'a str),
-    #[error("{0:?} points to the VIP, so the leader would answer for every node; use this node's own server")]
-    Vip(&'a str),
-}
-
 /// Checks that `text` is an HTTP, HTTPS or TCP URL whose host is none of the `vips`.
-pub(super) fn check_url<'a>(text: &'a str, vips: &[Vip]) -> Result<(), UrlError<'a>> {
+pub(super) fn check_url(text: &str, vips: &[Vip]) -> Result<(), Message> {
+    let invalid = |cause, remedy| Message::new(format!("{text:?} {cause}"), remedy);
     if text.contains('@') {
-        return Err(UrlError::Credentials);
+        // The URL is not quoted, because it may contain a password.
+        return Err(Message::new("the URL contains \"@\"", "remove the user name and password"));
     }
 
     let mut schemes = ["https://", "http://", TCP_SCHEME].into_iter();
-    let rest = schemes.find_map(|scheme| text.strip_prefix(scheme)).ok_or(UrlError::Scheme(text))?;
+    let rest =
+        schemes.find_map(|scheme| text.strip_prefix(scheme)).ok_or_else(|| invalid("is not a URL", EXPECTED_URL))?;
     if !has_only_url_characters(text) {
-        return Err(UrlError::Character(text));
+        return Err(invalid("contains an invalid character", EXPECTED_URL));
     }
 
     let authority = rest.split(['/', '?']).next().unwrap_or_default();
-    let (host, port) = split_authority(authority).ok_or(UrlError::Host(text))?;
+    let (host, port) = split_authority(authority).ok_or_else(|| invalid("has no host", EXPECTED_URL))?;
     if port.is_some_and(|port| !is_port(port)) {
-        return Err(UrlError::Port(text));
+        return Err(invalid("has an invalid port", EXPECTED_URL));
     }
 
     if text.starts_with(TCP_SCHEME) {
         if port.is_none() {
-            return Err(UrlError::TcpPort(text));
+            return Err(invalid("has no port", "expected tcp://HOST:PORT"));
         }
         if rest.trim_end_matches('/') != authority {
-            return Err(UrlError::TcpPath(text));
+            let remedy = "expected tcp://HOST:PORT, or use http://";
+            return Err(invalid("has a path, but a TCP check sends no request", remedy));
         }
     }
 
     match host.parse::<IpAddr>() {
-        Ok(address) if vips.iter().any(|vip| vip.address() == address) => Err(UrlError::Vip(text)),
+        Ok(address) if vips.iter().any(|vip| vip.address() == address) => {
+            Err(invalid("points to the VIP, so the leader would answer for every node", "use this node's own server"))
+        }
         Ok(_) => Ok(()),
         // Brackets are valid only around an IPv6 address.
         Err(_) if !authority.starts_with('[') && is_host_name(host) => Ok(()),
-        Err(_) => Err(UrlError::Host(text)),
+        Err(_) => Err(invalid("has no host", EXPECTED_URL)),
     }
 }
 

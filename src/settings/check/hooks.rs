@@ -62,7 +62,7 @@ pub(super) fn parse_hooks(reader: &mut Reader<'_>) -> Validated<Option<Hooks>> {
 fn parse_hook(reader: &mut Reader<'_>, options: &HookOptions) -> Validated<Option<Hook>> {
     let HookOptions { command, url, method, body } = *options;
     let Some(address) = reader.text(url) else {
-        reader.warn_if_set(&[method, body], &format!("has no effect without {}", url.name()));
+        reader.warn_if_set(&[method, body], format!("has no effect without {}", url.name()));
         let program = parse_optional(reader, command, Program::parse)?;
         return Ok(program.map(Hook::Command));
     };
@@ -73,7 +73,7 @@ fn parse_hook(reader: &mut Reader<'_>, options: &HookOptions) -> Validated<Optio
     let method = parse_http_method(reader, method);
     let url = match Url::parse(address) {
         Ok(url) => Ok(url),
-        Err(error) => reader.reject(url, error),
+        Err(error) => reader.reject(url, error.to_string()),
     };
     let body = parse_optional(reader, body, Template::parse);
     Ok(Some(Hook::Http(HttpCall { method: method?, url: url?, body: body? })))
@@ -97,7 +97,7 @@ fn parse_optional<T>(
 ) -> Validated<Option<T>> {
     match reader.text(spec).map(parse).transpose() {
         Ok(value) => Ok(value),
-        Err(reason) => reader.reject(spec, reason),
+        Err(reason) => reader.reject(spec, reason.to_string()),
     }
 }
 
@@ -119,7 +119,7 @@ pub(super) fn warn_of_pitfalls(reader: &mut Reader<'_>, config: &Config) {
     let Some(hooks) = &config.hooks else { return };
     let has_static_vips = config.services.is_none() && config.names.is_none();
     if has_static_vips && !config.vips.iter().any(|vip| hooks.covers(vip.address())) {
-        reader.warn(&HOOK_ADDRESSES, "matches no VIP, so no hook runs; add the addresses of --address");
+        reader.warn(&HOOK_ADDRESSES, ("matches no VIP, so no hook runs", "add the addresses of --address"));
     }
 
     let covers_several_vips = hooks.addresses.is_empty() && (config.services.is_some() || config.vips.len() > 1);
@@ -131,10 +131,10 @@ pub(super) fn warn_of_pitfalls(reader: &mut Reader<'_>, config: &Config) {
             None => !matches!(*method, "GET" | "DELETE"),
         };
         if covers_several_vips && !names_vip && !url.target.names_vip() {
-            reader.warn(spec, "the same request is sent for every VIP; use {{vip}} in it, or set --hookAddresses");
+            reader.warn(spec, ("the same request is sent for every VIP", "use {{vip}} in it, or set --hookAddresses"));
         }
         if !url.is_encrypted() && (url.has_credentials() || hooks.headers_file.is_some()) {
-            reader.warn(spec, format!("{} receives credentials unencrypted; use https", url.origin));
+            reader.warn(spec, (format!("{} receives credentials unencrypted", url.origin), "use https"));
         }
     }
 }

@@ -28,11 +28,11 @@ pub(super) fn resolve_node_name(reader: &mut Reader<'_>) -> Validated<String> {
         || enabled::is_on(reader, &NODE_LABELING)
         || enabled::is_on(reader, &DRAIN_ON_CORDON);
     if uses_node && !is_dns_subdomain(&name) {
-        let text = format!(
+        let cause = format!(
             "{name:?} cannot be the name of a Kubernetes Node, so node labels, cordons and externalTrafficPolicy Local \
-             will not work; use the name that kubectl get nodes shows"
+             will not work"
         );
-        reader.warn(&NODE_NAME, text);
+        reader.warn(&NODE_NAME, (cause, "use the name that kubectl get nodes shows"));
     }
     Ok(name)
 }

@@ -75,10 +75,8 @@ fn parse_namespaced_name(reader: &mut Reader<'_>, spec: &'static Spec) -> Valida
         None => (default_namespace(reader)?, text),
     };
     if let Some(service) = name.strip_prefix(SERVICE_LEASE_PREFIX) {
-        reader.warn(
-            spec,
-            format!("{text:?} is also the Lease name of a Service {namespace}/{service}; do not create that Service"),
-        );
+        let cause = format!("{text:?} is also the Lease name of a Service {namespace}/{service}");
+        reader.warn(spec, (cause, "do not create that Service"));
     }
     if is_dns_label(namespace) && is_dns_subdomain(name) {
         return Ok((namespace.to_owned(), name.to_owned()));
@@ -101,19 +99,18 @@ fn default_namespace<'a>(reader: &mut Reader<'a>) -> Validated<&'a str> {
     }
 
     if pod_namespace != configured {
-        let text = if reader.is_default(&NAMESPACE) {
-            format!(
+        if reader.is_default(&NAMESPACE) {
+            let cause = format!(
                 "as in kube-vip, the lease is in this pod's namespace {pod_namespace:?}, but static pods use \
-                 {configured:?}, so mixing them causes split brain; set --leaseName {configured}/NAME to share one \
-                 lease"
-            )
+                 {configured:?}, so mixing them causes split brain"
+            );
+            reader.warn(&NAMESPACE, (cause, format!("set --leaseName {configured}/NAME to share one lease")));
         } else {
-            format!(
-                "{configured:?} is ignored: as in kube-vip, the lease is in this pod's namespace {pod_namespace:?}; \
-                 set --leaseName {configured}/NAME to override that"
-            )
-        };
-        reader.warn(&NAMESPACE, text);
+            let cause = format!(
+                "{configured:?} is ignored: as in kube-vip, the lease is in this pod's namespace {pod_namespace:?}"
+            );
+            reader.warn(&NAMESPACE, (cause, format!("set --leaseName {configured}/NAME to override that")));
+        }
     }
     Ok(pod_namespace)
 }

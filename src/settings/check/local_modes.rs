@@ -40,14 +40,14 @@ pub(super) fn parse_arp(reader: &mut Reader<'_>) -> Validated<Option<ArpConfig>>
     }
 
     if reader.text(&INTERFACE) == Some("lo") {
-        reader
-            .warn(&INTERFACE, "ARP cannot reach other hosts from the loopback interface \"lo\"; use the LAN interface");
+        let cause = "ARP cannot reach other hosts from the loopback interface \"lo\"";
+        reader.warn(&INTERFACE, (cause, "use the LAN interface"));
     }
 
     let mut millis = interval_millis?;
     if millis < MIN_ARP_INTERVAL_MILLIS {
         let outcome = format!("{DEFAULT_ARP_INTERVAL_MILLIS} is used, as in kube-vip");
-        reader.warn(&ARP_INTERVAL, format!("{millis} is less than {MIN_ARP_INTERVAL_MILLIS}; {outcome}"));
+        reader.warn(&ARP_INTERVAL, (format!("{millis} is less than {MIN_ARP_INTERVAL_MILLIS}"), outcome));
         millis = DEFAULT_ARP_INTERVAL_MILLIS;
     }
     Ok(Some(ArpConfig { every: Duration::from_millis(millis), take_address: take_address? }))
@@ -107,8 +107,8 @@ pub(super) fn parse_prefix_lengths(
                     Some(length) => length.to_string(),
                     None => "32 or 128, or the LAN's prefix length with --arp".to_owned(),
                 };
-                return reader
-                    .reject(&VIP_SUBNET, format!("{mask:?} is not a valid prefix length; expected {expected}"));
+                let cause = format!("{mask:?} is not a valid prefix length");
+                return reader.reject(&VIP_SUBNET, (cause, format!("expected {expected}")));
             }
         }
     }
@@ -131,8 +131,8 @@ fn agreed_length(
         return Ok(from_option.unwrap_or(host_length));
     };
     if !enabled::has_arp(reader) {
-        reader
-            .warn(spec, format!("\"{first}\": the prefix length applies only with ARP; the route is a /{host_length}"));
+        let cause = format!("\"{first}\": the prefix length applies only with ARP");
+        reader.warn(spec, (cause, format!("the route is a /{host_length}")));
         return Ok(host_length);
     }
 

@@ -38,7 +38,7 @@ fn parse_level(reader: &mut Reader<'_>) -> Validated<LogLevel> {
         (LogLevel::Error, "8 (error)")
     };
     if !matches!(number, SLOG_DEBUG | SLOG_INFO | SLOG_WARN | SLOG_ERROR) {
-        reader.warn(&LOG, format!("{number} is not a standard level; using {name}"));
+        reader.warn(&LOG, (format!("{number} is not a standard level"), format!("using {name}")));
     }
     Ok(level)
 }

@@ -50,7 +50,7 @@ pub(super) fn report_unused(reader: &mut Reader<'_>) {
     let has_remote_peers = !reader.is_default(&REMOTE_PEERS);
 
     for spec in [&LOCAL_PEER, &REMOTE_PEERS, &MEMBER_KEY, &START_AS_LEADER] {
-        let text = format!("is ignored: {reason}; set {type_option} members to use the member election");
+        let text = (format!("is ignored: {reason}"), format!("set {type_option} members to use the member election"));
         // `--startAsLeader=false` is the default, and asks for nothing.
         let is_turned_off = reader.text(spec) == Some("false");
         if reader.is_default(spec) || is_turned_off {
@@ -86,10 +86,8 @@ pub(super) fn parse_members(reader: &mut Reader<'_>) -> Validated<MembersConfig>
     let others = parse_remote_members(reader, own.as_ref().ok())?;
     report_cluster_size(reader, others.len() + 1);
     if !others.is_empty() && reader.text(&MEMBER_KEY).is_none() {
-        reader.warn(
-            &MEMBER_KEY,
-            "not set, so election traffic is unauthenticated and unencrypted; give all members the same key file",
-        );
+        let cause = "not set, so election traffic is unauthenticated and unencrypted";
+        reader.warn(&MEMBER_KEY, (cause, "give all members the same key file"));
     }
     if matches!(starts_as_leader, Ok(true)) && enabled::is_on(reader, &ARP_TAKE) {
         let text =
@@ -110,7 +108,7 @@ fn report_cluster_size(reader: &mut Reader<'_>, size: usize) {
         1 => reader.warn(&REMOTE_PEERS, "lists no other member, so this node always owns the VIPs"),
         2 => reader.warn(
             &REMOTE_PEERS,
-            "a two-member cluster loses quorum and the VIP if either member fails; add a third member",
+            ("a two-member cluster loses quorum and the VIP if either member fails", "add a third member"),
         ),
         _ if size.is_multiple_of(2) => {
             let text = format!(

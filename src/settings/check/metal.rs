@@ -130,7 +130,7 @@ fn warn_if_unused(reader: &mut Reader<'_>) {
         &METAL_DEVICE,
         &METAL_CA,
     ];
-    reader.warn_if_set(&specs, &format!("has no effect without {}", reader.name(&METAL)));
+    reader.warn_if_set(&specs, format!("has no effect without {}", reader.name(&METAL)));
 }
 
 /// The base URL. It must use HTTPS, because every request carries the token.

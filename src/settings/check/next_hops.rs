@@ -57,10 +57,10 @@ pub(super) fn warn_if_unused(reader: &mut Reader<'_>, global: MpBgp, peers: &[La
     let mode = reader.name(&MPBGP_NEXTHOP);
     let text = format!("has no effect: no peer uses the fixed mode, through {mode} or its own settings");
     if global.ipv4.is_some() && fixed_peers.iter().all(|peer| peer.mpbgp.ipv4.is_some()) {
-        reader.warn(&MPBGP_IPV4, &text);
+        reader.warn(&MPBGP_IPV4, text.as_str());
     }
     if global.ipv6.is_some() && fixed_peers.iter().all(|peer| peer.mpbgp.ipv6.is_some()) {
-        reader.warn(&MPBGP_IPV6, &text);
+        reader.warn(&MPBGP_IPV6, text.as_str());
     }
 
     for LabeledPeer { subject, label, mpbgp, .. } in automatic_peers {

@@ -4,19 +4,8 @@
 //! from starting.
 
 use super::reader::Reader;
+use crate::base::message::Message;
 use crate::settings::scalar::{is_host_name, shortened};
-
-/// A name that does not select this node, although it was probably meant to.
-#[derive(Debug, thiserror::Error)]
-pub(super) enum NearMiss<'a> {
-    #[error("{} matches no node, because it is not a single node name; {remedy}", shortened(.name))]
-    NotAHostName { name: &'a str, remedy: &'static str },
-    #[error(
-        "{} does not match this node, whose name is {node:?}; write that name if this node is meant",
-        shortened(.name)
-    )]
-    OtherSpelling { name: &'a str, node: &'a str },
-}
 
 /// The names of this node.
 #[derive(Clone, Copy)]
@@ -44,21 +33,18 @@ pub(super) fn check_overrides(reader: &mut Reader<'_>, election_name: &str) {
 
 /// Reports why `name`, which is not this node's, was probably meant to be. `None` if it looks like another node's.
 /// `remedy` is the advice for a text that is no name at all, such as several names with the wrong separator.
-pub(super) fn find_near_miss<'a>(
-    reader: &Reader<'_>,
-    name: &'a str,
-    node: NodeNames<'a>,
-    remedy: &'static str,
-) -> Option<NearMiss<'a>> {
+pub(super) fn find_near_miss(reader: &Reader<'_>, name: &str, node: NodeNames<'_>, remedy: &str) -> Option<Message> {
     // Operators also know this node by its host name and its addresses.
     let own_names = [Some(node.name), node.alias, reader.facts.host_name.as_deref()];
     let resembles_own_name = own_names.into_iter().flatten().any(|own_name| are_similar(name, own_name));
     let is_own_address = name.parse().is_ok_and(|address| reader.facts.addresses.contains(&address));
     if resembles_own_name || is_own_address {
-        return Some(NearMiss::OtherSpelling { name, node: node.name });
+        let cause = format!("{} does not match this node, whose name is {:?}", shortened(name), node.name);
+        return Some(Message::new(cause, "write that name if this node is meant"));
     }
     if !is_host_name(name) {
-        return Some(NearMiss::NotAHostName { name, remedy });
+        let cause = format!("{} matches no node, because it is not a single node name", shortened(name));
+        return Some(Message::new(cause, remedy));
     }
     None
 }

@@ -35,7 +35,7 @@ pub(super) fn parse_single_peer_password(reader: &mut Reader<'_>) -> Validated<P
 /// Validates the value of `--peerPass`.
 fn parse_inline_password(reader: &mut Reader<'_>, password: &str) -> Validated<Password> {
     if let Err(error) = password_rules(password.as_bytes()) {
-        return reader.reject(&PEER_PASS, error);
+        return reader.reject(&PEER_PASS, error.to_string());
     }
 
     let secret = SecretString::from(password);
@@ -69,7 +69,7 @@ pub(super) fn parse_password_file(
 
     // One warning is enough, and characters that stay in the password matter more than one that was removed.
     if let Some(warning) = FilePassword::invisible_characters(&secret) {
-        reader.warn_at(subject.to_owned(), format!("{prefix}: {warning}"));
+        reader.warn_at(subject.to_owned(), warning.prefixed(format!("{prefix}: ")));
     } else if trimmed {
         reader.warn_at(subject.to_owned(), format!("{prefix}: {}", FilePassword::TRIMMED));
     }

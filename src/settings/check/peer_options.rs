@@ -113,10 +113,8 @@ fn retain_current_peers<'a>(
     items.retain(|selector, Item { label, .. }| {
         let is_peer = peers.iter().any(|peer| selects(selector, peer));
         if !is_peer {
-            reader.warn(
-                &BGP_PEER_OPTIONS,
-                format!("{label} is not currently a peer; the peers are {}", peer_names(peers)),
-            );
+            let remedy = format!("the peers are {}", peer_names(peers));
+            reader.warn(&BGP_PEER_OPTIONS, (format!("{label} is not currently a peer"), remedy));
         }
         is_peer
     });

@@ -14,6 +14,7 @@ use super::passwords::parse_single_peer_password;
 use super::provided::{self, ProviderState};
 use super::reader::{Invalid, Reader, Validated};
 use super::sources;
+use crate::base::message::Message;
 use crate::base::vip::Vip;
 use crate::settings::file::FilePeer;
 use crate::settings::mpbgp::MpBgp;
@@ -89,7 +90,7 @@ fn check_peers(reader: &mut Reader<'_>, entries: &[LabeledPeer], vips: &[Vip], s
     let mut is_valid = true;
     for (index, entry) in entries.iter().enumerate() {
         if let Some(text) = missing_interface_warning(reader.facts, &entry.peer.host) {
-            reader.warn_at(entry.subject.clone(), format!("{}: {text}", entry.label));
+            reader.warn_at(entry.subject.clone(), text.prefixed(format!("{}: ", entry.label)));
         }
 
         let earlier = entries.get(..index).unwrap_or_default();
@@ -158,14 +159,14 @@ fn unusable_reason(
 }
 
 /// The warning for an unnumbered peer's missing interface. An interface such as a bond may appear later.
-fn missing_interface_warning(facts: &HostFacts, host: &PeerHost) -> Option<String> {
+fn missing_interface_warning(facts: &HostFacts, host: &PeerHost) -> Option<Message> {
     let PeerHost::Interface(name) = host else { return None };
     let available = facts.interfaces.as_ref()?;
     if available.contains(name) {
         return None;
     }
-    let available = available.join(", ");
-    Some(format!("the interface does not exist yet, so the session waits for it; available: {available}"))
+    let remedy = format!("available: {}", available.join(", "));
+    Some(Message::new("the interface does not exist yet, so the session waits for it", remedy))
 }
 
 /// The file's peers, unless a variable, flag or provider overrides them.
@@ -242,8 +243,8 @@ fn parse_peer_list(reader: &mut Reader<'_>, text: &str) -> Validated<Vec<Labeled
             PeerHost::Address(address) => format!("peer {number} ({address})"),
             PeerHost::Interface(name) => format!("peer {number} (unnumbered on {name})"),
         };
-        for warning in &warnings {
-            reader.warn(&BGP_PEERS, format!("{label}: {warning}"));
+        for warning in warnings {
+            reader.warn(&BGP_PEERS, warning.prefixed(format!("{label}: ")));
         }
         entries.push(LabeledPeer { subject: subject.clone(), label, peer, mpbgp, own_source: None });
     }
@@ -260,7 +261,7 @@ fn parse_single_peer(reader: &mut Reader<'_>) -> Validated<Vec<LabeledPeer>> {
     let Some(text) = reader.text(&PEER_ADDRESS) else {
         warn_of_unused_password(reader);
         if multihop == Ok(true) {
-            reader.warn(&MULTIHOP, format!("{NO_SINGLE_PEER}; for other peers, set --bgpPeerOptions '*;multihop'"));
+            reader.warn(&MULTIHOP, (NO_SINGLE_PEER, "for other peers, set --bgpPeerOptions '*;multihop'"));
         }
         return Ok(Vec::new());
     };
@@ -287,8 +288,7 @@ fn parse_single_peer(reader: &mut Reader<'_>) -> Validated<Vec<LabeledPeer>> {
 fn warn_of_unused_password(reader: &mut Reader<'_>) {
     for spec in [&PEER_PASS, &PEER_PASS_FILE] {
         if reader.text(spec).is_some() {
-            reader
-                .warn(spec, format!("{NO_SINGLE_PEER}; for other peers, set --bgpPeerOptions '*;password-file=PATH'"));
+            reader.warn(spec, (NO_SINGLE_PEER, "for other peers, set --bgpPeerOptions '*;password-file=PATH'"));
         }
     }
 }

@@ -171,7 +171,7 @@ pub(super) fn check_source(reader: &mut Reader<'_>, ip: IpAddr, peer_label: Opti
     let Some(kind) = unusable_source_kind(ip, vips) else { return true };
     let Some(spec) = provider_option(reader) else { return true };
     let prefix = peer_label.map(|label| format!("{label}: ")).unwrap_or_default();
-    reader.error(spec, format!("{prefix}the source {ip} is {kind}{EXPECTED_LOCAL_ADDRESS}"));
+    reader.error(spec, (format!("{prefix}the source {ip} is {kind}"), EXPECTED_LOCAL_ADDRESS));
     false
 }
 

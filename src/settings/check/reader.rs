@@ -2,13 +2,14 @@
 //!
 //! An error prevents startup. A warning is logged at startup. A note, which reports a setting without effect, appears
 //! only in `vipcast check`, in `vipcast manifest` and in the debug log.
+//!
+//! Pass a warning that has a remedy as `(cause, remedy)`. Do the same for an error after which a default applies.
 
-use std::fmt::Display;
-
+use crate::base::message::Message;
 use crate::settings::options::{Kind, NumberRange, OPTIONS, Spec};
 use crate::settings::scalar::{go_bool, go_integer, is_interface_name};
 use crate::settings::{
-    Checked, Config, ConfigErrors, FileOptions, Finding, HostFacts, Origin, RawConfig, describe_invisible,
+    Checked, Config, Diagnostic, FileOptions, Finding, HostFacts, Origin, RawConfig, describe_invisible,
 };
 
 /// The result of a validator: the setting, or [`Invalid`].
@@ -25,10 +26,10 @@ pub(super) struct Invalid;
 pub(super) struct Reader<'a> {
     pub raw: &'a RawConfig,
     pub facts: &'a HostFacts,
-    errors: Vec<Finding>,
-    warnings: Vec<Finding>,
+    errors: Vec<Diagnostic>,
+    warnings: Vec<Diagnostic>,
     /// Warnings from before validation, mostly about ignored input.
-    input_warnings: Vec<Finding>,
+    input_warnings: Vec<Diagnostic>,
     notes: Vec<Finding>,
 }
 
@@ -36,8 +37,8 @@ impl<'a> Reader<'a> {
     pub(super) fn new(raw: &'a RawConfig, facts: &'a HostFacts) -> Self {
         let file = raw.file();
         let errors = file.map(FileOptions::errors).unwrap_or_default();
-        let mut input_warnings = file.map(FileOptions::warnings).unwrap_or_default();
-        input_warnings.extend(raw.conflicts());
+        let mut input_warnings = file.map(|file| file.warnings.clone()).unwrap_or_default();
+        input_warnings.extend(raw.conflicts().into_iter().map(Diagnostic::plain));
         input_warnings.extend(raw.misspelled());
         input_warnings.extend_from_slice(&raw.discarded);
         Self { raw, facts, errors, warnings: Vec::new(), input_warnings, notes: Vec::new() }
@@ -45,20 +46,20 @@ impl<'a> Reader<'a> {
 
     /// Returns the validated configuration, or the errors. Ignored input may explain an error, so it is reported with
     /// the errors.
-    pub(super) fn finish(self, config: Validated<Config>) -> Result<Checked, ConfigErrors> {
+    pub(super) fn finish(self, config: Validated<Config>) -> Result<Checked, Vec<Diagnostic>> {
         let Self { mut errors, warnings, mut input_warnings, notes, .. } = self;
         if !errors.is_empty() {
             errors.extend(input_warnings);
-            return Err(ConfigErrors(errors));
+            return Err(errors);
         }
 
-        let config = config.map_err(|Invalid| ConfigErrors(errors))?;
+        let config = config.map_err(|Invalid| errors)?;
         input_warnings.extend(warnings);
         Ok(Checked { config, warnings: input_warnings, notes })
     }
 
     /// Records an error. Skips unset options if the file is malformed, because the malformed part may set them.
-    pub(super) fn error(&mut self, spec: &'static Spec, text: impl Display) {
+    pub(super) fn error(&mut self, spec: &'static Spec, text: impl Into<Message>) {
         let may_be_set_in_file = self.is_default(spec) && self.raw.file().is_some_and(FileOptions::is_broken);
         if !may_be_set_in_file {
             self.error_at(self.name(spec), text);
@@ -69,40 +70,40 @@ impl<'a> Reader<'a> {
     }
 
     /// Records an error, and returns the result for a validator to pass on.
-    pub(super) fn reject<T>(&mut self, spec: &'static Spec, text: impl Display) -> Validated<T> {
+    pub(super) fn reject<T>(&mut self, spec: &'static Spec, text: impl Into<Message>) -> Validated<T> {
         self.error(spec, text);
         Err(Invalid)
     }
 
     /// Records an error about `subject`, which need not be an option.
-    pub(super) fn error_at(&mut self, subject: String, text: impl Display) {
-        push_unique(&mut self.errors, Finding { subject, text: text.to_string() });
+    pub(super) fn error_at(&mut self, subject: String, text: impl Into<Message>) {
+        push_unique(&mut self.errors, Diagnostic { subject, text: text.into() });
     }
 
-    pub(super) fn warn_at(&mut self, subject: String, text: impl Display) {
-        push_unique(&mut self.warnings, Finding { subject, text: text.to_string() });
+    pub(super) fn warn_at(&mut self, subject: String, text: impl Into<Message>) {
+        push_unique(&mut self.warnings, Diagnostic { subject, text: text.into() });
     }
 
     /// Records a warning that is also reported with errors, because the ignored input may explain them.
-    pub(super) fn warn_of_ignored_input(&mut self, subject: String, text: impl Display) {
-        self.input_warnings.push(Finding { subject, text: text.to_string() });
+    pub(super) fn warn_of_ignored_input(&mut self, subject: String, text: impl Into<Message>) {
+        self.input_warnings.push(Diagnostic { subject, text: text.into() });
     }
 
-    pub(super) fn warn(&mut self, spec: &'static Spec, text: impl Display) {
+    pub(super) fn warn(&mut self, spec: &'static Spec, text: impl Into<Message>) {
         self.warn_at(self.name(spec), text);
     }
 
     /// Warns about each of `specs` that is set.
-    pub(super) fn warn_if_set(&mut self, specs: &[&'static Spec], text: &str) {
+    pub(super) fn warn_if_set(&mut self, specs: &[&'static Spec], text: impl Into<Message> + Clone) {
         for &spec in specs {
             if !self.is_default(spec) {
-                self.warn(spec, text);
+                self.warn(spec, text.clone());
             }
         }
     }
 
-    pub(super) fn note(&mut self, spec: &'static Spec, text: impl Display) {
-        self.notes.push(Finding { subject: self.name(spec), text: text.to_string() });
+    pub(super) fn note(&mut self, spec: &'static Spec, text: impl Into<Message>) {
+        self.notes.push(Finding { subject: self.name(spec), text: text.into().to_string() });
     }
 
     /// The subject of a message about the option: its flag and variable, or its location in the file.
@@ -132,7 +133,9 @@ impl<'a> Reader<'a> {
         let text = self.raw.get(spec).text;
         match go_bool(text) {
             Some(is_on) => Ok(is_on),
-            None => self.reject(spec, format!("{text:?} is not a boolean; expected true or false (1, t, T, 0, f, F)")),
+            None => {
+                self.reject(spec, (format!("{text:?} is not a boolean"), "expected true or false (1, t, T, 0, f, F)"))
+            }
         }
     }
 
@@ -155,7 +158,7 @@ impl<'a> Reader<'a> {
         let text = self.raw.get(spec).text;
         match go_integer(text) {
             Some(number) if (min..=max).contains(&number) => N::try_from(number).map_err(|_| Invalid),
-            _ => self.reject(spec, format!("{text:?} is not {noun}; expected {min} to {max}")),
+            _ => self.reject(spec, (format!("{text:?} is not {noun}"), format!("expected {min} to {max}"))),
         }
     }
 
@@ -164,20 +167,21 @@ impl<'a> Reader<'a> {
         let Some(name) = self.text(spec) else { return Ok(None) };
         if !is_interface_name(name) {
             let expected = "expected 1 to 127 bytes without \"/\", \":\" or white space";
-            return self.reject(spec, format!("{name:?} is not a valid interface name; {expected}"));
+            return self.reject(spec, (format!("{name:?} is not a valid interface name"), expected));
         }
         if let Some(available) = &self.facts.interfaces
             && !available.iter().any(|interface| interface == name)
         {
             let available = available.join(", ");
-            return self.reject(spec, format!("{name:?} is not an interface of this host; available: {available}"));
+            let cause = format!("{name:?} is not an interface of this host");
+            return self.reject(spec, (cause, format!("available: {available}")));
         }
         Ok(Some(name.to_owned()))
     }
 }
 
 /// Adds a finding unless it is a duplicate.
-fn push_unique(findings: &mut Vec<Finding>, finding: Finding) {
+fn push_unique(findings: &mut Vec<Diagnostic>, finding: Diagnostic) {
     if !findings.contains(&finding) {
         findings.push(finding);
     }

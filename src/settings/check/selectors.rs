@@ -31,7 +31,7 @@ pub(super) fn parse_items<'a, T: Ord>(
     let (items, errors) = items::parse(reader.text(spec).unwrap_or_default(), scope);
     let mut is_valid = errors.is_empty();
     for error in errors {
-        reader.error(spec, error);
+        reader.error(spec, error.to_string());
     }
 
     let mut selected = ItemsBySelector::new();

@@ -22,7 +22,7 @@ pub(super) fn resolve_global_source(reader: &mut Reader<'_>, vips: &[Vip]) -> Va
 }
 
 /// Ends the error about an invalid source address.
-pub(super) const EXPECTED_LOCAL_ADDRESS: &str = "; expected one of this node's own addresses";
+pub(super) const EXPECTED_LOCAL_ADDRESS: &str = "expected one of this node's own addresses";
 
 /// The kind of address that `ip` is, as a noun phrase, if it cannot be a source. A loopback address can, because it
 /// reaches a routing daemon on this host.
@@ -45,7 +45,7 @@ fn parse_configured_source(reader: &mut Reader<'_>, vips: &[Vip]) -> Validated<L
     };
     if reader.text(&SOURCE_IF).is_some() {
         let other = reader.name(&SOURCE_IF);
-        return reader.reject(&SOURCE_IP, format!("{text:?} conflicts with {other}; set only one of them"));
+        return reader.reject(&SOURCE_IP, (format!("{text:?} conflicts with {other}"), "set only one of them"));
     }
 
     let Ok(ip) = text.parse::<IpAddr>() else {
@@ -53,7 +53,7 @@ fn parse_configured_source(reader: &mut Reader<'_>, vips: &[Vip]) -> Validated<L
             .reject(&SOURCE_IP, format!("{text:?} is not an IP address; expected one of this node's addresses"));
     };
     match unusable_source_kind(ip, vips) {
-        Some(kind) => reader.reject(&SOURCE_IP, format!("{text:?} is {kind}{EXPECTED_LOCAL_ADDRESS}")),
+        Some(kind) => reader.reject(&SOURCE_IP, (format!("{text:?} is {kind}"), EXPECTED_LOCAL_ADDRESS)),
         None => Ok(LocalEnd::Address(ip)),
     }
 }

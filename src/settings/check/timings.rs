@@ -34,9 +34,8 @@ pub(super) fn warn_of_slow_timers(reader: &mut Reader<'_>, config: &Config) {
 fn warn_of_long_lease(reader: &mut Reader<'_>, lease: &LeaseConfig) {
     const WARN_ABOVE: Duration = Duration::from_secs(300);
     if lease.duration > WARN_ABOVE {
-        let text =
-            format!("is {}, so failover takes that long; the unit is seconds, for example 5", seconds(lease.duration));
-        reader.warn(&LEASE_DURATION, text);
+        let cause = format!("is {}, so failover takes that long", seconds(lease.duration));
+        reader.warn(&LEASE_DURATION, (cause, "the unit is seconds, for example 5"));
     }
 }
 
@@ -47,14 +46,14 @@ fn warn_of_slow_health_checks(reader: &mut Reader<'_>, health: &HealthConfig) {
     if detection_time > WARN_ABOVE {
         let HealthConfig { period, timeout, fall, .. } = health;
         let (spec, timer) = if timeout > period { (&HEALTH_TIMEOUT, "timeout") } else { (&HEALTH_PERIOD, "period") };
-        let text = format!(
+        let cause = format!(
             "detecting a hung API server takes up to {} ({fall} checks, period {}, timeout {}), during which the VIP \
-             points to it; reduce the {timer} or the failure threshold",
+             points to it",
             seconds(detection_time),
             seconds(*period),
-            seconds(*timeout),
+            seconds(*timeout)
         );
-        reader.warn(spec, text);
+        reader.warn(spec, (cause, format!("reduce the {timer} or the failure threshold")));
     }
 }
 
@@ -90,15 +89,15 @@ fn warn_of_slow_bfd(reader: &mut Reader<'_>, peer: &PeerSettings, hold: Duration
     let name = peer.name();
     if detection >= hold {
         let hold_name = reader.name(&HOLD_TIME);
-        let text = format!(
+        let cause = format!(
             "{name}: the BFD detection time of {} ({multiplier} x {}) is not shorter than the {} of {hold_name}, so \
-             this router may keep a failed leader's route for {}; reduce the interval or the multiplier",
+             this router may keep a failed leader's route for {}",
             seconds(detection),
             seconds(interval),
             seconds(hold),
-            router_detection(peer, hold).time,
+            router_detection(peer, hold).time
         );
-        reader.warn(bfd_option(reader), text);
+        reader.warn(bfd_option(reader), (cause, "reduce the interval or the multiplier"));
     }
 }
 
@@ -128,10 +127,10 @@ fn warn_of_slow_detection(reader: &mut Reader<'_>, config: &Config, lease: &Leas
     let outage = estimate.map_or(time, |estimate| estimate.worst);
     let duration = lease.duration.as_secs();
     let suggested_hold = (duration * u64::from(MAX_LEASE_DURATIONS)).max(MIN_HOLD_SECONDS);
-    let text = format!(
+    let cause = format!(
         "{name}: a silent uplink failure is detected after {time}, by {mechanism}, which exceeds the lease of \
-         {duration} s and, without heartbeats, causes an outage of up to {outage}; enable BFD for this peer, or use a \
-         hold time of {suggested_hold} s or less"
+         {duration} s and, without heartbeats, causes an outage of up to {outage}"
     );
-    reader.warn(&HOLD_TIME, text);
+    let remedy = format!("enable BFD for this peer, or use a hold time of {suggested_hold} s or less");
+    reader.warn(&HOLD_TIME, (cause, remedy));
 }

@@ -102,7 +102,7 @@ fn parse_mode(reader: &mut Reader<'_>, spec: &'static Spec) -> Validated<DnsMode
         "ipv4" => Ok(DnsMode::Ipv4),
         "ipv6" => Ok(DnsMode::Ipv6),
         "dual" => Ok(DnsMode::Dual),
-        other => reader.reject(spec, format!("{other:?} is not a valid mode; expected first, ipv4, ipv6 or dual")),
+        other => reader.reject(spec, (format!("{other:?} is not a valid mode"), "expected first, ipv4, ipv6 or dual")),
     }
 }
 
@@ -127,11 +127,10 @@ pub(super) fn externally_managed_vips(reader: &mut Reader<'_>) -> Vec<IpAddr> {
             match parse_control_plane_vip(entry) {
                 Ok(vip) => addresses.push(vip.address()),
                 // Do not quote the value, which may be a peer with a password.
-                Err(_) => reader.warn(
-                    spec,
-                    "contains an invalid IP address; without --controlplane, it lists the addresses that \
-                     Services cannot use",
-                ),
+                Err(_) => {
+                    let remedy = "without --controlplane, it lists the addresses that Services cannot use";
+                    reader.warn(spec, ("contains an invalid IP address", remedy));
+                }
             }
         }
     }
@@ -147,14 +146,14 @@ fn parse_vips(reader: &mut Reader<'_>, spec: &'static Spec, entries: &[String]) 
         match parse_control_plane_vip(entry) {
             Ok(vip) => {
                 if is_ipv4_link_local(vip.address()) {
-                    let text = format!("{entry:?} is a link-local address; only clients on the same link can reach it");
-                    reader.warn(spec, text);
+                    let cause = format!("{entry:?} is a link-local address");
+                    reader.warn(spec, (cause, "only clients on the same link can reach it"));
                 }
                 let is_new = seen.insert(vip);
                 if is_new {
                     vips.push(vip);
                 } else {
-                    reader.warn(spec, format!("{entry:?} is listed twice; remove one"));
+                    reader.warn(spec, (format!("{entry:?} is listed twice"), "remove one"));
                 }
             }
             Err(reason) => {

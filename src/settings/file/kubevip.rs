@@ -12,6 +12,7 @@ use std::collections::BTreeMap;
 use super::FileOptions;
 use super::place::Source;
 use super::tree::{Entry, Node, Value};
+use crate::base::message::Message;
 use crate::settings::options::{Kind, LEADER_ELECTION, Spec};
 use crate::settings::scalar::go_bool;
 use crate::settings::typo::{MAX_TYPO_DISTANCE, distance};
@@ -51,10 +52,8 @@ fn convert_section(node: &Node, layout: &Section, file: &Source, options: &mut F
     for entry in node.entries() {
         // An unknown key is only a warning, because a file that kube-vip accepts must keep working.
         let Some(key) = find_key(keys, &entry.key) else {
-            options.warn(
-                &file.key(entry),
-                format!("is not a kube-vip key and is ignored{}", suggestion(keys, &entry.key)),
-            );
+            let cause = "is not a kube-vip key and is ignored".to_owned();
+            options.warn(&file.key(entry), Message { cause, remedy: suggestion(keys, &entry.key) });
             continue;
         };
         if let Some(line) = first_lines.get(key.name) {
@@ -75,15 +74,13 @@ fn find_key<'a>(keys: &'a [Key], name: &str) -> Option<&'a Key> {
     keys.iter().find(|key| key.name.eq_ignore_ascii_case(name))
 }
 
-/// The hint that follows the warning about an unknown key. Empty unless the key looks like a typo. Unlike
+/// The hint that follows the warning about an unknown key. `None` unless the key looks like a typo. Unlike
 /// `typo::closest`, this ignores case.
-fn suggestion(keys: &[Key], name: &str) -> String {
+fn suggestion(keys: &[Key], name: &str) -> Option<String> {
     let name = name.to_lowercase();
     let distances = keys.iter().map(|key| (distance(&name, &key.name.to_lowercase()), key.name));
-    match distances.min() {
-        Some((..=MAX_TYPO_DISTANCE, closest)) => format!("; did you mean {closest}?"),
-        Some(_) | None => String::new(),
-    }
+    let (distance, closest) = distances.min()?;
+    (distance <= MAX_TYPO_DISTANCE).then(|| format!("did you mean {closest}?"))
 }
 
 fn convert_entry(key: &Key, entry: &Entry, file: &Source, options: &mut FileOptions) {
@@ -178,13 +175,8 @@ fn convert_single_node(root: &Node, file: &Source, options: &mut FileOptions) {
     // Such a file would use the member election, which needs no further setting.
     let has_member_election = lookup(root, "remotePeers").is_some() && lookup(root, "enableBGP").is_none();
     let remedy = if has_member_election { "" } else { " and set enableLeaderElection: true" };
-    options.warn(
-        &file.place(node),
-        format!(
-            "disables leader election, as in kube-vip, so every node with this file announces; if there are several \
-             nodes, remove it{remedy}"
-        ),
-    );
+    let cause = "disables leader election, as in kube-vip, so every node with this file announces";
+    options.warn(&file.place(node), (cause, format!("if there are several nodes, remove it{remedy}")));
     options.set(&LEADER_ELECTION, "false", file.place(node));
 }
 

@@ -7,7 +7,8 @@ use std::path::PathBuf;
 use super::place::PlacedText;
 use super::selection::UnmatchedName;
 use super::{FilePeer, FileVip, Place};
-use crate::settings::Finding;
+use crate::base::message::Message;
+use crate::settings::Diagnostic;
 use crate::settings::option_keys::Setting;
 use crate::settings::options::Spec;
 
@@ -27,7 +28,7 @@ pub struct FileOptions {
     /// The `nodes` of the overrides that do not name this node.
     pub(in crate::settings) unmatched_names: Vec<UnmatchedName>,
     pub(super) errors: Vec<PlacedText>,
-    pub(super) warnings: Vec<PlacedText>,
+    pub(in crate::settings) warnings: Vec<Diagnostic>,
 }
 
 impl FileOptions {
@@ -51,7 +52,7 @@ impl FileOptions {
         let is_below = |place: &Place| place.key.split_once('.').is_some_and(|(top, _)| top.eq_ignore_ascii_case(key));
         let mut has_tolerated = false;
         for PlacedText { place, text } in self.errors.extract_if(.., |error| is_below(&error.place)) {
-            self.warnings.push(PlacedText { place, text: format!("{text} ({outcome})") });
+            self.warnings.push(Diagnostic { subject: place.to_string(), text: format!("{text} ({outcome})").into() });
             has_tolerated = true;
         }
         has_tolerated
@@ -75,18 +76,14 @@ impl FileOptions {
         }
     }
 
-    pub(super) fn warn(&mut self, place: &Place, text: impl Display) {
-        self.warnings.push(PlacedText { place: place.clone(), text: text.to_string() });
+    pub(super) fn warn(&mut self, place: &Place, text: impl Into<Message>) {
+        self.warnings.push(Diagnostic { subject: place.to_string(), text: text.into() });
     }
 
     /// The file's errors.
-    pub(in crate::settings) fn errors(&self) -> Vec<Finding> {
-        self.errors.iter().map(to_finding).collect()
-    }
-
-    /// The file's warnings.
-    pub(in crate::settings) fn warnings(&self) -> Vec<Finding> {
-        self.warnings.iter().map(to_finding).collect()
+    pub(in crate::settings) fn errors(&self) -> Vec<Diagnostic> {
+        let errors = self.errors.iter();
+        errors.map(|error| Diagnostic { subject: error.place.to_string(), text: Message::plain(&error.text) }).collect()
     }
 
     /// An option's value and location, unless it is empty.
@@ -111,8 +108,4 @@ impl FileOptions {
     pub(in crate::settings) fn is_broken(&self) -> bool {
         !self.errors.is_empty()
     }
-}
-
-fn to_finding(PlacedText { place, text }: &PlacedText) -> Finding {
-    Finding { subject: place.to_string(), text: text.clone() }
 }

@@ -10,6 +10,7 @@ type Plain = (String, Option<u32>, Option<String>, bool, u16, Vec<String>);
 fn list(text: &str) -> Vec<Result<Plain, Vec<String>>> {
     let plain = |ParsedPeer { peer, warnings, .. }: ParsedPeer| {
         let password = peer.password.map(|p| p.expose_secret().to_owned());
+        let warnings = warnings.iter().map(ToString::to_string).collect();
         (peer.host.to_string(), peer.asn, password, peer.hops == Hops::Multihop, peer.port, warnings)
     };
     parse_list(text).into_iter().map(|peer| peer.map(plain)).collect()
@@ -74,12 +75,12 @@ fn next_hops_of_both_families_are_read_in_every_form() {
 
 #[test]
 fn bfd_is_the_last_field_whatever_colons_an_ipv6_address_has() {
-    let note = "bfd rx 300000 is interpreted as microseconds, that is 300 ms; specify it in milliseconds";
+    let note = ("bfd rx 300000 is interpreted as microseconds, that is 300 ms", "specify it in milliseconds");
     for before in ["", "mpbgp_nexthop=fixed;mpbgp_ipv6=2001:db8::1"] {
         let [Ok(peer)] = &parse_list(&format!("10.0.0.1:1::::{before}:true;300000;;"))[..] else { panic!("{before}") };
         assert_eq!(
             (peer.peer.bfd, &peer.warnings),
-            (Some(crate::base::peer::BfdSettings::default()), &vec![note.to_owned()]),
+            (Some(crate::base::peer::BfdSettings::default()), &vec![note.into()]),
             "{before}"
         );
     }

@@ -19,7 +19,7 @@ fn pings_are_answered_only_on_request() {
 #[test]
 fn the_namespace_alone_enables_services() {
     let Checked { config, warnings, notes } = alone(&[("address", "10.88.0.40")]).unwrap();
-    assert_eq!([warnings, notes].concat(), []);
+    assert_eq!((warnings, notes), (vec![], vec![]));
     assert_eq!(config.metallb_namespace.as_deref(), Some("lb"));
     assert!(config.vips.is_empty() && config.arp.is_none() && !config.bgp.is_on);
     assert!(config.selects_interface && config.honors_exclude_label);

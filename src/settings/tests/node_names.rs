@@ -14,7 +14,7 @@ fn override_warnings(selection: &str) -> Vec<String> {
     let Checked { config, warnings, .. } = check(&raw, Command::Manager, &facts()).unwrap();
     assert!(warnings.is_empty() || config.api_port != 1, "a near miss was applied");
     assert!(warnings.iter().all(|warning| warning.subject.contains("overrides[0]")), "{warnings:?}");
-    warnings.into_iter().map(|warning| warning.text).collect()
+    warnings.into_iter().map(|warning| warning.text.to_string()).collect()
 }
 
 fn other_spelling(name: &str) -> String {

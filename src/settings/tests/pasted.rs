@@ -43,7 +43,8 @@ fn reported_places(name: &str, text: &str) -> Vec<String> {
         let raw = raw(BASE, &[]).with_file(file.options_for("n1", None));
         check(&raw, Command::Manager, &facts())
     });
-    let findings = result.map_or_else(|errors| errors.0, |checked| checked.warnings);
+    let findings =
+        result.map_or_else(|errors| errors.0, |checked| checked.warnings.iter().map(Diagnostic::to_finding).collect());
     findings.into_iter().filter(|finding| finding.text == NO_BREAK_SPACE).map(|finding| finding.subject).collect()
 }
 

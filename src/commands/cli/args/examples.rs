@@ -105,7 +105,7 @@ mod tests {
                     Action::Run(args) | Action::Check(args, _) => {
                         let raw = RawConfig::new(args.flags, []);
                         let checked = check(&raw, args.command, &HostFacts::elsewhere(&raw)).unwrap();
-                        assert_eq!([checked.warnings, checked.notes].concat(), [], "{line}");
+                        assert_eq!((checked.warnings, checked.notes), (vec![], vec![]), "{line}");
                     }
                     Action::Print(_)
                     | Action::Version

@@ -9,8 +9,8 @@ use std::time::Duration;
 use super::options::Options;
 use crate::settings::options::{ARP, DDNS, LB_METHOD, SERVICES};
 use crate::settings::{
-    Checked, Command, Config, ConfigErrors, Finding, GRACE_PERIOD, HostFacts, LeaseStoreKind, SHUTDOWN_ALLOWANCE,
-    check, shutdown,
+    Checked, Command, Config, ConfigErrors, Diagnostic, Finding, GRACE_PERIOD, HostFacts, LeaseStoreKind,
+    SHUTDOWN_ALLOWANCE, check, shutdown,
 };
 
 /// Every capability that some feature uses.
@@ -107,9 +107,9 @@ impl Requirements {
         self.grace_seconds = self.grace_seconds.max(shutdown::required_seconds(peers));
         // The manifest sets the grace period, so the advice to extend it does not apply.
         if let Some(advice) = shutdown::grace_period_warning(peers) {
-            warnings.retain(|warning| warning.text != advice);
+            warnings.retain(|warning| warning.text.cause != advice);
         }
-        self.add_warnings("", &warnings);
+        self.add_warnings("", &warnings.iter().map(Diagnostic::to_finding).collect::<Vec<_>>());
 
         // With overrides, an option is unused only if no node uses it.
         match &mut self.notes {

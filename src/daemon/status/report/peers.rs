@@ -25,7 +25,7 @@ impl Report<'_> {
             times_up: peer.established_count,
             hold_time_seconds: negotiated.map(|negotiated| negotiated.hold_time.map_or(0, |hold| hold.as_secs())),
             bfd: peer.bfd.as_ref().map(|bfd| bfd_session(bfd, &self.moment)),
-            last_error: peer.last_error.clone(),
+            last_error: peer.last_error.as_ref().map(ToString::to_string),
             last_down: peer.last_down.as_ref().map(|message| timed_message(message, &self.moment)),
             last_sent: peer.last_sent.as_ref().map(|message| timed_message(message, &self.moment)),
             last_received: peer.last_received.as_ref().map(|message| timed_message(message, &self.moment)),

@@ -121,7 +121,7 @@ impl Report<'_> {
     /// Why a VIP that is bound, or needs no binding, is not fully announced. `None` if it is.
     fn why_incomplete(&self, vip: Vip, announcement: &Announcement) -> Option<String> {
         let Announcement { term, attributes, via, .. } = announcement;
-        let warning = self.snapshot.announcer.backend.warnings.get(&vip).cloned();
+        let warning = self.snapshot.announcer.backend.warnings.get(&vip).map(ToString::to_string);
         // ARP and NDP have no sessions to check.
         if via.is_lan() {
             return warning;

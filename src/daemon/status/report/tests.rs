@@ -327,7 +327,7 @@ fn a_missing_route_has_a_reason() {
     let with =
         |peer: PeerStatus| Snapshot { peers: [(key(1), advertised()), (key(2), peer)].into(), ..holder() }.why_not();
     let lost = |state| PeerStatus { established_count: 1, ..peer(state) };
-    let idle = PeerStatus { last_error: Some("connect: refused".to_owned()), ..lost(StateName::Idle) };
+    let idle = PeerStatus { last_error: Some("connect: refused".into()), ..lost(StateName::Idle) };
     let unsendable = [(vip().network(), Why::NoNextHop)].into();
     let cases = [
         (advertised(), None),

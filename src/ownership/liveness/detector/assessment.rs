@@ -32,7 +32,7 @@ impl Detector {
         });
         Evidence {
             own,
-            problem: self.own.as_ref().err().map(ToString::to_string),
+            problem: self.own.as_ref().err().map(|problem| problem.message()),
             interval: self.interval,
             promises,
             path: if is_unaddressed { Path::Unaddressed } else { self.prober.path() },

@@ -214,7 +214,7 @@ impl Bfd {
                 "rejecting incoming connections until BFD is up"
             );
             status.update(|status| {
-                status.last_error = Some(reason.to_owned());
+                status.last_error = Some(reason.into());
                 status.obstacle = Some(Obstacle::BfdDown);
             });
         }

@@ -17,6 +17,7 @@ use tokio::task::JoinSet;
 
 use super::status::StatusWriter;
 use crate::base::clock::{self, sleep_until};
+use crate::base::message::Message;
 use crate::base::time::Instant;
 use crate::protocols::bgp::fsm::{Reason, StateName};
 use crate::protocols::bgp::other_speaker::{self, Endpoints, REMEDY};
@@ -61,7 +62,7 @@ pub(super) struct Conflict {
 struct Block {
     /// The addresses on which the other speaker was found.
     endpoints: Endpoints,
-    reason: String,
+    reason: Message,
     /// When to search for it again.
     recheck_at: Instant,
 }
@@ -90,8 +91,8 @@ impl Conflict {
     }
 
     /// Why the session stays down, if it is blocked.
-    pub(super) fn reason(&self) -> Option<&str> {
-        self.block.as_ref().map(|block| block.reason.as_str())
+    pub(super) fn reason(&self) -> Option<&Message> {
+        self.block.as_ref().map(|block| &block.reason)
     }
 
     pub(super) fn next_deadline(&self) -> Option<Instant> {
@@ -179,9 +180,9 @@ impl Conflict {
             }
         };
 
-        let reason = format!("{finding}, and a router accepts one session per address; {REMEDY}");
+        let reason = Message::new(format!("{finding}, and a router accepts one session per address"), REMEDY);
         self.block(Block { endpoints, reason: reason.clone(), recheck_at: now + RECHECK_INTERVAL }, settings, status);
-        Some(reason)
+        Some(reason.to_string())
     }
 
     /// Keeps the session down. Logs and publishes a new reason.
@@ -193,7 +194,7 @@ impl Conflict {
             tracing::warn!(
                 %peer,
                 description,
-                reason,
+                reason = reason.to_string(),
                 event = "bgp_speaker_conflict",
                 "keeping the session down for another BGP speaker"
             );
@@ -214,7 +215,7 @@ impl Conflict {
         to: StateName,
         peer_state: StateName,
         reason: &Reason,
-    ) -> Option<String> {
+    ) -> Option<Message> {
         if to == StateName::Established {
             self.hold_off.end_collisions();
             self.block = None;
@@ -236,8 +237,9 @@ impl Conflict {
         }
 
         self.hold_off.record_collision(now, self.stale_session_time);
-        Some(format!(
-            "the router has another session with this address; if that persists, it is another BGP speaker's: {REMEDY}"
+        Some(Message::new(
+            "the router has another session with this address",
+            format!("if that persists, it is another BGP speaker's: {REMEDY}"),
         ))
     }
 

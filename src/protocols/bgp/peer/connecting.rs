@@ -186,7 +186,7 @@ impl Peer {
         // A known conflict blocks the connection. A new search for other speakers is not needed, because a router
         // connects only if it has no session with this address.
         if let Some(reason) = self.conflict.reason() {
-            return self.reject(&stream, &Notification::plain(error::CEASE_CONNECTION_REJECTED), reason);
+            return self.reject(&stream, &Notification::plain(error::CEASE_CONNECTION_REJECTED), &reason.to_string());
         }
 
         let connection = Connection::new(stream);

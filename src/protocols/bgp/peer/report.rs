@@ -7,6 +7,7 @@ use ipnetwork::IpNetwork;
 
 use super::status::{Direction, StatusMessage, StatusWriter, Traffic};
 use crate::base::keyed::{Change, Map};
+use crate::base::message;
 use crate::base::time::Instant;
 use crate::protocols::bgp::adj_out::{AdjOut, PendingUpdate, Unsendable};
 use crate::protocols::bgp::fsm::{Input, Reason, SessionState, Side, StateName, families_of};
@@ -62,6 +63,7 @@ impl Reporter {
 
     pub(super) fn log_transition(&mut self, transition: &Transition, settings: &PeerSettings) {
         let Transition { side, from, to, ref text, is_failure, .. } = *transition;
+        let text = text.to_string();
         let failure = if is_failure { Some(text.as_str()) } else { None };
         let should_log = self.repeated_failure.should_log(to, failure);
 
@@ -139,7 +141,7 @@ impl Reporter {
                 status.obstacle = None;
             }
             if from == StateName::Established && state != StateName::Established {
-                status.last_down = Some(StatusMessage { at: now, text: text.clone() });
+                status.last_down = Some(StatusMessage { at: now, text: text.to_string() });
             }
             if is_failure {
                 status.last_error = Some(text);
@@ -197,7 +199,7 @@ pub(super) struct Transition {
     pub(super) from: StateName,
     pub(super) to: StateName,
     /// The reason, with any diagnosis.
-    pub(super) text: String,
+    pub(super) text: message::Message,
     /// Whether an attempt or a session has ended unintentionally.
     pub(super) is_failure: bool,
     pub(super) obstacle: Option<Obstacle>,

@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use ipnetwork::IpNetwork;
 
 use crate::base::keyed::{Map, Set};
+use crate::base::message::Message;
 use crate::base::peer::PeerNames;
 use crate::base::publish;
 use crate::base::time::Instant;
@@ -59,7 +60,7 @@ pub(crate) struct PeerStatus {
     /// The BFD session status, if BFD is enabled.
     pub(crate) bfd: Option<bfd::SessionStatus>,
     /// Why the last session or attempt ended.
-    pub(crate) last_error: Option<String>,
+    pub(crate) last_error: Option<Message>,
     /// The cause of `last_error`.
     pub(crate) obstacle: Option<Obstacle>,
     /// Why the router last rejected an OPEN or the number of routes, until a session is established. It outlasts

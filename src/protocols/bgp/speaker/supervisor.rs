@@ -212,7 +212,7 @@ impl Supervisor {
             // The BFD session has ended with the previous task.
             status.bfd = None;
             if let Some(error) = listen_error {
-                status.last_error = Some(error.to_owned());
+                status.last_error = Some(error.into());
                 status.obstacle = None;
             }
         });
@@ -278,7 +278,7 @@ impl Supervisor {
         );
         self.statuses.update(|statuses| {
             if let Some(status) = statuses.get_mut(key) {
-                status.last_error = Some(format!("peer task failed: {error}"));
+                status.last_error = Some(format!("peer task failed: {error}").into());
                 status.obstacle = None;
             }
         });
@@ -390,7 +390,7 @@ impl Supervisor {
         for (key, reason) in rejected.iter().filter(|(key, _)| !self.peers.contains_key(*key)) {
             let has_password = false;
             let status = statuses.entry(key.clone()).or_insert_with(|| PeerStatus::unknown(now(), has_password));
-            status.last_error = Some(reason.clone());
+            status.last_error = Some(reason.as_str().into());
             status.obstacle = None;
         }
         for (key, status) in statuses {

@@ -28,7 +28,7 @@ pub(super) fn convert_single_peer(value: &Node, file: &Source, options: &mut Fil
     let Some((ip, BGP_PORT)) = parse_address(address) else { return };
     let Some(port) = parse_port(port) else {
         // Released versions accept such a file, so it cannot be an error.
-        options.warn(&file.place(port_node), "is invalid (not shown), so port 179 is used; expected 1 to 65535");
+        options.warn(&file.place(port_node), ("is invalid (not shown), so port 179 is used", "expected 1 to 65535"));
         return;
     };
     // Zero is Go's value for an unset field.

@@ -87,7 +87,7 @@ async fn strict_bfd_of_a_passive_peer_is_retried_and_reported() {
         let now = clock::now();
         assert!(!peer.can_admit(now));
         assert_eq!(peer.next_deadline(), Some(now + PATH_REFRESH_INTERVAL));
-        assert_eq!((bfd_source(&peer), &statuses.get()[&key].last_error), (path, &Some(obstacle)));
+        assert_eq!((bfd_source(&peer), &statuses.get()[&key].last_error), (path, &Some(obstacle.into())));
     }
     // A stop cancels the path refresh.
     peer.on_stop_request(StopCause::HandlesDropped);

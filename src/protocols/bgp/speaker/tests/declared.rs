@@ -47,7 +47,7 @@ fn editing_or_rejecting_one_peer_affects_no_other() {
     peers[2].settings.password = Some("x".repeat(81).into());
     let too_long = format!("the password of peer {} has 81 bytes; TCP-MD5 requires 1 to 80", peers[2].settings.key());
     assert_eq!(running.declare(&[], &peers), [format!("c: {too_long}")]);
-    assert_eq!(running.wait(&peers[2].settings, |_| true).last_error, Some(too_long));
+    assert_eq!(running.wait(&peers[2].settings, |_| true).last_error.unwrap(), too_long);
     let untouched = Script::with_route(&first);
     let edited = Script::with_route(&second);
 

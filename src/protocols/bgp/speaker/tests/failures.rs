@@ -21,10 +21,7 @@ fn an_expired_route_causes_a_reset_and_a_reconnect() {
     assert_eq!(end_of(&script), Err(ErrorKind::ConnectionReset));
     assert!(clock::now() >= until);
     let status = running.wait(&peer, |status| status.last_error.is_some());
-    assert_eq!(
-        status.last_error.as_deref(),
-        Some("the lease expired before the withdrawal was delivered: connection reset")
-    );
+    assert_eq!(status.last_error.unwrap(), "the lease expired before the withdrawal was delivered: connection reset");
     // The new session does not advertise the expired route.
     let again = Script::establish(&listener);
     again.expect(&end_of_rib_v4());
@@ -75,8 +72,8 @@ fn the_watchdog_resets_an_expired_session_while_the_runtime_hangs() {
     release.send(()).unwrap();
     let status = running.wait(&peer, |status| status.last_error.is_some());
     assert_eq!(
-        status.last_error.as_deref(),
-        Some("the lease expired while vipcast was unresponsive: connection reset by the watchdog")
+        status.last_error.unwrap(),
+        "the lease expired while vipcast was unresponsive: connection reset by the watchdog"
     );
     assert!(status.outstanding.is_empty());
     running.handle.stop("", clock::now());
@@ -120,10 +117,7 @@ fn a_malformed_message_causes_a_notification_and_a_reconnect() {
     script.expect_end();
     drop(script);
     let status = running.wait(&peer, |status| status.last_error.is_some());
-    assert_eq!(
-        status.last_error.as_deref(),
-        Some("sent NOTIFICATION: Message Header Error/Bad Message Type (1/3): 0x09")
-    );
+    assert_eq!(status.last_error.unwrap(), "sent NOTIFICATION: Message Header Error/Bad Message Type (1/3): 0x09");
     drop(Script::establish(&listener));
     running.stop("");
 }
@@ -218,7 +212,7 @@ fn a_notification_is_shown_and_never_answered() {
         script.expect(&our_open());
         script.send(&bytes);
         script.expect_end();
-        running.wait(&peer, |status| status.last_error.as_deref() == Some(reason));
+        running.wait(&peer, |status| status.last_error == Some(reason.into()));
     }
     running.stop("");
 }
@@ -232,7 +226,7 @@ fn a_password_mismatch_times_out_with_a_diagnosis() {
     let config = SpeakerConfig { hold_time: Duration::from_secs(3), ..config(vec![peer.clone()]) };
     let running = Running::start_with(config, routes(Until::Forever));
     let status = running.wait(&peer, |status| status.last_error.is_some());
-    let error = status.last_error.unwrap();
+    let error = status.last_error.unwrap().to_string();
     // On the loopback the SYN arrives in this network namespace, so the local counter sees it.
     let words: Vec<&str> = error.split(' ').filter(|word| word.parse::<u32>().is_err()).collect();
     assert_eq!(
@@ -251,7 +245,7 @@ fn a_closed_port_is_reported() {
     drop(listener);
     let running = Running::start(vec![peer.clone()], RouteSet::default());
     let status = running.wait(&peer, |status| status.last_error.is_some());
-    assert_eq!(status.last_error.as_deref(), Some("connect: Connection refused (os error 111)"));
+    assert_eq!(status.last_error.unwrap(), "connect: Connection refused (os error 111)");
     running.stop("");
 }
 
@@ -338,6 +332,8 @@ fn a_collision_without_a_second_connection_names_the_remedy_and_is_retried() {
     script.expect(&our_open());
     script.send(&frame(3, "0607"));
     let error = running.wait(&peer, |status| status.last_error.is_some()).last_error.unwrap();
+    assert!(error.cause.ends_with("another session with this address"), "{error:?}");
+    let error = error.to_string();
     let (cease, hint) = error.split_once("; ").unwrap();
     assert!(cease.ends_with("(6/7)"), "{cease}");
     assert_eq!(
@@ -370,7 +366,8 @@ fn the_status_has_the_cause_of_a_rejected_open() {
         assert_eq!((status.obstacle, status.mismatch), (Some(obstacle), mismatch));
 
         drop((script, listener));
-        let status = running.wait(&peer, |status| status.last_error.iter().any(|error| error.contains("refused")));
+        let status =
+            running.wait(&peer, |status| status.last_error.iter().any(|error| error.cause.contains("refused")));
         // An unspecific Cease does not explain a later refusal.
         let expected = if obstacle == Obstacle::Received((6, 0)) { Obstacle::Refused } else { obstacle };
         assert_eq!((status.obstacle, status.mismatch), (Some(expected), mismatch));

@@ -29,7 +29,7 @@ fn a_lower_ttl_times_out_with_a_diagnosis() {
     let peer = secured(&listener);
     let running = Running::start(vec![peer.clone()], routes(Until::Forever));
     let status = running.wait(&peer, |status| status.last_error.is_some());
-    let error = status.last_error.unwrap();
+    let error = status.last_error.unwrap().to_string();
     let words: Vec<&str> = error.split(' ').filter(|word| *word == "255" || word.parse::<u32>().is_err()).collect();
     assert_eq!(
         words.join(" "),
