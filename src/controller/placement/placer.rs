@@ -349,7 +349,7 @@ mod tests {
             is_node_changed,
             profile: &|_| Some(Profile::default()),
             stage: ShutdownStage::Run,
-            inventory: &Inventory::new(),
+            inventory: &Inventory::default(),
             lease: ServicesLease::UNKNOWN,
             census: Census::Current,
             lease_holder: &|_| None,

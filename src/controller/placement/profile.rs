@@ -172,6 +172,6 @@ mod tests {
         let inventory = Inventory::from_iter([node("n1", true), node("n2", false)]);
         let names = ["n1.example", "n1", "n2.example", "n2", "deleted"];
         assert_eq!(names.map(|name| is_ready(name, &inventory)), [true, true, false, false, false]);
-        assert!(is_ready("n1", &Inventory::new()));
+        assert!(is_ready("n1", &Inventory::default()));
     }
 }

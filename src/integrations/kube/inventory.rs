@@ -46,10 +46,6 @@ impl Inventory {
         }
     }
 
-    pub(crate) fn new() -> Self {
-        Self::default()
-    }
-
     /// Each name that a lookup accepts, with its Node.
     pub(crate) fn by_any_name(&self) -> impl Iterator<Item = (&String, &NodeInfo)> {
         let by_hostname = self.by_hostname.keys().filter_map(|hostname| Some((hostname, self.get(hostname)?)));
@@ -103,7 +99,7 @@ mod tests {
 
     #[test]
     fn a_hostname_label_finds_a_node_unless_it_is_ambiguous_or_another_nodes_name() {
-        let mut inventory = Inventory::new();
+        let mut inventory = Inventory::default();
         for (name, hostname) in [("w1.a", "W1"), ("w2.a", "w2"), ("w2.b", "w2"), ("w3.a", "w3"), ("w3", "w3")] {
             let labels = [(HOSTNAME_LABEL.to_owned(), hostname.to_owned())].into();
             inventory.insert(name.to_owned(), NodeInfo { labels, ..NodeInfo::default() });

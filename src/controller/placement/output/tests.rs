@@ -42,7 +42,7 @@ impl Inputs {
             limits: StorageLimits::DEFAULT,
         });
         let context = Context { mode, profile: Some(Profile::default()), healthier: Vec::new() };
-        Self { tables: InputTables::default(), context, inventory: Inventory::new(), agent }
+        Self { tables: InputTables::default(), context, inventory: Inventory::default(), agent }
     }
 
     fn render(&self, output: &mut Output) -> usize {

@@ -92,6 +92,7 @@ pub(crate) enum WatchEvent {
 
 /// A message from the API.
 #[derive(Debug)]
+#[expect(clippy::large_enum_variant, reason = "an event lives only until the next step")]
 pub(crate) enum Event {
     Watch(WatchEvent),
     /// The response to a request for this node's member Lease.

@@ -70,7 +70,7 @@ impl Coordinator {
             at: AT,
             demands: &self.demands,
             roster: &self.roster,
-            inventory: &Inventory::new(),
+            inventory: &Inventory::default(),
             term: 1,
             form: Form::Whole,
             compatibility: Compatibility::Current,

@@ -177,7 +177,7 @@ impl Cluster {
             nodes: (0..count).map(node).collect(),
             demands,
             by_address: Demands::new(),
-            inventory: Inventory::new(),
+            inventory: Inventory::default(),
             holder: None,
             plan: None,
             plan_leases: PlanLeases::default(),
