@@ -99,7 +99,7 @@ fn conflict_result(vip: IpAddr, hosts: &[Mac], is_local: bool, lease: LeaseState
         // Without a leader, no node of the cluster should answer.
         [host] if lease == LeaseState::Vacant => {
             Check::warning(name, format!("{host} answers for it, and no node holds the lease"))
-                .remedy("choose another address, remove it from that host, or set --arpTakeAddress")
+                .remedy("if that host runs vipcast, use its lease name; otherwise choose another address, or free it")
         }
         [host] => {
             Check::pass(name, format!("{host} answers: either the leader (see the lease below) or an unknown host"))

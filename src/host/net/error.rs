@@ -84,8 +84,8 @@ impl Error {
             ),
             Self::Taken(address, mac) => Message::new(
                 format!("bind {address}: address already in use by {}", lan::describe_host(*mac, *address)),
-                "choose another VIP, remove the address from that host, or override with --arpTakeAddress \
-                 (vip_arp_take_address)",
+                "if that host runs vipcast, give both the same lease name. Otherwise choose another VIP, or remove the \
+                 address from that host. With --arpTakeAddress, both hosts would answer",
             ),
             Self::Anothers(address) => Message::new(
                 format!("bind {address}: address already in use by another vipcast on this node"),
