@@ -244,14 +244,14 @@ fn command() -> Clap {
         .version(env!("CARGO_PKG_VERSION"))
         .args(hidden_options())
         .subcommand(daemon_command("manager", "Run the daemon"))
-        .subcommand(daemon_command("start", "Run the daemon (legacy name; implies --controlplane)"))
-        .subcommand(daemon_command("service", "Run the daemon (legacy name)"))
         .subcommand(with_check_flags(daemon_command("check", "Validate the configuration and run preflight checks")))
         .subcommands(control::commands())
         .subcommands(manifest::commands())
         .subcommand(Clap::new("version").about("Print version and commit").args(hidden_options()))
         .subcommand(Clap::new("schema").about("Print the JSON schema of the configuration file"))
         .subcommand(Clap::new("completion").about("Generate a shell completion script").arg(shell))
+        .subcommand(daemon_command("start", "Run the daemon (legacy name; implies --controlplane)"))
+        .subcommand(daemon_command("service", "Run the daemon (legacy name)"))
         .subcommand(Clap::new("reference").about("Print a reference page").hide(true).arg(page));
     examples::add(program)
 }
