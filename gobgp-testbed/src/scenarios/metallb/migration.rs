@@ -217,6 +217,7 @@ impl Migration {
         traffic.measure("BGP to vipcast", || self.hand_over_sessions(step::BGP_TO_VIPCAST))?;
 
         let sessions = self.session_sockets()?;
+        self.guide.expect_stop_without_repository(step::UNINSTALL_METALLB)?;
         traffic.measure("removing MetalLB", || {
             self.guide.run(step::UNINSTALL_METALLB)?;
             metallb.speakers.iter().try_for_each(|speaker| speaker.terminate(TIMEOUT))?;

@@ -47,6 +47,7 @@ pub(crate) fn as_documented(site: &mut Site) -> Result<()> {
 
     install_files(&machines, install)?;
     witness.run(start_witness)?;
+    expect_slips_to_stop(second, witness, switch)?;
     // The stand-in for systemd has not started keepalived, so it cannot stop it.
     backup.terminate(TIMEOUT)?;
     second.run(switch)?;
@@ -81,6 +82,27 @@ pub(crate) fn as_documented(site: &mut Site) -> Result<()> {
     drop((first_application, second_application));
     survivor.run(REBOOT)?;
     probe.wait_reply(THIRD_NODE, powered_off, HANDOVER_TIMEOUT).map(drop)
+}
+
+/// After each slip, the guide's `switch` commands must show the fault and fail before they call `systemctl`.
+fn expect_slips_to_stop(backup: &Node, witness: &Node, switch: &str) -> Result<()> {
+    let close_port =
+        "nft 'table inet slip { chain input { type filter hook input priority 0; tcp dport 10000 drop; }; }'";
+    let leave_subnet = format!("sed -i s/{}/10.66.0.5/ /etc/vipcast.yaml", lan::vip());
+    let restore_files = "install -m 600 vipcast.yaml vipcast.key /etc/";
+    for (machine, slip, repair, symptom) in [
+        (witness, close_port, "nft delete table inet slip", "server3"),
+        (backup, "openssl rand -hex 32 >/etc/vipcast.key", restore_files, "server3"),
+        (backup, leave_subnet.as_str(), restore_files, "outside the subnets"),
+    ] {
+        machine.run(slip)?;
+        let output = backup.run(&format!("systemctl() {{ echo called systemctl; }}\n! {{\n{switch}\n}}"))?;
+        ensure!(!output.contains("called systemctl"), "keepalived was stopped after `{slip}`: {output}");
+        let is_reported = output.lines().any(|line| !line.starts_with("ok") && line.contains(symptom));
+        ensure!(is_reported, "nothing reports {symptom:?} after `{slip}`: {output}");
+        machine.run(repair)?;
+    }
+    Ok(())
 }
 
 /// Gives each machine its configuration, the key and the example files, and runs the guide's `install` commands.

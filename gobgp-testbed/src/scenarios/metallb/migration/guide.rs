@@ -79,6 +79,23 @@ impl Guide {
         self.shell(&format!("NODE=n{number}\n{block}"))
     }
 
+    /// Pastes a block while Helm does not know MetalLB's repository. It must fail, and keep the release and the pools.
+    pub(super) fn expect_stop_without_repository(&mut self, text: &str) -> Result<()> {
+        const INSTALLED: &str = "helm -n metallb-system list --short; kubectl get ipaddresspools -A -o name";
+        let block = self.select_block(text)?;
+        let before = self.shell(INSTALLED)?;
+
+        self.shell("mv metallb unknown")?;
+        // The negation also turns `set -e` off, as in an interactive shell.
+        let output = self.shell(&format!("! {{\n{block}\n}} 2>&1"))?;
+        self.shell("mv unknown metallb")?;
+
+        ensure!(output.contains("repo metallb not found"), "the block has failed for another reason: {output}");
+        let after = self.shell(INSTALLED)?;
+        ensure!(after == before, "the failed block has changed {before:?} to {after:?}");
+        Ok(())
+    }
+
     /// Runs `vipcast check`, which may warn (exit code 2) but must find no error.
     pub(super) fn run_check(&mut self) -> Result<String> {
         let block = self.select_block("vipcast check")?;
