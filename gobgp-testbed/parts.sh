@@ -47,15 +47,12 @@ python3         /usr/bin/python3
 readonly FULL_SUITE_PACKAGES="
 exabgp          /usr/sbin/exabgp
 haproxy         /usr/sbin/haproxy
+keepalived      /usr/sbin/keepalived
 tshark          tshark
 chromium        chromium
 "
 # Services installed by these packages, which must not be started on the host.
 readonly SERVICES="docker-registry:docker-registry bird2:bird frr:frr gobgpd:gobgpd openbgpd:openbgpd exabgp:exabgp etcd-server:etcd nftables:nftables keepalived:keepalived haproxy:haproxy prometheus:prometheus kea-dhcp4-server:kea-dhcp4-server kea-dhcp6-server:kea-dhcp6-server containerd:containerd containernetworking-plugins:cni-dhcp.socket containernetworking-plugins:cni-dhcp"
-# Needed only for benchmark comparisons.
-readonly RIVALS="
-keepalived      /usr/sbin/keepalived
-"
 
 # ---- prerequisites -------------------------------------------------------------------------------------------------
 
