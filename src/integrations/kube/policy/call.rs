@@ -14,8 +14,8 @@ use crate::base::time::Instant;
 
 /// A lease request is late after this fraction of its timeout, unless its server has been slow before.
 const LATE_DIVISOR: u32 = 9;
-/// A read precedes the copy of a write only if the API usually answers within this fraction of the timeout.
-const READ_DIVISOR: u32 = 30;
+/// A write that starts during a stall gets a read only if the API usually answers within this fraction of the timeout.
+const STALL_READ_DIVISOR: u32 = 30;
 /// A request is not late before this many times its server's usual latency.
 const LATENCY_FACTOR: u32 = 2;
 /// A lease request that takes this fraction of its timeout limits the background requests.
@@ -102,6 +102,8 @@ pub(crate) struct Call {
     deliveries: usize,
     last_fault: Option<Fault>,
     read: Read,
+    /// A slower API gets no read. When a stall ends, one more turn in its queue would cost the lease.
+    max_read_latency: Duration,
 }
 
 impl Call {
@@ -117,6 +119,7 @@ impl Call {
             deliveries: 0,
             last_fault: None,
             read: Read::Needless,
+            max_read_latency: timeout / if table.is_strained(now) { STALL_READ_DIVISOR } else { LATE_DIVISOR },
         }
     }
 
@@ -269,7 +272,9 @@ impl Call {
         let server = match &self.read {
             Read::Answered(name) => table.server(name)?,
             // Only one call at a time gets a new connection to the only server, and with it a read.
-            Read::Unsent if self.can_afford_read(table) => table.reconnected_server(&write.server, write.sent_at)?,
+            Read::Unsent if table.latency() <= self.max_read_latency => {
+                table.reconnected_server(&write.server, write.sent_at)?
+            }
             Read::Needless | Read::Unsent | Read::InFlight(_) | Read::Spent => return None,
         };
         self.read = Read::Spent;
@@ -280,16 +285,11 @@ impl Call {
     fn start_copy(&mut self, now: Instant, table: &Table, target: &Server, connection: Connection) -> Step {
         // Such a probe has waited for the election already, or its server is slow.
         let has_passed_slowly = target.is_confirmed() && target.probe_time > self.timeout / LATE_DIVISOR;
-        if self.read == Read::Unsent && self.can_afford_read(table) && !has_passed_slowly {
+        if self.read == Read::Unsent && table.latency() <= self.max_read_latency && !has_passed_slowly {
             self.read = Read::InFlight(target.name.clone());
             return Step::Read(target.name.clone(), connection);
         }
         Step::Send(self.add_attempt(now, target), connection)
-    }
-
-    /// At the end of a stall, the read and the copy each take a turn in a queue. With a slow API, that costs the lease.
-    fn can_afford_read(&self, table: &Table) -> bool {
-        table.latency() <= self.timeout / READ_DIVISOR
     }
 
     /// Finds another server for a late request.

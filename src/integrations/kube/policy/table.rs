@@ -280,7 +280,7 @@ impl Table {
         self.server(name).filter(|server| server.answered_at > Some(reconnected_at))
     }
 
-    fn is_strained(&self, now: Instant) -> bool {
+    pub(super) fn is_strained(&self, now: Instant) -> bool {
         self.strained_at.is_some_and(|at| now < at + STRAIN_PERIOD)
     }
 

@@ -366,13 +366,26 @@ fn a_write_moves_if_its_server_and_that_of_its_read_have_failed() {
 
 #[test]
 fn a_slow_api_gets_the_copy_without_a_read() {
-    for (latency, probe_time, expected) in [(300, 1000, read("c")), (301, 10, send("c")), (10, 1001, send("c"))] {
+    for (latency, probe_time, expected) in [(1000, 1000, read("c")), (1001, 10, send("c")), (10, 1001, send("c"))] {
         let mut f = Fixture::renewal();
         f.answer(latency, "a");
         f.next_write(10_000);
         f.poll(12_100);
         f.pass_probe(12_100 + probe_time, "c");
         assert_eq!(f.poll(12_100 + probe_time), expected);
+    }
+}
+
+#[test]
+fn a_write_that_starts_during_a_stall_gets_a_read_only_from_a_fast_api() {
+    for (latency, expected) in [(300, read("c")), (301, send("c"))] {
+        let mut f = Fixture::renewal();
+        f.answer(latency, "a");
+        f.table.record_strain(at(9000));
+        f.next_write(10_000);
+        f.poll(12_100);
+        f.pass_probe(12_110, "c");
+        assert_eq!(f.poll(12_110), expected);
     }
 }
 
