@@ -141,7 +141,7 @@ fn global_flags(spec: &Spec, placeholder: &str) -> Vec<String> {
 
 /// The global spellings, and those that only one subcommand accepts.
 fn all_flags(spec: &Spec) -> Vec<String> {
-    let mut flags = global_flags(spec, "");
+    let mut flags = if spec.is_flag { global_flags(spec, "") } else { Vec::new() };
     for (command, spelling) in spec.local {
         let dashes = if spelling.len() == 1 { "-" } else { "--" };
         flags.push(format!("{command} {dashes}{spelling}"));
@@ -149,10 +149,10 @@ fn all_flags(spec: &Spec) -> Vec<String> {
     flags
 }
 
-/// Formats each item as Markdown code.
+/// Formats each item as Markdown code in a table, where a bar would end the cell.
 fn format_as_code(items: &[impl AsRef<str>]) -> String {
     let spans: Vec<String> = items.iter().map(|item| format!("`{}`", item.as_ref())).collect();
-    spans.join(" ")
+    spans.join(" ").replace('|', "\\|")
 }
 
 /// An option's row in the compatibility table.
@@ -162,7 +162,7 @@ fn compatibility_row(spec: &Spec) -> String {
 
 /// The cells with an option's flags, its variables, and the versions of kube-vip that have it.
 fn names_and_versions(spec: &Spec) -> String {
-    let flags = if spec.is_flag { format_as_code(&all_flags(spec)) } else { String::new() };
+    let flags = format_as_code(&all_flags(spec));
     let versions = match spec.life {
         support::Extension => "–".to_owned(),
         // The first version is unknown.

@@ -381,6 +381,20 @@ fn the_reference_pages_are_up_to_date() {
     assert_eq!(page, compatibility(), "regenerate its tables: vipcast reference compatibility > docs/compatibility.md");
 }
 
+#[test]
+fn each_row_of_the_reference_fits_its_table_and_names_an_option() {
+    let bar_count = |row: &str| row.replace("\\|", "").matches('|').count();
+    for page in [reference(), compatibility()] {
+        for table in page.split("\n\n").filter(|paragraph| paragraph.starts_with('|')) {
+            let header = table.lines().next().unwrap();
+            for row in table.lines() {
+                assert_eq!(bar_count(row), bar_count(header), "{row}");
+                assert!(!row.starts_with("|  |  |"), "{row}");
+            }
+        }
+    }
+}
+
 proptest! {
     /// Any options yield a configuration or errors, and no message contains a password.
     #[test]

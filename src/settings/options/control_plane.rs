@@ -68,7 +68,7 @@ options! { CONTROL_PLANE_ROWS:
         )
         .alias(&["cidr"])
         .differs(
-            "a VIP is always a host address and host route, with a warning for other values; `--cidr` (v0.1.8 to \
+            "BGP advertises only host routes; ARP needs a node address in an IPv4 subnet; `--cidr` (v0.1.8 to \
              v0.4.4) and `vip_cidr` (to v0.8.10) still work; `auto` is 32 and 128",
         )
         .kube_vip_keys(&["vipCidr", "vipSubnet"])
