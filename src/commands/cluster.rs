@@ -65,7 +65,8 @@ pub(crate) enum Error {
     #[error("failed to list leases and pods in {namespace} at {server}: {source}{}", list_remedy(.source))]
     List { namespace: String, server: String, source: api::Error },
     #[error(
-        "found no vipcast Lease or pod in namespace {namespace} at {server}; set --namespace or --node{}",
+        "found no vipcast Lease or pod in namespace {namespace} at {server}; run `kubectl get daemonsets -A` to see \
+         whether a pod is due, or set --namespace or --node{}",
         .warnings.iter().map(|warning| format!("; {warning}")).collect::<String>()
     )]
     NoInstances { namespace: String, server: String, warnings: Vec<String> },

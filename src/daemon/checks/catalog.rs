@@ -33,7 +33,7 @@ const SECTIONS: &[(&str, &[Row])] = &[
             "Set `--port`."],
         ["permission_missing",
             "The account lacks a [permission](reference/manifests.md#permissions).",
-            "Repeat the `helm upgrade` or `vipcast manifest` command that installed vipcast."],
+            "Repeat your `helm upgrade` or `vipcast manifest` command, with the current image and range."],
         ["credentials_invalid",
             "The kubeconfig is missing or unreadable, or its certificate is not valid.",
             "Correct `--k8sConfigPath` or the clock, or renew the certificate."],

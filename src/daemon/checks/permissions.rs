@@ -225,7 +225,7 @@ impl Missing {
     pub(crate) fn finding(&self, config: &Config) -> Option<Finding> {
         let rules = self.rules.join("; ");
         let remedy =
-            format!("{rules}; or repeat the `helm upgrade` or `vipcast manifest` command that installed vipcast");
+            format!("{rules}; or repeat your `helm upgrade` or `vipcast manifest` with the current image and range");
         let object = Kind::Setting.named("permissions");
         let finding = Finding::new(self.severity?, PERMISSION_MISSING, object, self.impacts.join("; "), remedy);
         // A separate DaemonSet for Services can have its own account, and the command would replace the other's role.
