@@ -15,6 +15,10 @@ use crate::{clock, wait};
 
 /// How long the probes continue after a failover.
 const OBSERVATION: Duration = Duration::from_secs(1);
+/// How long a supervisor takes to restart a killed process.
+const RESTART_DELAY: Duration = Duration::from_secs(1);
+/// Longer than the lease, so that nothing of the killed process remains.
+const RESTART_OBSERVATION: Duration = Duration::from_secs(6);
 /// How long a frozen leader stays frozen, at least.
 const FREEZE_DURATION: Duration = Duration::from_secs(12);
 
@@ -64,7 +68,12 @@ impl Lan<'_> {
 
         let from = clock::now();
         self.inject(failure, holder)?;
-        wait::until("a reply from another node", TIMEOUT, || takeover_reply(&lan_probe, holder, from))?;
+        if failure == Failure::Restarted {
+            // The new process may keep the VIP.
+            sleep(RESTART_OBSERVATION);
+        } else {
+            wait::until("a reply from another node", TIMEOUT, || takeover_reply(&lan_probe, holder, from))?;
+        }
         // The leader resumes only after its lease has long expired.
         if failure == Failure::Frozen {
             sleep(FREEZE_DURATION.saturating_sub(clock::since(from)));
@@ -88,8 +97,8 @@ impl Lan<'_> {
             far: routed_probe.longest_gap(from, end)?,
             lost: lan_probe.lost(from)? + routed_probe.lost(from)?,
             dual_owned: self.monitor.dual_owned(from)?,
-            stale_replies: count_stale_replies(&lan_probe, holder, from)?
-                + count_stale_replies(&routed_probe, holder, from)?,
+            stale_replies: count_stale_replies(&lan_probe, failure, holder, from)?
+                + count_stale_replies(&routed_probe, failure, holder, from)?,
         })
     }
 
@@ -113,6 +122,11 @@ impl Lan<'_> {
             Failure::Killed => {
                 self.speaker(holder)?.kill();
                 Ok(())
+            }
+            Failure::Restarted => {
+                self.speaker(holder)?.kill();
+                sleep(RESTART_DELAY);
+                self.start_speaker(holder)
             }
             Failure::Frozen => self.speaker(holder)?.freeze(),
             Failure::ApiLost => self.cluster.site.lab.cut(&node, Net::Management, Cut::Both),
@@ -145,6 +159,7 @@ impl Lan<'_> {
                 self.start_speaker(holder)
             }
             Failure::Killed => self.start_speaker(holder),
+            Failure::Restarted => Ok(()),
             Failure::Frozen => self.speaker(holder)?.thaw(),
             Failure::ApiLost | Failure::SilentLink => self.cluster.site.lab.heal_all(),
             Failure::AddressLost => self.cluster.site.lab.restore_address(&node, holder),
@@ -194,7 +209,10 @@ fn takeover_reply(probe: &Probe, old_leader: u8, from: Duration) -> Result<Reply
 }
 
 /// Counts the replies of the old leader that arrived after the first takeover since `from`.
-fn count_stale_replies(probe: &Probe, old_leader: u8, from: Duration) -> Result<usize> {
+fn count_stale_replies(probe: &Probe, failure: Failure, old_leader: u8, from: Duration) -> Result<usize> {
+    if failure == Failure::Restarted && probe.first_takeover_reply(old_leader, from)?.is_none() {
+        return Ok(0);
+    }
     let takeover = takeover_reply(probe, old_leader, from)?;
     Ok(count_stale(&probe.replies()?, old_leader, takeover.received))
 }

@@ -9,6 +9,8 @@ pub enum Failure {
     Stopped,
     /// SIGKILL.
     Killed,
+    /// SIGKILL, and a new process after one second.
+    Restarted,
     /// SIGSTOP for twelve seconds.
     Frozen,
     /// The leader cannot reach the API.
@@ -32,9 +34,10 @@ pub enum Failure {
 
 impl Failure {
     /// The failures that the benchmark measures. [`Failure::ServerKilled`] is used only by a scenario.
-    pub const ALL: [Self; 10] = [
+    pub const ALL: [Self; 11] = [
         Self::Stopped,
         Self::Killed,
+        Self::Restarted,
         Self::Frozen,
         Self::ApiLost,
         Self::NoCarrier,
@@ -57,6 +60,7 @@ impl fmt::Display for Failure {
         f.pad(match self {
             Self::Stopped => "stopped",
             Self::Killed => "killed",
+            Self::Restarted => "restarted",
             Self::Frozen => "frozen",
             Self::ApiLost => "api-lost",
             Self::NoCarrier => "no-carrier",

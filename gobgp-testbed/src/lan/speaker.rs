@@ -37,7 +37,7 @@ impl Speaker {
     #[must_use]
     pub fn fails_over_on(&self, failure: Failure) -> bool {
         match failure {
-            Failure::Stopped | Failure::Killed | Failure::Frozen | Failure::PowerLoss => true,
+            Failure::Stopped | Failure::Killed | Failure::Restarted | Failure::Frozen | Failure::PowerLoss => true,
             // Only a program with a Lease needs the API to keep the address.
             Failure::ApiLost | Failure::ServerDead | Failure::ServerKilled | Failure::EtcdLeaderLost => {
                 self.has_lease()
