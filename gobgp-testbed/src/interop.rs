@@ -79,11 +79,12 @@ pub fn run(names: &[&str]) -> Result<()> {
                 return Err(error);
             }
         };
-        let report = Report { name, version: document::version(kind, generation)?, table: document::table(&results) };
-        println!("{}\n\n{}", report.version, report.table);
+        let failures = results.iter().filter(|(_, result)| result.is_failure());
+        let report = Report { version: document::version(kind, generation)?, failure_count: failures.count() };
+        println!("{}\n\n{}", report.version, document::table(&results));
+        failure_count += report.failure_count;
         reports.push(report);
 
-        failure_count += results.iter().filter(|(_, result)| result.is_failure()).count();
         if failure_count > 0 {
             lab.run.keep_logs();
         }

@@ -1,4 +1,4 @@
-//! Renders the interoperability matrix as the last section of `docs/configure/routers.md`.
+//! Renders the interoperability matrix, and its summary in the last section of `docs/configure/routers.md`.
 
 use std::fmt::Write;
 use std::path::Path;
@@ -44,9 +44,8 @@ impl CellResult {
 
 /// The results of one router.
 pub(super) struct Report {
-    pub name: &'static str,
     pub version: String,
-    pub table: String,
+    pub failure_count: usize,
 }
 
 /// Renders the table of one router, followed by the reasons for any failures.
@@ -128,24 +127,19 @@ const PAGE: &str = "docs/configure/routers.md";
 const HEADING: &str = "\n## Interoperability\n\n";
 
 const INTRODUCTION: &str = "\
-Each cell tests one vipcast process with one BGP session. All sessions to a router run concurrently.
-Columns give the hold time that vipcast offers; the router offers 90 s.
+Each router below was tested with IPv4 and IPv6, eBGP and iBGP, one and two hops, hold times of 0, 3, 9 and 90 s,
+and with and without TCP-MD5. A session must stay up for 20 s, carry host routes of both families with the right
+attributes, and withdraw them gracefully on SIGTERM. With a wrong or one-sided key, it must stay down.
 
-- **yes**: the session is established and stays up for 20 s. The router learns an IPv4 and an IPv6 host route with the
-  correct AS path and, for the session's address family, the correct next hop. On SIGTERM, vipcast tags both routes
-  with GRACEFUL_SHUTDOWN (RFC 8326), withdraws them and exits with status 0.
-- **none**: the TCP-MD5 keys do not match. As expected, no session is established, and vipcast reports that its
-  connection attempts time out. The hold time is 9 s.
+| Router | Result |
+|---|---|
 ";
 
-/// Renders the section. Consecutive routers with equal results share one table.
 fn section(reports: &[Report]) -> String {
     let mut text = INTRODUCTION.to_owned();
-    for group in reports.chunk_by(|a, b| a.table == b.table) {
-        let Some(first) = group.first() else { continue };
-        let names: Vec<&str> = group.iter().map(|report| report.name).collect();
-        let versions: String = group.iter().map(|report| format!("- {}\n", report.version)).collect();
-        let _ = write!(text, "\n### {}\n\n{versions}\n{}", names.join(", "), first.table);
+    for Report { version, failure_count } in reports {
+        let result = if *failure_count == 0 { "passed".to_owned() } else { format!("**{failure_count} failed**") };
+        let _ = writeln!(text, "| {version} | {result} |");
     }
     text
 }
@@ -166,14 +160,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_routers_with_equal_results_share_a_table() {
-        let report = |name, version: &str, table: &str| Report { name, version: version.into(), table: table.into() };
-        let reports = [
-            report("gobgpd", "1", "| yes |\n"),
-            report("bird", "2", "| yes |\n"),
-            report("frr", "3", "| **FAILED** |\n"),
-        ];
-        let sections = "\n### gobgpd, bird\n\n- 1\n- 2\n\n| yes |\n\n### frr\n\n- 3\n\n| **FAILED** |\n";
-        assert_eq!(section(&reports), format!("{INTRODUCTION}{sections}"));
+    fn the_page_shows_which_routers_have_failed() {
+        let reports = [("BIRD", 0), ("FRR", 2)]
+            .map(|(version, failure_count)| Report { version: version.to_owned(), failure_count });
+        assert_eq!(section(&reports), format!("{INTRODUCTION}| BIRD | passed |\n| FRR | **2 failed** |\n"));
     }
 }

@@ -70,7 +70,8 @@ pub(super) fn beside_calico(cluster: &mut Cluster) -> Result<()> {
     let shell_blocks = blocks(PAGE, "Calico, Cilium", "sh")?;
     let block = shell_blocks.first().context("the section has no commands")?;
     let commands = block.replace("ens192", Net::Data.device());
-    let (add_address, manifest) = commands.split_once("\nvipcast ").context("the section has no vipcast command")?;
+    let (add_address, manifest) =
+        commands.split_once("&&\n    vipcast ").context("the section has no vipcast command")?;
     let node = cluster.site.node(1)?.clone();
 
     // The lab runs as root, so a shell function stands in for `sudo`.
