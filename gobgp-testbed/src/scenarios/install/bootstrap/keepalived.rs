@@ -7,7 +7,7 @@ use anyhow::{Context, Result, bail, ensure};
 
 use super::haproxy::HANDOVER_TIMEOUT;
 use super::machines::{blocks, probe_vip};
-use super::members::{PAGE, adapt_members, local_peer};
+use super::members::{self, PAGE, adapt_members, local_peer};
 use super::{FIRST_NODE, SECOND_NODE, THIRD_NODE};
 use crate::expect::print_timing;
 use crate::lab::{Net, node_numbers};
@@ -35,7 +35,7 @@ pub(crate) fn as_documented(site: &mut Site) -> Result<()> {
     let machines: Vec<_> =
         node_numbers().map(|number| site.full_node(number, "").context(SetupFailed)).collect::<Result<_>>()?;
     let [first, second, witness] = &machines[..] else { bail!("expected three machines") };
-    let [install, start_witness, switch, check_witness] = &blocks(PAGE, SECTION, "sh")?[..] else {
+    let [start_witness, switch, check_witness] = &blocks(PAGE, SECTION, "sh")?[..] else {
         bail!("unexpected code blocks in {PAGE}")
     };
 
@@ -45,7 +45,7 @@ pub(crate) fn as_documented(site: &mut Site) -> Result<()> {
     probe.wait_reply(FIRST_NODE, Duration::ZERO, TIMEOUT)?;
     let backup = keepalived::start(site.node(SECOND_NODE)?, SECOND_NODE, lan::vip(), "1")?;
 
-    install_files(&machines, install)?;
+    install_files(&machines)?;
     witness.run(start_witness)?;
     expect_slips_to_stop(second, witness, switch)?;
     // The stand-in for systemd has not started keepalived, so it cannot stop it.
@@ -105,10 +105,12 @@ fn expect_slips_to_stop(backup: &Node, witness: &Node, switch: &str) -> Result<(
     Ok(())
 }
 
-/// Gives each machine its configuration, the key and the example files, and runs the guide's `install` commands.
-fn install_files(machines: &[Node], install: &str) -> Result<()> {
-    let [config] = &blocks(PAGE, SECTION, "yaml")?[..] else { bail!("expected one configuration in {PAGE}") };
-    let config = adapt_members(config);
+/// Gives each machine its configuration, the key and the example files, and installs them as the guide does.
+fn install_files(machines: &[Node]) -> Result<()> {
+    let [_, install, _] = &blocks(PAGE, members::SECTION, "sh")?[..] else { bail!("unexpected code blocks in {PAGE}") };
+    let config = blocks(PAGE, members::SECTION, "yaml")?.concat();
+    let vip_line = blocks(PAGE, SECTION, "yaml")?.concat();
+    let config = adapt_members(&config).replace(&format!("vip: {}\n", lan::vip()), &vip_line);
     let examples = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/examples");
     let key = machines.first().context("there is no machine")?.run("openssl rand -hex 32")?;
     for (number, machine) in node_numbers().zip(machines) {

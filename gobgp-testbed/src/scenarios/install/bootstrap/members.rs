@@ -19,12 +19,11 @@ use crate::site::Site;
 use crate::wait::{self, TIMEOUT};
 
 pub(super) const PAGE: &str = "docs/install/without-kubernetes.md";
+pub(super) const SECTION: &str = "Member election";
 /// The addresses of the members in the guide.
 const DOCUMENTED_MEMBERS: [&str; 3] = ["192.168.0.70", "192.168.0.71", "192.168.0.72"];
 /// The port of the guide's load balancer.
 pub(super) const BALANCER_PORT: u16 = 8443;
-/// A shell function that wraps `vipcast`, so that the guide continues if `vipcast check` exits with 2 for warnings.
-const ALLOW_WARNINGS: &str = r#"vipcast() { command vipcast "$@" || [ $? = 2 ]; }"#;
 
 /// Elects a leader among three members, adds the load balancer, and runs `kubeadm init` and `kubeadm join` through it.
 pub(crate) fn as_documented(site: &mut Site) -> Result<()> {
@@ -74,11 +73,11 @@ pub(super) fn local_peer(number: u8) -> String {
 /// Runs the first section. The members start in reverse order, so that the node which later runs `kubeadm init` is not
 /// the leader.
 pub(super) fn start_members(site: &Site, machines: &[Node], probe: &Probe) -> Result<()> {
-    const SECTION: &str = "Member election";
     let configs = blocks(PAGE, SECTION, "yaml")?;
     let commands = blocks(PAGE, SECTION, "sh")?;
     let [config] = &configs[..] else { bail!("expected one member configuration in {PAGE}") };
-    let [copy, start] = &commands[..] else { bail!("expected a copy and a start command in {PAGE}") };
+    let [copy, install, start] = &commands[..] else { bail!("expected three blocks in {SECTION:?} of {PAGE}") };
+    let start = &format!("{install}{start}");
 
     let examples = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/examples");
     let shared_directory = site.lab.run.dir().join("copied");
@@ -112,5 +111,5 @@ pub(super) fn start_members(site: &Site, machines: &[Node], probe: &Probe) -> Re
 fn start_member(machine: &Node, number: u8, fetch_files: &str, start: &str) -> Result<String> {
     // The guide has the reader edit `localPeer` on each node.
     let set_local_peer = format!("sed -i 's/{}/{}/' vipcast.yaml", local_peer(FIRST_NODE), local_peer(number));
-    machine.run(&format!("{ALLOW_WARNINGS}\n{fetch_files}\n{set_local_peer}\n{start}"))
+    machine.run(&format!("{fetch_files}\n{set_local_peer}\n{start}"))
 }
