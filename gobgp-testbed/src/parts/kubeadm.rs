@@ -18,7 +18,7 @@ use super::node::{self, Node, PREFLIGHT};
 use super::pods::{BRIDGE, CNI_PLUGINS, POD_NETWORK};
 use super::readme::repository_file;
 use crate::host::Host;
-use crate::lab::node_address;
+use crate::lab::{node_address, node_address6};
 use crate::paths;
 use crate::site::{Site, step};
 
@@ -28,6 +28,29 @@ pub const POD_TIMEOUT: Duration = Duration::from_secs(120);
 // The nodes' numbers in the lab.
 const CONTROL_PLANE: u8 = 1;
 const WORKER: u8 = 2;
+
+/// The IPv6 pod network of the example firewall.
+const POD_NETWORK6: &str = "fd00:244::/56";
+
+/// The address families of pods and Services.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Stack {
+    Ipv4,
+    Dual,
+}
+
+impl Stack {
+    /// The `networking` section of kubeadm's configuration.
+    fn networking(self) -> Value {
+        match self {
+            Self::Ipv4 => json!({"podSubnet": POD_NETWORK}),
+            Self::Dual => json!({
+                "podSubnet": format!("{POD_NETWORK},{POD_NETWORK6}"),
+                "serviceSubnet": "10.96.0.0/12,fd00:96::/112",
+            }),
+        }
+    }
+}
 
 /// A running cluster. Dropping it stops both nodes and removes the pod network.
 #[derive(Debug)]
@@ -46,10 +69,15 @@ impl Kubeadm {
     ///
     /// # Errors
     /// If a required program is missing or a step fails.
-    pub fn start(site: &mut Site, vip: IpAddr, install: &str) -> Result<Self> {
+    pub(crate) fn start(site: &mut Site, stack: Stack, vip: IpAddr, install: &str) -> Result<Self> {
         let cluster = step("node images", || Self::boot(site))?;
+        if stack == Stack::Dual {
+            for host in &cluster.hosts {
+                host.sysctl(&["net.ipv6.conf.all.forwarding=1"])?;
+            }
+        }
         cluster.control_plane.run(install)?;
-        step("kubeadm init", || cluster.init(vip))?;
+        step("kubeadm init", || cluster.init(stack, vip))?;
         step("kubeadm join", || {
             let join = cluster.control_plane.run("kubeadm token create --print-join-command")?;
             cluster.worker.run(&format!("{} {PREFLIGHT}", join.trim()))
@@ -62,8 +90,8 @@ impl Kubeadm {
     fn boot(site: &mut Site) -> Result<Self> {
         paths::debian(CNI_PLUGINS, "containernetworking-plugins")?;
         let mut firewall = repository_file("docs/examples/firewall.nft")?;
-        // The cluster keeps the open connections of a Service, so it needs that feature's rules.
-        for rule in ["udp dport 7481", "iifname \"vipcast-relay\""] {
+        // The cluster keeps the open connections of a Service, and can be dual-stack.
+        for rule in ["udp dport 7481", "iifname \"vipcast-relay\"", "ip6 "] {
             firewall = firewall.replace(&format!("# {rule}"), rule);
         }
         let hosts = [site.node(CONTROL_PLANE)?.clone(), site.node(WORKER)?.clone()];
@@ -88,13 +116,13 @@ impl Kubeadm {
     }
 
     /// Runs `kubeadm init` with `vip` as the control-plane endpoint.
-    fn init(&self, vip: IpAddr) -> Result<()> {
+    fn init(&self, stack: Stack, vip: IpAddr) -> Result<()> {
         let node = &self.control_plane;
         let cluster = json!({
             "apiVersion": "kubeadm.k8s.io/v1beta4", "kind": "ClusterConfiguration",
             "kubernetesVersion": node.run("kubeadm version -o short")?.trim(),
             "controlPlaneEndpoint": SocketAddr::new(vip, apiserver::PORT).to_string(),
-            "networking": {"podSubnet": POD_NETWORK}, "dns": {"disabled": true},
+            "networking": stack.networking(), "dns": {"disabled": true},
         });
         // The size of the conntrack table is shared by all network namespaces, so kube-proxy must not change it.
         let proxy = json!({
@@ -119,17 +147,21 @@ impl Kubeadm {
         self.wait("-n kube-system rollout status daemonset kube-proxy")
     }
 
-    /// Configures the CNI plugins on node `number` for its pod subnet, and routes that subnet to it from `other_host`.
+    /// Configures the CNI plugins on node `number` for its pod subnets, and routes them to it from `other_host`.
     fn install_pod_subnet(&self, number: u8, node: &Node, other_host: &Host) -> Result<()> {
         self.wait(&format!("wait node/n{number} --for=jsonpath={{.spec.podCIDR}}"))?;
-        let subnet = self.kubectl(&format!("get node n{number} -o jsonpath={{.spec.podCIDR}}"))?;
+        let subnets = self.kubectl(&format!("get node n{number} -o 'jsonpath={{.spec.podCIDRs[*]}}'"))?;
+        let ranges: Vec<Value> = subnets.split_whitespace().map(|subnet| json!([{"subnet": subnet}])).collect();
         let network = json!({"cniVersion": "1.0.0", "name": "pods", "plugins": [
             {"type": "bridge", "bridge": BRIDGE, "isDefaultGateway": true, "hairpinMode": true, "ipMasq": true,
-             "ipam": {"type": "host-local", "subnet": subnet}},
+             "ipam": {"type": "host-local", "ranges": ranges}},
             {"type": "portmap", "capabilities": {"portMappings": true}},
         ]});
         node.write("/etc/cni/net.d/pods.conflist", &network.to_string())?;
-        other_host.ip(&format!("route add {subnet} via {}", node_address(number))).map(drop)
+        for (subnet, next_hop) in subnets.split_whitespace().zip([node_address(number), node_address6(number)]) {
+            other_host.ip(&format!("route add {subnet} via {next_hop}"))?;
+        }
+        Ok(())
     }
 
     /// The control-plane node and the worker.
@@ -187,6 +219,8 @@ impl Drop for Kubeadm {
             node.power_off();
             let _ = host.ip(&format!("link del {BRIDGE}"));
             let _ = host.ip(&format!("route flush root {POD_NETWORK}"));
+            let _ = host.ip(&format!("-6 route flush root {POD_NETWORK6}"));
+            let _ = host.sysctl(&["net.ipv6.conf.all.forwarding=0"]);
         }
     }
 }

@@ -16,11 +16,15 @@ pub const ROUTER: RouterKind = RouterKind::Bird;
 /// The host number at which the documented pools start.
 pub const FIRST_POOL_HOST: u8 = 200;
 
-/// Moves the documented pool for ARP into the lab's LAN.
+/// Moves the documented pools for ARP, and the addresses in them, into the lab's LAN.
 #[must_use]
 pub fn adapt_range(text: &str) -> String {
-    let range = format!("{}-{}", Net::Data.v4(FIRST_POOL_HOST), Net::Data.v4(220));
-    text.replace("192.168.0.200-192.168.0.220", &range)
+    let mut text = text.to_owned();
+    for host in FIRST_POOL_HOST..u8::MAX {
+        text = text.replace(&format!("192.168.0.{host}"), &Net::Data.v4(host).to_string());
+        text = text.replace(&format!("2001:db8::{host}"), &Net::Data.v6(host).to_string());
+    }
+    text
 }
 
 /// Reads a file, given its path from the repository root.

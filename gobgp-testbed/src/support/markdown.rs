@@ -16,7 +16,7 @@ pub(crate) fn first_block<'a>(text: &'a str, title: &str) -> Option<&'a str> {
     Some(code)
 }
 
-/// Reads a page. `PATH#TITLE` reads only the section with that one-word title, as if it were a page of its own.
+/// Reads a page. `PATH#TITLE` reads only the section with that title in lower case, as if it were a page of its own.
 fn read(page: &str) -> Result<String> {
     let Some((path, anchor)) = page.split_once('#') else { return repository_file(page) };
     let text = repository_file(path)?;
@@ -33,6 +33,16 @@ pub(crate) fn blocks(page: &str, section: &str, language: &str) -> Result<Vec<St
     let section = find_section(&text, section).context("no such section")?;
     let blocks = section.split(&opening).skip(1).filter_map(|rest| rest.split("```").next());
     Ok(blocks.map(str::to_owned).collect())
+}
+
+/// Returns the command of a section's sentence "To undo this, run `COMMAND`" or "To roll back, run `COMMAND`".
+pub(crate) fn way_back(page: &str, section: &str) -> Result<String> {
+    let text = read(page)?;
+    let body = find_section(&text, section).context("no such section")?;
+    let sentence =
+        body.lines().find(|line| line.starts_with("To undo this, run") || line.starts_with("To roll back, run"));
+    let command = sentence.and_then(|sentence| sentence.split('`').nth(1));
+    command.map(str::to_owned).with_context(|| format!("{section:?} of {page} gives no way back"))
 }
 
 /// Splits the command at the start of `text` into arguments, stopping at a pipe or redirection.

@@ -4,6 +4,7 @@
 mod certificate;
 pub(super) mod custom_paths;
 mod egress;
+pub(super) mod examples;
 mod guides;
 pub(super) mod haproxy;
 pub(super) mod keepalived;

@@ -89,7 +89,7 @@ pub(super) const SCENARIOS: &[Scenario] = &[
     Scenario {
         name: "56-kubeadm",
         description: "docs/install/control-plane.md on three kubeadm nodes, two of which join with the static pod of \
-             the Cluster API example, followed by power loss on the leader",
+             the Cluster API example, followed by a power loss and a drain of the leader",
         // `kubeadm join` does not retry every request that times out.
         tags: Tags::full().exclusive(),
         run: Run::Site(bootstrap::machines::as_documented),
@@ -129,6 +129,13 @@ pub(super) const SCENARIOS: &[Scenario] = &[
              guides then move to Helm, upgrade and uninstall",
         tags: Tags::gate().exclusive(),
         run: Run::Site(bootstrap::ordinary::run),
+    },
+    Scenario {
+        name: "56-examples",
+        description: "the manual's examples for Services, pools, troubleshooting and rollouts work as written on a \
+             dual-stack kubeadm cluster whose worker has a custom taint",
+        tags: Tags::full().exclusive(),
+        run: Run::Site(bootstrap::examples::run),
     },
     Scenario {
         name: "56-packages",

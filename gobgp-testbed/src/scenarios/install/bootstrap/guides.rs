@@ -7,6 +7,7 @@ use anyhow::{Context, Result, bail, ensure};
 use super::machines::blocks;
 use crate::parts::kubeadm::POD_TIMEOUT;
 use crate::parts::node::Node;
+use crate::support::markdown;
 use crate::wait;
 
 pub(super) const CONTROL_PLANE: &str = "docs/install/control-plane.md";
@@ -47,20 +48,45 @@ pub(super) fn follow(node: &Node, page: &str, section: &str) -> Result<String> {
     node.run(&script).with_context(|| format!("{section:?} of {page}"))
 }
 
+/// Pastes the shell block of a section, which must print `symptom` and fail.
+pub(super) fn expect_stop(node: &Node, page: &str, section: &str, symptom: &str) -> Result<()> {
+    let commands = blocks(page, section, "sh")?.concat();
+    // The negation also turns `set -e` off, as in an interactive shell.
+    let output = node.run(&format!("! {{\n{commands}\n}} 2>&1"))?;
+    ensure!(output.contains(symptom), "{section:?} of {page} has failed for another reason: {output}");
+    Ok(())
+}
+
+/// Runs the command that undoes a section.
+pub(super) fn undo(node: &Node, page: &str, section: &str) -> Result<()> {
+    node.run(&markdown::way_back(page, section)?).map(drop)
+}
+
 /// Follows a section of the upgrade guide, and waits until the only pod of `workload` is ready with the new image.
 pub(super) fn upgrade(node: &Node, section: &str, workload: &str) -> Result<()> {
     follow(node, UPGRADE, section)?;
+    wait_for_image(node, workload, NEW_IMAGE)
+}
+
+/// Undoes [`upgrade`] as the guide does.
+pub(super) fn roll_back(node: &Node, section: &str, workload: &str) -> Result<()> {
+    undo(node, UPGRADE, section)?;
+    // The guides write this image with and without its default registry.
+    wait_for_image(node, workload, concat!("vipcast:", env!("CARGO_PKG_VERSION")))
+}
+
+fn wait_for_image(node: &Node, workload: &str, image: &str) -> Result<()> {
     // One line for each pod, with its name, image and readiness.
     let format = concat!(
         "{range .items[*]}",
         "{.metadata.name} {.spec.containers[0].image} {.status.containerStatuses[0].ready}",
         r#"{"\n"}{end}"#,
     );
-    wait::until("the pod to be ready with the new image", POD_TIMEOUT, || {
+    wait::until(&format!("the pod to be ready with {image}"), POD_TIMEOUT, || {
         let pods = node.run(&format!("kubectl -n kube-system get pods --request-timeout 5s -o jsonpath='{format}'"))?;
         let vipcast_pods: Vec<&str> = pods.lines().filter(|line| line.starts_with(workload)).collect();
-        let is_upgraded = matches!(vipcast_pods[..], [pod] if pod.ends_with(&format!(" {NEW_IMAGE} true")));
-        ensure!(is_upgraded, "the pods are {vipcast_pods:?}");
+        let is_ready = matches!(vipcast_pods[..], [pod] if pod.ends_with(&format!("{image} true")));
+        ensure!(is_ready, "the pods are {vipcast_pods:?}");
         Ok(())
     })
 }

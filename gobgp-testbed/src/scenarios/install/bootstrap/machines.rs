@@ -45,7 +45,7 @@ pub(crate) fn as_documented(site: &mut Site) -> Result<()> {
 
     // Each node gets the static pod before `kubeadm init` or `kubeadm join`. A unit test shows that the Cluster API
     // example has the same pod as the guide, apart from the interface, which is left to vipcast here.
-    first.run(manifest)?;
+    first.run(manifest.trim_end().trim_end_matches("&&"))?;
     let join = init_with(first, init_args)?;
     first.run(create_account)?;
     for machine in others {
@@ -61,7 +61,31 @@ pub(crate) fn as_documented(site: &mut Site) -> Result<()> {
         Ok(())
     })?;
 
-    expect_failover(site, first)
+    expect_failover(site, first)?;
+    try_a_move(site, others)
+}
+
+/// Drains the leader as the failover page does. The other machine must take over without a lost ping.
+fn try_a_move(site: &Site, machines: &[Node]) -> Result<()> {
+    let [second, third] = machines else { bail!("expected two machines") };
+    let [drain, undrain] = &blocks("docs/concepts/failover.md", "Trying a move", "sh")?[..] else {
+        bail!("expected a drain and its reversal")
+    };
+    let does_second_lead = second.run("vipcast status")?.contains("held by this node");
+    let (leader, successor) = if does_second_lead { (second, THIRD_NODE) } else { (third, SECOND_NODE) };
+    let has_successor = format!("vipcast status | grep 'failover by heartbeats; successors: .*n{successor}'");
+    wait::until("the leader to have a successor", TIMEOUT, || leader.run(&has_successor))?;
+    let probe = probe_vip(site)?;
+    wait::until("a reply", TIMEOUT, || probe.replies()?.pop().context("there is none"))?;
+
+    let drained = clock::now();
+    let output = leader.run(drain)?;
+    ensure!(output.contains(&format!("held by n{successor}")), "the commands have printed {output}");
+    leader.run(undrain)?;
+    probe.wait_reply(successor, clock::now(), TIMEOUT)?;
+    let lost = probe.lost(drained)?;
+    timing!(lost == 0, "the drain has lost {lost} pings");
+    Ok(())
 }
 
 /// Writes the files of the Cluster API example, as clusterctl and cloud-init would.

@@ -19,7 +19,7 @@ use crate::host::Host;
 use crate::lab::{Net, node_address};
 use crate::lan;
 use crate::parts::apiserver;
-use crate::parts::kubeadm::{Kubeadm, POD_TIMEOUT};
+use crate::parts::kubeadm::{Kubeadm, POD_TIMEOUT, Stack};
 use crate::parts::readme::{FIRST_POOL_HOST, ROUTER, manifest_command};
 use crate::parts::router::{Router, RouterConfig};
 use crate::site::{Site, step};
@@ -46,7 +46,7 @@ const ROLLOUT: &str = "-n kube-system rollout status daemonset vipcast-services"
 pub(crate) fn run(site: &mut Site) -> Result<()> {
     let router = site.router(ROUTER, RouterConfig::new(ROUTER))?;
     let vip = lan::vip();
-    let cluster = Kubeadm::start(site, vip, &manifest_command(&["pod", "--arp"], vip)?)?;
+    let cluster = Kubeadm::start(site, Stack::Ipv4, vip, &manifest_command(&["pod", "--arp"], vip)?)?;
 
     // The static pod starts before the API server, and may warn about that.
     let bootstrap_warnings = cluster.vipcast_warnings(PODS_AT_BOOTSTRAP)?;
@@ -87,8 +87,13 @@ fn upgrade_and_uninstall(site: &Site, cluster: &Kubeadm, router: &Router) -> Res
     let prefix = format!("{vip}/32");
     guides::follow(&cluster.control_plane, UNINSTALL, "Generated Services")?;
     guides::upgrade(&cluster.control_plane, "Static pods", guides::CONTROL_PLANE_PODS)?;
+    // A second run would replace the copy that the rollback needs.
+    guides::expect_stop(&cluster.control_plane, guides::UPGRADE, "Static pods", "image: ")?;
     router.wait_best(&prefix, node_address(CONTROL_PLANE), TIMEOUT)?;
 
+    // The kubeconfigs still name the VIP.
+    guides::expect_stop(&cluster.control_plane, UNINSTALL, "Static pods", "admin.conf")?;
+    cluster.control_plane.run(&format!("sed -i s/{vip}/{}/ /etc/kubernetes/*.conf", node_address(CONTROL_PLANE)))?;
     guides::follow(&cluster.control_plane, UNINSTALL, "Static pods")?;
     router.wait_gone(&prefix, None, POD_TIMEOUT)?;
     wait::until("the VIP to be unbound", TIMEOUT, || site.node(CONTROL_PLANE)?.expect_unbound("lo", vip))?;

@@ -28,9 +28,11 @@ const CERTIFICATE_RELOAD: Duration = Duration::from_secs(70);
 const ROLLOUT: &str = "-n kube-system rollout status daemonset kube-vip-ds";
 const SERVICES_ROLLOUT: &str = "-n kube-system rollout status daemonset vipcast-services";
 /// Shell functions with which the node and its containerd stand in for a workstation and its container engine.
+/// The testbed has built the image already.
 const WORKSTATION: &str = r#"ssh() { shift; "$@"; }
     docker() {
         case "$1 $2" in
+            build*) ;;
             save*) ctr -n k8s.io images export - "$2" ;;
             "run --rm") image=$3; shift 3; ctr -n k8s.io run --rm --cgroup= "$image" generator /kube-vip "$@" ;;
             *) return 1 ;;
@@ -80,6 +82,8 @@ pub(crate) fn run(site: &mut Site) -> Result<()> {
     sync_as_argo_cd(site, machine)?;
     migration::daemon_set(machine, "vip.yaml")?;
     guides::upgrade(machine, "Generated DaemonSet", CONTROL_PLANE_PODS)?;
+    guides::roll_back(machine, "Generated DaemonSet", CONTROL_PLANE_PODS)?;
+    uninstall_and_undo(site, machine, &probe, "Generated DaemonSet")?;
     expect_crash_reason(machine)?;
     guides::follow(machine, UNINSTALL, "Generated DaemonSet")?;
     guides::remove_leases(machine)?;
@@ -89,6 +93,8 @@ pub(crate) fn run(site: &mut Site) -> Result<()> {
 /// Runs the README's commands that follow the build. They load the image, and run the generator from it.
 fn follow_quick_start(site: &Site, machine: &Node) -> Result<()> {
     let steps = blocks("README.md", "Quick start", "sh")?;
+    let load = steps.iter().find(|step| step.contains("docker save")).context("the README has no docker save")?;
+    machine.run(&format!("{WORKSTATION}\n{load}"))?;
     let install = steps.iter().find(|step| step.contains("docker run")).context("the README has no docker run")?;
     machine.run(&format!("{WORKSTATION}\n{install}"))?;
     wait_for_kubernetes(machine, SERVICES_ROLLOUT)?;
@@ -155,7 +161,20 @@ fn install_upgrade_and_uninstall(site: &Site, machine: &Node, probe: &Probe, pac
     let readyz = format!("curl -fsS --cacert /etc/kubernetes/pki/ca.crt {url}");
     wait::until("the API server to have a certificate for the address", CERTIFICATE_RELOAD, || machine.run(&readyz))?;
 
-    guides::follow(machine, UNINSTALL, tool)?;
+    uninstall_and_undo(site, machine, probe, tool)?;
+    uninstall(site, machine, tool)
+}
+
+/// The way back from a section of the guide must restore the VIP.
+fn uninstall_and_undo(site: &Site, machine: &Node, probe: &Probe, section: &str) -> Result<()> {
+    uninstall(site, machine, section)?;
+    guides::undo(machine, UNINSTALL, section)?;
+    wait_for_kubernetes(machine, ROLLOUT)?;
+    probe.wait_reply(FIRST_NODE, clock::now(), TIMEOUT).map(drop)
+}
+
+fn uninstall(site: &Site, machine: &Node, section: &str) -> Result<()> {
+    guides::follow(machine, UNINSTALL, section)?;
     let node = site.node(FIRST_NODE)?;
     wait::until("the VIP to be unbound", TIMEOUT, || node.expect_unbound(Net::Data.device(), lan::vip()))
 }
@@ -183,6 +202,7 @@ fn add_services_beside_k3s_daemon_set(site: &Site, machine: &Node, probe: &Probe
         expose_documented_service(site, machine)?;
         guides::expect_scrape_targets(machine, &["2112", "2113"])?;
         guides::upgrade(machine, section, SERVICES_PODS)?;
+        guides::roll_back(machine, section, SERVICES_PODS)?;
         guides::follow(machine, UNINSTALL, section)?;
 
         machine.run("kubectl diff -f vip.yaml")?;

@@ -1,0 +1,259 @@
+//! The manual's examples for everyday tasks, on a dual-stack kubeadm cluster. Only addresses and placeholders change.
+
+use std::net::{IpAddr, SocketAddr};
+
+use anyhow::{Context, Result, bail, ensure};
+
+use super::SECOND_NODE;
+use super::guides::{self, UNINSTALL, UPGRADE};
+use super::machines::blocks;
+use crate::host::Host;
+use crate::lab::{Net, node_address};
+use crate::lan;
+use crate::parts::kubeadm::{Kubeadm, Stack};
+use crate::parts::node::BUSYBOX;
+use crate::parts::readme::{FIRST_POOL_HOST, ROUTER, manifest_command};
+use crate::parts::router::{Router, RouterConfig};
+use crate::site::{Site, step};
+use crate::wait::{self, TIMEOUT};
+
+const SERVICES: &str = "docs/configure/services.md";
+const POOLS: &str = "docs/configure/pools.md#configmap pools";
+const METALLB: &str = "docs/configure/pools.md#metallb's objects";
+const TROUBLESHOOTING: &str = "docs/troubleshooting.md";
+const ROLLOUT: &str = "-n kube-system rollout status daemonset vipcast-services";
+/// The host number of the address that the manual requests.
+const FIXED_HOST: u8 = 210;
+/// The host number of `web.example.com`.
+const NAMED_HOST: u8 = 215;
+const HTTP_PORT: u16 = 80;
+
+/// The cluster on which the examples run, and a client behind its gateway.
+struct Examples {
+    cluster: Kubeadm,
+    client: Host,
+    gateway: Host,
+}
+
+pub(crate) fn run(site: &mut Site) -> Result<()> {
+    let router = site.router(ROUTER, RouterConfig::new(ROUTER))?;
+    let vip = lan::vip();
+    let cluster = Kubeadm::start(site, Stack::Dual, vip, &manifest_command(&["pod", "--arp"], vip)?)?;
+    for node in cluster.nodes() {
+        node.run(&format!("echo {} web.example.com >>/etc/hosts", lan_address(NAMED_HOST)))?;
+    }
+    let examples = Examples { cluster, client: site.lab.client.clone(), gateway: site.router_host(ROUTER)? };
+
+    step("a first Service", || examples.expose_first_service())?;
+    step("troubleshooting", || examples.troubleshoot())?;
+    step("node selection", || examples.select_nodes())?;
+    step("requested addresses", || examples.request_addresses())?;
+    step("the client's address", || examples.keep_client_address())?;
+    step("dual stack and sharing", || examples.add_services())?;
+    step("strict mode", || examples.confine_to_pool())?;
+
+    // The web pod stays on the worker, so each new DaemonSet must tolerate this to serve the policy `Local`.
+    examples.cluster.kubectl("taint node n2 dedicated=web:NoSchedule")?;
+    step("a change of the election", || examples.change_election())?;
+    step("uninstalling, and the way back", || examples.uninstall_and_undo())?;
+    step("MetalLB's objects", || examples.use_metallb_objects(&router))
+}
+
+fn lan_address(host: u8) -> IpAddr {
+    Net::Data.v4(host).into()
+}
+
+impl Examples {
+    fn expose_first_service(&self) -> Result<()> {
+        self.follow(SERVICES, "# ")?;
+        self.cluster.wait(ROLLOUT)?;
+        let steps = blocks("README.md", "Quick start", "sh")?;
+        let expose = steps.last().context("the README has no commands")?;
+        // The nodes reach no registry, and nobody would interrupt the watch.
+        let web_server = format!("{BUSYBOX} -- /busybox httpd -f -v -h /etc");
+        self.shell(&expose.replace("nginx", &web_server).replace("--watch", ""))?;
+        self.cluster.wait("rollout status deployment web")?;
+        self.expect_web_at(lan_address(FIRST_POOL_HOST))?;
+        println!("{}", self.cluster.kubectl("get service web")?);
+        self.apply(&blocks(SERVICES, "# ", "yaml")?.concat())
+    }
+
+    fn troubleshoot(&self) -> Result<()> {
+        let pod = self.shell("kubectl -n kube-system get pods -o name | grep -o -m 1 'vipcast-services.*'")?;
+        let node_port = self.cluster.kubectl("get service web -o 'jsonpath={.spec.ports[0].nodePort}'")?;
+        let url = format!("{}:{node_port}/hostname", node_address(SECOND_NODE));
+        for (section, expected) in [
+            ("First checks", "default/web"),
+            ("The pod does not start", "Desired Number of Nodes Scheduled: 2"),
+            ("Announced, but", "\nweb-"),
+        ] {
+            let blocks = blocks(TROUBLESHOOTING, section, "sh")?;
+            let commands = blocks.first().with_context(|| format!("{section:?} has no commands"))?;
+            let commands = commands.replace("POD", pod.trim()).replace("NAME", "web");
+            let output = self.shell(&commands.replace("OWNER-ADDRESS:NODEPORT/", &url))?;
+            ensure!(output.contains(expected), "{section:?} does not print {expected:?}: {output}");
+        }
+        Ok(())
+    }
+
+    /// The address follows the label to each node, and then leaves a node that is drained.
+    fn select_nodes(&self) -> Result<()> {
+        self.cluster.kubectl("label node n1 rack=a")?;
+        self.follow(SERVICES, "Node selection")?;
+        self.follow(SERVICES, "Flushing conntrack")?;
+        self.expect_owner("n1")?;
+        self.shell("kubectl label node n2 rack=a; kubectl label node n1 rack-")?;
+        self.expect_owner("n2")?;
+        guides::undo(&self.cluster.control_plane, SERVICES, "Node selection")?;
+
+        let [annotate, drain] = &blocks(SERVICES, "Open connections", "sh")?[..] else { bail!("expected two blocks") };
+        self.shell(annotate)?;
+        self.cluster.worker.run(drain)?;
+        self.expect_owner("n1")?;
+        self.cluster.worker.run("vipcast undrain").map(drop)
+    }
+
+    fn request_addresses(&self) -> Result<()> {
+        self.follow(SERVICES, "DNS names")?;
+        self.expect_web_at(lan_address(NAMED_HOST))?;
+        self.follow(SERVICES, "Requesting a fixed address")?;
+        self.expect_web_at(lan_address(FIXED_HOST))
+    }
+
+    fn keep_client_address(&self) -> Result<()> {
+        let addresses = self.client.addresses(Net::Client.device())?;
+        let client = addresses.iter().find(|address| address.is_ipv4()).context("the client has no address")?;
+        let find_client = format!("kubectl logs deployment/web | grep -Fw {client}");
+        self.shell(&format!("! {find_client}"))?;
+
+        self.follow(SERVICES, "Keeping the client's address")?;
+        wait::until("the access log to show the client", TIMEOUT, || {
+            self.request(lan_address(FIXED_HOST), HTTP_PORT)?;
+            self.shell(&find_client).map(drop)
+        })
+    }
+
+    fn add_services(&self) -> Result<()> {
+        self.follow(POOLS, "Extending a pool")?;
+        // The upgrade's options now have the old range, which it must not restore.
+        guides::expect_stop(&self.cluster.control_plane, UPGRADE, "Generated Services", "range-global")?;
+
+        self.apply(&blocks(SERVICES, "Dual-stack", "yaml")?.concat())?;
+        let addresses = [lan_address(FIRST_POOL_HOST), Net::Data.v6(FIRST_POOL_HOST).into()];
+        self.expect_service("web-dual", &addresses, HTTP_PORT)?;
+
+        self.apply(&blocks(SERVICES, "Sharing", "yaml")?.concat())?;
+        self.expect_service("web-alt", &[lan_address(FIXED_HOST)], 8080)?;
+        self.expect_web_at(lan_address(FIXED_HOST))?;
+        self.cluster.wait("delete services web-dual web-alt")
+    }
+
+    fn confine_to_pool(&self) -> Result<()> {
+        self.follow(POOLS, "Strict mode")?;
+        let outside = lan_address(FIRST_POOL_HOST - 1);
+        let expose = "expose deployment web --name outside --port 80 --type LoadBalancer";
+        self.cluster.kubectl(&format!("{expose} --load-balancer-ip {outside}"))?;
+        wait::until("a refusal", TIMEOUT, || self.cluster.kubectl("describe service outside | grep Refused"))?;
+        self.expect_service("outside", &[], HTTP_PORT)?;
+        self.cluster.wait("delete service outside")
+    }
+
+    /// `maxUnavailable` must be 1 again, whether the rollout fails or succeeds.
+    fn change_election(&self) -> Result<()> {
+        const FAILED_ROLLOUT: &str = r#"kubectl() { [ "$3" != rollout ] && command kubectl "$@"; }"#;
+        let install = manifest_command(&["services"], lan::vip())?;
+        let (generate, _apply) = install.split_once('|').context("the install command has no pipe")?;
+        self.shell(&format!("{generate} --servicesElection >new.yaml"))?;
+        let [replace, _] = &blocks("docs/operate/upgrading.md", "Changing how", "sh")?[..] else {
+            bail!("expected two blocks")
+        };
+
+        for commands in [replace.clone(), format!("{FAILED_ROLLOUT}\n! {replace}")] {
+            let output = self.shell(&commands)?;
+            ensure!(output.contains("patched"), "the block has not raised the limit: {output}");
+            let limit =
+                self.cluster.kubectl("-n kube-system get ds vipcast-services -o jsonpath={..maxUnavailable}")?;
+            ensure!(limit == "1", "maxUnavailable is {limit:?}");
+        }
+        self.expect_web_at(lan_address(FIXED_HOST))
+    }
+
+    fn uninstall_and_undo(&self) -> Result<()> {
+        self.follow(UNINSTALL, "Generated Services")?;
+        guides::undo(&self.cluster.control_plane, UNINSTALL, "Generated Services")?;
+        self.cluster.wait(ROLLOUT)?;
+        self.expect_web_at(lan_address(FIXED_HOST))
+    }
+
+    /// The Service keeps its address in the LAN's pool, and can then select the routed one.
+    fn use_metallb_objects(&self, router: &Router) -> Result<()> {
+        let [install_crds, switch] = &blocks(METALLB, "New cluster", "sh")?[..] else { bail!("expected two blocks") };
+        let [lan, routed] = &blocks(METALLB, "New cluster", "yaml")?[..] else { bail!("expected two pools") };
+        self.shell(install_crds)?;
+        self.cluster.wait("wait crds --all --for=condition=Established")?;
+        self.apply(lan)?;
+        self.shell(switch)?;
+        self.cluster.wait(ROLLOUT)?;
+        self.expect_web_at(lan_address(FIXED_HOST))?;
+
+        let routed = routed.replace("10.77.0.1", &ROUTER.address().to_string());
+        self.apply(&routed.replace("65001", &ROUTER.asn().to_string()))?;
+        self.cluster.kubectl("label node n2 --overwrite rack=1")?;
+        self.follow(METALLB, "Selecting a pool")?;
+        let address = IpAddr::from([10, 88, 1, 0]);
+        let prefix = format!("{address}/32");
+        router.wait_best(&prefix, node_address(SECOND_NODE), TIMEOUT)?;
+        self.expect_web_at(address)?;
+
+        // The migration from MetalLB generates another DaemonSet.
+        self.follow(UNINSTALL, "Generated Services")?;
+        router.wait_gone(&prefix, None, TIMEOUT)?;
+        for kind in ["rbac", "daemonset --inCluster"] {
+            self.shell(&format!("vipcast manifest {kind} --metallbNamespace metallb-system | kubectl apply -f -"))?;
+        }
+        self.cluster.wait("-n kube-system rollout status daemonset kube-vip-ds")?;
+        self.expect_web_at(address)
+    }
+
+    fn shell(&self, commands: &str) -> Result<String> {
+        self.cluster.control_plane.run(commands)
+    }
+
+    fn follow(&self, page: &str, section: &str) -> Result<String> {
+        guides::follow(&self.cluster.control_plane, page, section)
+    }
+
+    fn apply(&self, objects: &str) -> Result<()> {
+        self.cluster.kubectl(&format!("apply -f - <<'EOF'\n{objects}EOF")).map(drop)
+    }
+
+    fn expect_owner(&self, node: &str) -> Result<()> {
+        let owner = r"{.metadata.annotations.kube-vip\.io/vipHost}";
+        self.cluster.wait(&format!("wait service/web --for=jsonpath='{owner}'={node}"))?;
+        self.expect_web_at(lan_address(FIRST_POOL_HOST))
+    }
+
+    fn expect_web_at(&self, address: IpAddr) -> Result<()> {
+        self.expect_service("web", &[address], HTTP_PORT)
+    }
+
+    /// Waits until the Service has exactly these addresses, and its pod answers the client at each.
+    fn expect_service(&self, name: &str, expected: &[IpAddr], port: u16) -> Result<()> {
+        let query = format!("get service {name} -o 'jsonpath={{.status.loadBalancer.ingress[*].ip}}'");
+        wait::until(&format!("{name} to answer at {expected:?}"), TIMEOUT, || {
+            let text = self.cluster.kubectl(&query)?;
+            let addresses: Vec<IpAddr> = text.split_whitespace().map(str::parse).collect::<Result<_, _>>()?;
+            ensure!(addresses == expected, "its addresses are {addresses:?}");
+            addresses.into_iter().try_for_each(|address| self.request(address, port))
+        })
+    }
+
+    fn request(&self, address: IpAddr, port: u16) -> Result<()> {
+        // With an entry from an earlier step, kube-proxy would answer without any announcement.
+        self.gateway.ip(&format!("neighbor flush to {address}"))?;
+        let url = format!("http://{}/hostname", SocketAddr::new(address, port));
+        let response = self.client.exec("curl", &["-fsS", "--max-time", "2", &url])?;
+        ensure!(response.starts_with("web-"), "{url} has answered {response:?}");
+        Ok(())
+    }
+}
