@@ -16,12 +16,17 @@ pub(crate) fn first_block<'a>(text: &'a str, title: &str) -> Option<&'a str> {
     Some(code)
 }
 
-/// Reads a page. `PATH#TITLE` reads only the section with that title in lower case, as if it were a page of its own.
+/// The anchor of a section whose title has only words and apostrophes.
+fn anchor_of(section: &str) -> String {
+    let title = section.lines().next().unwrap_or_default();
+    title.to_lowercase().replace(' ', "-").replace('\'', "")
+}
+
+/// Reads a page. `PATH#ANCHOR` reads only that second-level section, as if it were a page of its own.
 fn read(page: &str) -> Result<String> {
     let Some((path, anchor)) = page.split_once('#') else { return repository_file(page) };
     let text = repository_file(path)?;
-    let title_line = format!("{anchor}\n");
-    let section = text.split("\n## ").find(|section| section.to_lowercase().starts_with(&title_line));
+    let section = text.split("\n## ").find(|section| anchor_of(section) == anchor);
     let section = section.with_context(|| format!("{page} does not exist"))?;
     Ok(section.replace("\n### ", "\n## "))
 }

@@ -18,8 +18,8 @@ use crate::site::{Site, step};
 use crate::wait::{self, TIMEOUT};
 
 const SERVICES: &str = "docs/configure/services.md";
-const POOLS: &str = "docs/configure/pools.md#configmap pools";
-const METALLB: &str = "docs/configure/pools.md#metallb's objects";
+const POOLS: &str = "docs/configure/pools.md#configmap-pools";
+const METALLB: &str = "docs/configure/pools.md#metallbs-objects";
 const TROUBLESHOOTING: &str = "docs/troubleshooting.md";
 const ROLLOUT: &str = "-n kube-system rollout status daemonset vipcast-services";
 /// The host number of the address that the manual requests.
