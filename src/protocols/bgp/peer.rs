@@ -6,7 +6,7 @@
 //! ```
 //!
 //! Invariants: lease expiry is checked before every write, and a connection with an expired route is reset. No step
-//! blocks on the peer. Input is read last, one chunk per iteration, so that a flood cannot starve other work.
+//! blocks on the peer. Input is read after timers and commands, one chunk at a time, so a flood cannot starve them.
 //!
 //! [`Peer`] reacts to events here, opens and closes connections in `connecting`, and uses them in `exchange`. Every
 //! other module is a part with its own state, which does not know `Peer`.
@@ -259,11 +259,12 @@ impl Peer {
                 return self.on_probe_result(clock::now(), result);
             }
             result = self.conflict.watch_result() => return self.on_watch_result(clock::now(), result),
+            event = self.links.outgoing.event() => (Side::Outgoing, event),
+            event = self.links.incoming.event() => (Side::Incoming, event),
+            // Unread input may end the session that a new connection would collide with.
             stream = next_incoming(&mut self.context.incoming), if can_admit => {
                 return self.admit(clock::now(), stream);
             }
-            event = self.links.outgoing.event() => (Side::Outgoing, event),
-            event = self.links.incoming.event() => (Side::Incoming, event),
             // Queue the next batch of UPDATEs only after other events and tasks have run.
             () = tokio::task::yield_now(), if self.has_pending_updates() => return,
         };

@@ -1,6 +1,7 @@
 //! Incoming connections: admission and collision resolution.
 
-use std::net::SocketAddr;
+use std::net::{Shutdown, SocketAddr};
+use std::sync::mpsc;
 
 use secrecy::SecretString;
 use socket2::{Domain, Socket, Type};
@@ -57,6 +58,27 @@ impl Script {
     fn expect_refusal(&self, code: (u8, u8)) {
         self.expect(&notification(code));
         self.expect_end();
+    }
+
+    /// Sends the FIN now. A drop alone does not while another test's child process has a copy of the socket.
+    fn close(self) {
+        self.stream.shutdown(Shutdown::Write).unwrap();
+    }
+}
+
+impl Running {
+    /// Blocks the speaker's thread during `events`, so that it finds all of them pending at once.
+    fn while_paused<T>(&self, events: impl FnOnce() -> T) -> T {
+        let (report_pause, paused) = mpsc::sync_channel(1);
+        let (resume, resumed) = mpsc::sync_channel(1);
+        self.runtime.spawn(async move {
+            report_pause.send(()).unwrap();
+            resumed.recv().unwrap();
+        });
+        paused.recv().unwrap();
+        let result = events();
+        resume.send(()).unwrap();
+        result
     }
 }
 
@@ -121,6 +143,47 @@ fn a_second_connection_is_refused_while_there_is_a_session() {
         drop(script);
         running.stop("");
     }
+}
+
+#[test]
+fn a_peer_that_closes_its_session_and_reconnects_at_once_is_accepted() {
+    // The longest input takes several reads.
+    let last_inputs = [Vec::new(), KEEPALIVE.to_vec(), KEEPALIVE[..5].to_vec(), KEEPALIVE.repeat(1000), cease("reset")];
+    for connect in [Connect::Passive, Connect::Both] {
+        for last_input in &last_inputs {
+            let listener = listen();
+            let peer = incoming_peer(connect, &listener);
+            let running = Running::start(vec![peer.clone()], routes(Until::Forever));
+            let old = if connect == Connect::Both { Script::accept(&listener) } else { Script::dial(end_of(&running)) };
+            old.come_up();
+            let new = running.while_paused(|| {
+                old.send(last_input);
+                old.close();
+                Script::dial(end_of(&running))
+            });
+            new.come_up();
+            running.wait(&peer, |status| status.established_count == 2);
+            drop((new, listener));
+            running.stop("");
+        }
+    }
+}
+
+#[test]
+fn a_second_connection_is_refused_if_the_pending_input_leaves_the_session_open() {
+    let listener = listen();
+    let running = Running::start(vec![incoming_peer(Connect::Passive, &listener)], routes(Until::Forever));
+    let session = Script::dial(end_of(&running));
+    session.come_up();
+    let second = running.while_paused(|| {
+        session.send(&KEEPALIVE.repeat(1000));
+        Script::dial(end_of(&running))
+    });
+    second.expect_refusal(error::CEASE_COLLISION);
+    running.routes.send(RouteSet::default());
+    session.expect(&withdrawn());
+    drop(session);
+    running.stop("");
 }
 
 /// For example a port scan from the router's address, or a router that failed before its OPEN.
@@ -265,7 +328,7 @@ fn an_incoming_session_with_the_new_password_ends_the_rotation() {
     drop(ours);
     change_too_early(&running, &peer);
     // The peer reconnects before the next probe, which runs every two seconds.
-    drop(theirs);
+    theirs.close();
     let theirs = dial("new");
     theirs.come_up();
     set_key("new");
