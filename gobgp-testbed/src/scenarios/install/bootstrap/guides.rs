@@ -19,8 +19,12 @@ const MONITORING: &str = "docs/operate/monitoring.md";
 pub(super) const CONTROL_PLANE_PODS: &str = "kube-vip";
 /// How the names of the pods start that serve only Services.
 pub(super) const SERVICES_PODS: &str = "vipcast-services";
+/// Waits until those pods are ready.
+pub(super) const SERVICES_ROLLOUT: &str = "-n kube-system rollout status daemonset vipcast-services";
 /// The image that the nodes start with.
-const CURRENT_IMAGE: &str = "docker.io/library/vipcast:0.1.0";
+pub(super) const CURRENT_IMAGE: &str = "docker.io/library/vipcast:0.1.0";
+/// The same image, as the chart and `manifest` name it.
+pub(super) const DEFAULT_IMAGE: &str = "vipcast:0.1.0";
 /// The image to upgrade to. The guides write `NEW` for the next version, which happens to be a valid tag.
 const NEW_IMAGE: &str = "docker.io/library/vipcast:NEW";
 /// Debian builds Prometheus without this mechanism, so a file of targets takes its place.
@@ -68,11 +72,10 @@ pub(super) fn upgrade(node: &Node, section: &str, workload: &str) -> Result<()> 
     wait_for_image(node, workload, NEW_IMAGE)
 }
 
-/// Undoes [`upgrade`] as the guide does.
-pub(super) fn roll_back(node: &Node, section: &str, workload: &str) -> Result<()> {
+/// Undoes [`upgrade`] as the guide does, and waits until the pod is ready with `image`.
+pub(super) fn roll_back(node: &Node, section: &str, workload: &str, image: &str) -> Result<()> {
     undo(node, UPGRADE, section)?;
-    // The guides write this image with and without its default registry.
-    wait_for_image(node, workload, concat!("vipcast:", env!("CARGO_PKG_VERSION")))
+    wait_for_image(node, workload, image)
 }
 
 fn wait_for_image(node: &Node, workload: &str, image: &str) -> Result<()> {
@@ -85,7 +88,7 @@ fn wait_for_image(node: &Node, workload: &str, image: &str) -> Result<()> {
     wait::until(&format!("the pod to be ready with {image}"), POD_TIMEOUT, || {
         let pods = node.run(&format!("kubectl -n kube-system get pods --request-timeout 5s -o jsonpath='{format}'"))?;
         let vipcast_pods: Vec<&str> = pods.lines().filter(|line| line.starts_with(workload)).collect();
-        let is_ready = matches!(vipcast_pods[..], [pod] if pod.ends_with(&format!("{image} true")));
+        let is_ready = matches!(vipcast_pods[..], [pod] if pod.ends_with(&format!(" {image} true")));
         ensure!(is_ready, "the pods are {vipcast_pods:?}");
         Ok(())
     })

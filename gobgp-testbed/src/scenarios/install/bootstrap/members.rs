@@ -77,7 +77,6 @@ pub(super) fn start_members(site: &Site, machines: &[Node], probe: &Probe) -> Re
     let commands = blocks(PAGE, SECTION, "sh")?;
     let [config] = &configs[..] else { bail!("expected one member configuration in {PAGE}") };
     let [copy, install, start] = &commands[..] else { bail!("expected three blocks in {SECTION:?} of {PAGE}") };
-    let start = &format!("{install}{start}");
 
     let examples = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/examples");
     let shared_directory = site.lab.run.dir().join("copied");
@@ -92,24 +91,25 @@ pub(super) fn start_members(site: &Site, machines: &[Node], probe: &Probe) -> Re
     first.run(&format!("cat >vipcast.yaml <<'EOF'\n{config}EOF\n{fake_scp}\n{copy}"))?;
 
     let fetch_files = format!("cp {examples}/* {directory}/* .");
-    start_member(third, THIRD_NODE, &fetch_files, start)?;
+    start_member(third, THIRD_NODE, &fetch_files, install, start)?;
 
     // The second member to start completes the quorum.
-    start_member(second, SECOND_NODE, &fetch_files, start)?;
+    start_member(second, SECOND_NODE, &fetch_files, install, start)?;
     wait::until("one of the two members to own the VIP", TIMEOUT, || {
         ensure!(!probe.replies_by_node(Duration::ZERO)?.is_empty(), "no reply");
         Ok(())
     })?;
 
     // The last one finds a leader.
-    let output = start_member(first, FIRST_NODE, &fetch_files, start)?;
+    let output = start_member(first, FIRST_NODE, &fetch_files, install, start)?;
     ensure!(output.contains("held by"), "the status names no leader: {output}");
     Ok(())
 }
 
-/// Runs `fetch_files` and the guide's `start` commands on the machine with this number, and returns their output.
-fn start_member(machine: &Node, number: u8, fetch_files: &str, start: &str) -> Result<String> {
+/// Runs `fetch_files` and the guide's blocks on the machine with this number, and returns the output of `start`.
+fn start_member(machine: &Node, number: u8, fetch_files: &str, install: &str, start: &str) -> Result<String> {
     // The guide has the reader edit `localPeer` on each node.
     let set_local_peer = format!("sed -i 's/{}/{}/' vipcast.yaml", local_peer(FIRST_NODE), local_peer(number));
-    machine.run(&format!("{fetch_files}\n{set_local_peer}\n{start}"))
+    machine.run(&format!("{fetch_files}\n{set_local_peer}\n{install}"))?;
+    machine.run(start)
 }

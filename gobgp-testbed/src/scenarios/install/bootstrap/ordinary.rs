@@ -12,7 +12,7 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use serde_json::json;
 
-use super::guides::{self, HELM, UNINSTALL};
+use super::guides::{self, HELM, SERVICES_ROLLOUT, UNINSTALL};
 use super::{egress, rollouts};
 use crate::expect::STATUS_PORT;
 use crate::host::Host;
@@ -40,7 +40,6 @@ const ROUTED_SERVICE: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 88, 0, FIRST_POOL_HO
 const PODS_AT_BOOTSTRAP: usize = 1;
 const PODS_WITH_ARP: usize = 3;
 const PODS_WITH_BGP: usize = 2;
-const ROLLOUT: &str = "-n kube-system rollout status daemonset vipcast-services";
 
 /// Bootstraps a cluster with the static pod in ARP mode, and runs one step for each guide on it.
 pub(crate) fn run(site: &mut Site) -> Result<()> {
@@ -105,7 +104,7 @@ fn upgrade_and_uninstall(site: &Site, cluster: &Kubeadm, router: &Router) -> Res
 fn move_to_helm(site: &Site, cluster: &Kubeadm, service: IpAddr) -> Result<()> {
     guides::prepare(&cluster.control_plane)?;
     guides::follow(&cluster.control_plane, HELM, "Replacing a generated DaemonSet")?;
-    cluster.wait(ROLLOUT)?;
+    cluster.wait(SERVICES_ROLLOUT)?;
     // A variable of the generated DaemonSet would override the chart's configuration.
     let variables = cluster.kubectl("-n kube-system get daemonset vipcast-services -o jsonpath={..env[*].name}")?;
     ensure!(variables.contains("config_file") && !variables.contains("svc_pool"), "the variables are {variables}");
@@ -150,7 +149,7 @@ fn expect_firewall(site: &Site) -> Result<()> {
 /// Runs the README's command with these arguments, and exposes the web pod, which must get `address` from the pool.
 fn expose_web_pod(cluster: &Kubeadm, arguments: &[&str], address: IpAddr) -> Result<()> {
     cluster.control_plane.run(&manifest_command(arguments, lan::vip())?)?;
-    cluster.wait(ROLLOUT)?;
+    cluster.wait(SERVICES_ROLLOUT)?;
     cluster.apply(&json!({
         "apiVersion": "v1", "kind": "Service",
         "metadata": {"name": "web"},

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 
-use super::guides::{self, CONTROL_PLANE_PODS, HELM, SERVICES_PODS, UNINSTALL};
+use super::guides::{self, CONTROL_PLANE_PODS, HELM, SERVICES_PODS, SERVICES_ROLLOUT, UNINSTALL};
 use super::machines::{PING_INTERVAL, blocks, probe_vip, start_machines};
 use super::{FIRST_NODE, certificate, migration};
 use crate::expect::print_timing;
@@ -26,7 +26,6 @@ use crate::{clock, lan};
 const CERTIFICATE_RELOAD: Duration = Duration::from_secs(70);
 /// Waits until vipcast's DaemonSet has a ready pod.
 const ROLLOUT: &str = "-n kube-system rollout status daemonset kube-vip-ds";
-const SERVICES_ROLLOUT: &str = "-n kube-system rollout status daemonset vipcast-services";
 /// Shell functions with which the node and its containerd stand in for a workstation and its container engine.
 /// The testbed has built the image already.
 const WORKSTATION: &str = r#"ssh() { shift; "$@"; }
@@ -82,7 +81,7 @@ pub(crate) fn run(site: &mut Site) -> Result<()> {
     sync_as_argo_cd(site, machine)?;
     migration::daemon_set(machine, "vip.yaml")?;
     guides::upgrade(machine, "Generated DaemonSet", CONTROL_PLANE_PODS)?;
-    guides::roll_back(machine, "Generated DaemonSet", CONTROL_PLANE_PODS)?;
+    guides::roll_back(machine, "Generated DaemonSet", CONTROL_PLANE_PODS, guides::CURRENT_IMAGE)?;
     uninstall_and_undo(site, machine, &probe, "Generated DaemonSet")?;
     expect_crash_reason(machine)?;
     guides::follow(machine, UNINSTALL, "Generated DaemonSet")?;
@@ -202,7 +201,7 @@ fn add_services_beside_k3s_daemon_set(site: &Site, machine: &Node, probe: &Probe
         expose_documented_service(site, machine)?;
         guides::expect_scrape_targets(machine, &["2112", "2113"])?;
         guides::upgrade(machine, section, SERVICES_PODS)?;
-        guides::roll_back(machine, section, SERVICES_PODS)?;
+        guides::roll_back(machine, section, SERVICES_PODS, guides::DEFAULT_IMAGE)?;
         guides::follow(machine, UNINSTALL, section)?;
 
         machine.run("kubectl diff -f vip.yaml")?;
