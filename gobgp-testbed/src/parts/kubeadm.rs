@@ -7,6 +7,7 @@
 mod checks;
 mod old_etcd;
 
+use std::fmt::Display;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
@@ -186,11 +187,11 @@ impl Kubeadm {
         self.kubectl(&format!("{arguments} --timeout={}s", POD_TIMEOUT.as_secs())).map(drop)
     }
 
-    /// Creates or updates an object.
+    /// Creates or updates an object, given as JSON or YAML.
     ///
     /// # Errors
     /// If the API server rejects it.
-    pub fn apply(&self, object: &Value) -> Result<()> {
+    pub fn apply(&self, object: &impl Display) -> Result<()> {
         self.kubectl(&format!("apply -f - <<'EOF'\n{object}\nEOF")).map(drop)
     }
 

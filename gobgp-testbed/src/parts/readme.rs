@@ -19,12 +19,9 @@ pub const FIRST_POOL_HOST: u8 = 200;
 /// Moves the documented pools for ARP, and the addresses in them, into the lab's LAN.
 #[must_use]
 pub fn adapt_range(text: &str) -> String {
-    let mut text = text.to_owned();
-    for host in FIRST_POOL_HOST..u8::MAX {
-        text = text.replace(&format!("192.168.0.{host}"), &Net::Data.v4(host).to_string());
-        text = text.replace(&format!("2001:db8::{host}"), &Net::Data.v6(host).to_string());
-    }
-    text
+    // Their host numbers all start with the digit 2.
+    let text = text.replace("192.168.0.2", &Net::Data.v4(2).to_string());
+    text.replace("2001:db8::2", &Net::Data.v6(2).to_string())
 }
 
 /// Reads a file, given its path from the repository root.

@@ -22,6 +22,7 @@ use crate::parts::kubeproxy;
 use crate::parts::router::Router;
 use crate::parts::service::{ADDRESSES, SERVICES as DEFAULT_SERVICES, Service, ready_on};
 use crate::parts::vipcast::{NO_ELECTION_SWITCH, VipcastSpec};
+use crate::paths;
 use crate::process::Process;
 
 /// The addresses of Services in BGP mode.
@@ -142,4 +143,16 @@ pub(crate) fn start_kube_proxy(cluster: &Cluster, number: u8) -> Result<Process>
 /// Turns IP forwarding off again, which the nodes need only while kube-proxy runs.
 pub(crate) fn stop_forwarding(cluster: &Cluster) -> Result<()> {
     cluster.site.lab.nodes.iter().try_for_each(|node| node.sysctl(&["net.ipv4.ip_forward=0"]))
+}
+
+/// Runs shell commands from the manual, in which `kubectl` is the administrator's.
+pub(crate) fn run_as_admin(cluster: &Cluster, commands: &str) -> Result<String> {
+    let host = &cluster.site.lab.ops;
+    let kubectl = format!(
+        "{} --kubeconfig={} --cache-dir={}",
+        paths::kubernetes("kubectl")?.display(),
+        cluster.admin_kubeconfig(1)?.display(),
+        host.file("kubectl").display()
+    );
+    host.exec("sh", &["-c", &commands.replace("kubectl", &kubectl)])
 }

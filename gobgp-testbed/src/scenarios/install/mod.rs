@@ -89,7 +89,7 @@ pub(super) const SCENARIOS: &[Scenario] = &[
     Scenario {
         name: "56-kubeadm",
         description: "docs/install/control-plane.md on three kubeadm nodes, two of which join with the static pod of \
-             the Cluster API example, followed by a power loss and a drain of the leader",
+             the Cluster API example, followed by a power loss, a drain and a fail-back",
         // `kubeadm join` does not retry every request that times out.
         tags: Tags::full().exclusive(),
         run: Run::Site(bootstrap::machines::as_documented),
@@ -110,8 +110,8 @@ pub(super) const SCENARIOS: &[Scenario] = &[
     },
     Scenario {
         name: "56-keepalived",
-        description: "two members and a witness replace a keepalived pair; the witness stays drained after a reboot, \
-             and takes the VIP only if no other member is healthy",
+        description: "two members and a witness replace a keepalived pair, also after the way back; the witness stays \
+             drained after a reboot, and takes the VIP only if no other member is healthy",
         tags: Tags::full(),
         run: Run::Site(bootstrap::keepalived::as_documented),
     },

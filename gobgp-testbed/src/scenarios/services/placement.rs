@@ -6,6 +6,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use serde_json::json;
 
+use crate::clock;
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::expect::{MAIN_SLICE, NetworkChange, neighbor_host, policy_local, print_timing, wait_warning};
@@ -19,11 +20,10 @@ use crate::parts::service::{ADDRESSES, Service, ready_on, terminating_on};
 use crate::support::markdown::blocks;
 use crate::support::services::observe::{owners, wait_bound_on, wait_host, wait_owner};
 use crate::support::services::{
-    CONTROL_PLANE_HOST, SELECTOR, WEB_HOST, create_nodes, lan_address, lan_spec, ready_service, start_lan_node,
-    write_foreign_status,
+    CONTROL_PLANE_HOST, SELECTOR, WEB_HOST, create_nodes, lan_address, lan_spec, ready_service, run_as_admin,
+    start_lan_node, write_foreign_status,
 };
 use crate::wait::{self, TIMEOUT};
-use crate::{clock, paths};
 
 const PING_INTERVAL: Duration = Duration::from_millis(5);
 /// Longer than the lifetime that the stopped process has left on the address.
@@ -165,16 +165,9 @@ fn expect_control_plane_vip_shared(api: &Api, vip: IpAddr) -> Result<()> {
 
 /// The migration guide's command lists the Service on the control-plane VIP, and no other.
 fn expect_guide_finds_shared_service(cluster: &Cluster, vip: IpAddr) -> Result<()> {
-    let host = &cluster.site.lab.ops;
-    let kubectl = format!(
-        "{} --kubeconfig={} --cache-dir={}",
-        paths::kubernetes("kubectl")?.display(),
-        cluster.admin_kubeconfig(1)?.display(),
-        host.file("kubectl").display()
-    );
     let command = blocks("docs/install/from-kube-vip.md", "Services on the control-plane VIP", "sh")?.concat();
-    let command = command.replace("192.168.0.75", &vip.to_string()).replace("kubectl", &kubectl);
-    let output = host.exec("sh", &["-c", &command])?;
+    let command = command.replace("192.168.0.75", &vip.to_string());
+    let output = run_as_admin(cluster, &command)?;
     let expected = ["default", "shared", "Cluster", &vip.to_string()];
     ensure!(output.split_whitespace().eq(expected), "the command printed {output}");
     Ok(())

@@ -10,7 +10,8 @@ use crate::expect::MAIN_SLICE;
 use crate::parts::machine;
 use crate::parts::service::{ADDRESSES, SERVICES, Service, ready_on};
 use crate::paths;
-use crate::support::services::lan_spec;
+use crate::support::markdown::blocks;
+use crate::support::services::{lan_spec, run_as_admin};
 
 /// Builds a link `lan0` with a neighbor in VLAN 100 and an administrator's `lan0.200`. It then runs vipcast and moves
 /// the Service from VLAN to VLAN, once across a crash. `request` sets the Service's annotation. The upper-case
@@ -63,8 +64,10 @@ echo 'seen: a deleted VLAN returns'
 /// Runs [`SCRIPT`] in a virtual machine, and compares what it reports in lines that start with `seen:`.
 pub(super) fn vlan(cluster: &mut Cluster) -> Result<()> {
     let api = cluster.api(1)?;
-    let annotations = [(ADDRESSES, "192.168.50.75"), ("kube-vip.io/serviceVLAN", "lan0.100")];
+    let annotations = [(ADDRESSES, "192.168.50.75")];
     Service::create(&api, "web", &annotations, &json!({}))?.set_endpoints(MAIN_SLICE, &[ready_on("n3")])?;
+    let request = blocks("docs/configure/services.md", "VLANs", "sh")?.concat();
+    run_as_admin(cluster, &request.replace("eth0", "lan0"))?;
 
     let spec = lan_spec(cluster, 1)?.flag("interface", "eth0").flag("nodeName", "n1");
     let args = machine::with_slow_timers(spec).args().join(" ");

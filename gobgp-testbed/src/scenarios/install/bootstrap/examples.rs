@@ -5,11 +5,12 @@ use std::net::{IpAddr, SocketAddr};
 use anyhow::{Context, Result, bail, ensure};
 
 use super::SECOND_NODE;
-use super::guides::{self, UNINSTALL, UPGRADE};
+use super::guides::{self, SERVICES_ROLLOUT, UNINSTALL, UPGRADE};
 use super::machines::blocks;
 use crate::host::Host;
 use crate::lab::{Net, node_address};
 use crate::lan;
+use crate::parts::dhcp;
 use crate::parts::kubeadm::{Kubeadm, Stack};
 use crate::parts::node::BUSYBOX;
 use crate::parts::readme::{FIRST_POOL_HOST, ROUTER, manifest_command};
@@ -21,11 +22,12 @@ const SERVICES: &str = "docs/configure/services.md";
 const POOLS: &str = "docs/configure/pools.md#configmap-pools";
 const METALLB: &str = "docs/configure/pools.md#metallbs-objects";
 const TROUBLESHOOTING: &str = "docs/troubleshooting.md";
-const ROLLOUT: &str = "-n kube-system rollout status daemonset vipcast-services";
 /// The host number of the address that the manual requests.
 const FIXED_HOST: u8 = 210;
 /// The host number of `web.example.com`.
 const NAMED_HOST: u8 = 215;
+/// The host number of the DHCP server's only address.
+const LEASED_HOST: u8 = 150;
 const HTTP_PORT: u16 = 80;
 
 /// The cluster on which the examples run, and a client behind its gateway.
@@ -66,7 +68,7 @@ fn lan_address(host: u8) -> IpAddr {
 impl Examples {
     fn expose_first_service(&self) -> Result<()> {
         self.follow(SERVICES, "# ")?;
-        self.cluster.wait(ROLLOUT)?;
+        self.cluster.wait(SERVICES_ROLLOUT)?;
         let steps = blocks("README.md", "Quick start", "sh")?;
         let expose = steps.last().context("the README has no commands")?;
         // The nodes reach no registry, and nobody would interrupt the watch.
@@ -75,7 +77,7 @@ impl Examples {
         self.cluster.wait("rollout status deployment web")?;
         self.expect_web_at(lan_address(FIRST_POOL_HOST))?;
         println!("{}", self.cluster.kubectl("get service web")?);
-        self.apply(&blocks(SERVICES, "# ", "yaml")?.concat())
+        self.cluster.apply(&blocks(SERVICES, "# ", "yaml")?.concat())
     }
 
     fn troubleshoot(&self) -> Result<()> {
@@ -116,6 +118,11 @@ impl Examples {
     fn request_addresses(&self) -> Result<()> {
         self.follow(SERVICES, "DNS names")?;
         self.expect_web_at(lan_address(NAMED_HOST))?;
+
+        let _server = dhcp::Server::start(dhcp::Kind::Dnsmasq, &self.gateway, (LEASED_HOST, LEASED_HOST))?;
+        self.follow("docs/configure/pools.md", "DHCP")?;
+        self.expect_web_at(lan_address(LEASED_HOST))?;
+
         self.follow(SERVICES, "Requesting a fixed address")?;
         self.expect_web_at(lan_address(FIXED_HOST))
     }
@@ -138,11 +145,11 @@ impl Examples {
         // The upgrade's options now have the old range, which it must not restore.
         guides::expect_stop(&self.cluster.control_plane, UPGRADE, "Generated Services", "range-global")?;
 
-        self.apply(&blocks(SERVICES, "Dual-stack", "yaml")?.concat())?;
+        self.cluster.apply(&blocks(SERVICES, "Dual-stack", "yaml")?.concat())?;
         let addresses = [lan_address(FIRST_POOL_HOST), Net::Data.v6(FIRST_POOL_HOST).into()];
         self.expect_service("web-dual", &addresses, HTTP_PORT)?;
 
-        self.apply(&blocks(SERVICES, "Sharing", "yaml")?.concat())?;
+        self.cluster.apply(&blocks(SERVICES, "Sharing", "yaml")?.concat())?;
         self.expect_service("web-alt", &[lan_address(FIXED_HOST)], 8080)?;
         self.expect_web_at(lan_address(FIXED_HOST))?;
         self.cluster.wait("delete services web-dual web-alt")
@@ -181,7 +188,7 @@ impl Examples {
     fn uninstall_and_undo(&self) -> Result<()> {
         self.follow(UNINSTALL, "Generated Services")?;
         guides::undo(&self.cluster.control_plane, UNINSTALL, "Generated Services")?;
-        self.cluster.wait(ROLLOUT)?;
+        self.cluster.wait(SERVICES_ROLLOUT)?;
         self.expect_web_at(lan_address(FIXED_HOST))
     }
 
@@ -191,13 +198,13 @@ impl Examples {
         let [lan, routed] = &blocks(METALLB, "New cluster", "yaml")?[..] else { bail!("expected two pools") };
         self.shell(install_crds)?;
         self.cluster.wait("wait crds --all --for=condition=Established")?;
-        self.apply(lan)?;
+        self.cluster.apply(lan)?;
         self.shell(switch)?;
-        self.cluster.wait(ROLLOUT)?;
+        self.cluster.wait(SERVICES_ROLLOUT)?;
         self.expect_web_at(lan_address(FIXED_HOST))?;
 
         let routed = routed.replace("10.77.0.1", &ROUTER.address().to_string());
-        self.apply(&routed.replace("65001", &ROUTER.asn().to_string()))?;
+        self.cluster.apply(&routed.replace("65001", &ROUTER.asn().to_string()))?;
         self.cluster.kubectl("label node n2 --overwrite rack=1")?;
         self.follow(METALLB, "Selecting a pool")?;
         let address = IpAddr::from([10, 88, 1, 0]);
@@ -221,10 +228,6 @@ impl Examples {
 
     fn follow(&self, page: &str, section: &str) -> Result<String> {
         guides::follow(&self.cluster.control_plane, page, section)
-    }
-
-    fn apply(&self, objects: &str) -> Result<()> {
-        self.cluster.kubectl(&format!("apply -f - <<'EOF'\n{objects}EOF")).map(drop)
     }
 
     fn expect_owner(&self, node: &str) -> Result<()> {

@@ -8,14 +8,16 @@ use anyhow::{Context, Result, bail, ensure};
 use super::haproxy::HANDOVER_TIMEOUT;
 use super::machines::{blocks, probe_vip};
 use super::members::{self, PAGE, adapt_members, local_peer};
-use super::{FIRST_NODE, SECOND_NODE, THIRD_NODE};
+use super::{FIRST_NODE, SECOND_NODE, THIRD_NODE, guides};
 use crate::expect::print_timing;
 use crate::lab::{Net, node_numbers};
 use crate::outcome::{SetupFailed, timing};
 use crate::parts::healthz::{Healthz, Response};
 use crate::parts::keepalived;
 use crate::parts::node::Node;
+use crate::parts::probe::Probe;
 use crate::parts::router::RouterKind;
+use crate::process::Process;
 use crate::site::Site;
 use crate::wait::{self, TIMEOUT};
 use crate::{clock, lan};
@@ -41,20 +43,28 @@ pub(crate) fn as_documented(site: &mut Site) -> Result<()> {
 
     let first_application = Healthz::start_on(site.node(FIRST_NODE)?, APPLICATION_PORT, Response::Healthy)?;
     let second_application = Healthz::start_on(site.node(SECOND_NODE)?, APPLICATION_PORT, Response::Healthy)?;
-    let master = keepalived::start(site.node(FIRST_NODE)?, FIRST_NODE, lan::vip(), "1")?;
-    probe.wait_reply(FIRST_NODE, Duration::ZERO, TIMEOUT)?;
-    let backup = keepalived::start(site.node(SECOND_NODE)?, SECOND_NODE, lan::vip(), "1")?;
+    let switch_pair = |[master, backup]: [Process; 2]| {
+        // The stand-in for systemd has not started keepalived, so it cannot stop it.
+        backup.terminate(TIMEOUT)?;
+        second.run(switch)?;
+        let switched = clock::now();
+        master.terminate(TIMEOUT)?;
+        first.run(switch)?;
+        wait::until("the VIP to be bound", TIMEOUT, || owner(site))?;
+        anyhow::Ok(switched)
+    };
 
+    let pair = start_pair(site, &probe)?;
     install_files(&machines)?;
     witness.run(start_witness)?;
     expect_slips_to_stop(second, witness, switch)?;
-    // The stand-in for systemd has not started keepalived, so it cannot stop it.
-    backup.terminate(TIMEOUT)?;
-    second.run(switch)?;
-    let switched = clock::now();
-    master.terminate(TIMEOUT)?;
-    first.run(switch)?;
-    wait::until("the VIP to be bound", TIMEOUT, || owner(site))?;
+    switch_pair(pair)?;
+
+    let owner_first = if owner(site)? == FIRST_NODE { [first, second] } else { [second, first] };
+    go_back(witness, owner_first)?;
+    let pair = start_pair(site, &probe)?;
+    witness.run(start_witness)?;
+    let switched = switch_pair(pair)?;
 
     witness.run(REBOOT)?;
     let status = wait::until("the witness to vote", TIMEOUT, || witness.run(check_witness))?;
@@ -82,6 +92,35 @@ pub(crate) fn as_documented(site: &mut Site) -> Result<()> {
     drop((first_application, second_application));
     survivor.run(REBOOT)?;
     probe.wait_reply(THIRD_NODE, powered_off, HANDOVER_TIMEOUT).map(drop)
+}
+
+/// Starts keepalived, and returns the master and the backup.
+fn start_pair(site: &Site, probe: &Probe) -> Result<[Process; 2]> {
+    let started = clock::now();
+    let master = keepalived::start(site.node(FIRST_NODE)?, FIRST_NODE, lan::vip(), "1")?;
+    probe.wait_reply(FIRST_NODE, started, TIMEOUT)?;
+    let backup = keepalived::start(site.node(SECOND_NODE)?, SECOND_NODE, lan::vip(), "1")?;
+    Ok([master, backup])
+}
+
+/// Follows the way back, up to the start of keepalived. It must leave vipcast running if keepalived cannot start.
+fn go_back(witness: &Node, hosts: [&Node; 2]) -> Result<()> {
+    const WAY_BACK: &str = "Back to keepalived";
+    const SYSTEMCTL: &str = r#"systemctl() { case $3 in keepalived) echo "$@" ;; *) command systemctl "$@" ;; esac; }"#;
+    let commands = blocks(PAGE, WAY_BACK, "sh")?.concat();
+    witness.run("systemctl disable --now vipcast")?;
+    for host in hosts {
+        host.run("rm -f /etc/keepalived/keepalived.conf")?;
+        guides::expect_stop(host, PAGE, WAY_BACK, "No such file")?;
+        host.run("kill -0 $(cat /run/vipcast.pid)")?;
+
+        host.run("install -D /dev/null /etc/keepalived/keepalived.conf")?;
+        let output = host.run(&format!("{SYSTEMCTL}\n{commands}"))?;
+        ensure!(output.contains("enable --now keepalived"), "keepalived was not started: {output}");
+        let bound = host.run(&format!("ip address show to {}", lan::vip()))?;
+        ensure!(bound.is_empty(), "vipcast has left the VIP behind: {bound}");
+    }
+    Ok(())
 }
 
 /// After each slip, the guide's `switch` commands must show the fault and fail before they call `systemctl`.

@@ -10,6 +10,7 @@ use crate::expect::print_timing;
 use crate::lab::{Net, node_ipv4, node_numbers};
 use crate::outcome::{SetupFailed, timing};
 use crate::parts::apiserver;
+use crate::parts::kubeadm::POD_TIMEOUT;
 use crate::parts::node::{self, Node, PREFLIGHT};
 use crate::parts::probe::Probe;
 use crate::parts::readme::{adapt_range, repository_file};
@@ -21,6 +22,7 @@ use crate::wait::{self, TIMEOUT};
 use crate::{clock, lan};
 
 const PAGE: &str = "docs/install/control-plane.md";
+const FAILOVER: &str = "docs/concepts/failover.md";
 /// How many control-plane nodes the guides set up.
 pub(super) const CONTROL_PLANE_SIZE: u8 = 3;
 pub(super) const PING_INTERVAL: Duration = Duration::from_millis(10);
@@ -30,6 +32,8 @@ const INTERFACE: &str = "ens192";
 /// The longest outage: the lease duration and a margin. Heartbeats normally allow an earlier takeover, but that has to
 /// wait if etcd loses its leader with the node.
 const FAILOVER_BOUND: Duration = Duration::from_millis(5500);
+/// The `--failbackDelay` of the failover page.
+const FAILBACK_DELAY: Duration = Duration::from_secs(60);
 
 /// Sets up three control-plane nodes with the commands of docs/install/control-plane.md, and powers the leader off.
 pub(crate) fn as_documented(site: &mut Site) -> Result<()> {
@@ -62,13 +66,14 @@ pub(crate) fn as_documented(site: &mut Site) -> Result<()> {
     })?;
 
     expect_failover(site, first)?;
-    try_a_move(site, others)
+    let [second, third] = others else { bail!("expected two machines") };
+    try_a_move(site, second, third)?;
+    fail_back(second, third)
 }
 
 /// Drains the leader as the failover page does. The other machine must take over without a lost ping.
-fn try_a_move(site: &Site, machines: &[Node]) -> Result<()> {
-    let [second, third] = machines else { bail!("expected two machines") };
-    let [drain, undrain] = &blocks("docs/concepts/failover.md", "Trying a move", "sh")?[..] else {
+fn try_a_move(site: &Site, second: &Node, third: &Node) -> Result<()> {
+    let [drain, undrain] = &blocks(FAILOVER, "Trying a move", "sh")?[..] else {
         bail!("expected a drain and its reversal")
     };
     let does_second_lead = second.run("vipcast status")?.contains("held by this node");
@@ -86,6 +91,26 @@ fn try_a_move(site: &Site, machines: &[Node]) -> Result<()> {
     let lost = probe.lost(drained)?;
     timing!(lost == 0, "the drain has lost {lost} pings");
     Ok(())
+}
+
+/// Installs the failover page's manifest with priorities. The second node must take the VIP back after the delay.
+fn fail_back(second: &Node, third: &Node) -> Result<()> {
+    let generate = blocks(FAILOVER, "Node priority", "sh")?.concat();
+    let generate = generate.replace("cp1", "n2").replace("cp2", "n3");
+    let wait_for_status = |machine: &Node, pattern: &str, limit| {
+        wait::until(&format!("{pattern:?} in the status"), limit, || {
+            machine.run(&format!("vipcast status | grep '{pattern}'"))
+        })
+    };
+
+    // The second node restarts last, which leaves the VIP on the third.
+    for (machine, priority) in [(third, 150), (second, 200)] {
+        machine.run(&format!("{generate}install -m 600 kube-vip.yaml /etc/kubernetes/manifests/"))?;
+        wait_for_status(machine, &format!("rank.*{priority}"), POD_TIMEOUT)?;
+        wait::until("the new pod to be ready", TIMEOUT, || machine.run("vipcast status --ready"))?;
+    }
+    wait_for_status(third, "held by this node", TIMEOUT)?;
+    wait_for_status(second, "held by this node", FAILBACK_DELAY + TIMEOUT).map(drop)
 }
 
 /// Writes the files of the Cluster API example, as clusterctl and cloud-init would.
