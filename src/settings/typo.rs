@@ -55,18 +55,6 @@ fn normalize_variable(name: &str) -> String {
 
 /// The Levenshtein distance.
 pub(crate) fn distance(a: &str, b: &str) -> usize {
-    // Wagner-Fischer algorithm: `row[n]` is the distance from the part of `a` read so far to `n` characters of `b`.
-    let mut row: Vec<usize> = (0..=b.chars().count()).collect();
-    for (row_number, letter) in (1..=MAX_COMPARED).zip(a.chars()) {
-        let mut next_row = vec![row_number];
-        for ((other_letter, above_left), above) in b.chars().zip(&row).zip(row.iter().skip(1)) {
-            let left = next_row.last().copied().unwrap_or_default();
-            let substitution = above_left + usize::from(letter != other_letter);
-            let insertion = left + 1;
-            let deletion = above + 1;
-            next_row.push(substitution.min(insertion).min(deletion));
-        }
-        row = next_row;
-    }
-    row.last().copied().unwrap_or_default()
+    let compared: String = a.chars().take(MAX_COMPARED).collect();
+    strsim::levenshtein(&compared, b)
 }
