@@ -2,25 +2,19 @@
 
 use k8s_openapi::api::coordination::v1::Lease;
 
+use crate::base::labels::{self, Labels};
 use crate::integrations::kube::Selector;
 
-/// Whether `select` matches `lease`. A label selector must consist of one requirement.
+/// Whether `select` matches `lease`. An invalid label selector matches nothing.
 pub(super) fn is_selected(select: &Selector, lease: &Lease) -> bool {
     match select {
         Selector::Named(name) => lease.metadata.name.as_ref() == Some(name),
-        Selector::Labels(selector) => {
-            lease.metadata.labels.iter().flatten().any(|(key, value)| selects_label(selector, key, value))
+        Selector::Labels(text) => {
+            let no_labels = Labels::new();
+            let labels = lease.metadata.labels.as_ref().unwrap_or(&no_labels);
+            labels::Selector::parse(text).is_some_and(|selector| selector.matches(Some(labels)))
         }
         Selector::All => true,
-    }
-}
-
-/// Whether a selector of the form `key=value` or `key in (one,other)` matches this label.
-fn selects_label(selector: &str, key: &str, value: &str) -> bool {
-    let Some(condition) = selector.strip_prefix(key) else { return false };
-    match condition.strip_prefix(" in (").and_then(|list| list.strip_suffix(')')) {
-        Some(list) => list.split(',').any(|listed| listed == value),
-        None => condition.strip_prefix('=') == Some(value),
     }
 }
 
@@ -30,9 +24,15 @@ mod tests {
 
     #[test]
     fn a_selector_matches_one_value_or_any_of_a_list() {
-        let matches = |selector| ["a", "a-1", "b"].map(|value| selects_label(selector, "key", value));
-        assert_eq!(matches("key=a"), [true, false, false]);
-        assert_eq!(matches("key in (a,a-1)"), [true, true, false]);
-        assert_eq!(matches("keys=a"), [false; 3]);
+        let leases = [Some("a"), Some("a-1"), Some("b"), None].map(|value| {
+            let mut lease = Lease::default();
+            lease.metadata.labels = value.map(|value| [("vipcast.io/key".to_owned(), value.to_owned())].into());
+            lease
+        });
+        let matches =
+            |text: &str| leases.each_ref().map(|lease| is_selected(&Selector::Labels(text.to_owned()), lease));
+        assert_eq!(matches("vipcast.io/key=a"), [true, false, false, false]);
+        assert_eq!(matches("vipcast.io/key in (a,a-1)"), [true, true, false, false]);
+        assert_eq!(matches("vipcast.io/keys=a"), [false; 4]);
     }
 }
