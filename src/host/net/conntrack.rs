@@ -2,6 +2,7 @@
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
+use std::ops::RangeInclusive;
 
 use netlink_packet_netfilter::conntrack::{ConntrackAttribute, ConntrackMessage, IPTuple, ProtoTuple, Tuple};
 use netlink_packet_netfilter::{NetfilterHeader, NetfilterMessage, NetfilterProtoFamily};
@@ -15,15 +16,24 @@ use super::step::{StepError, ignore_missing};
 const CTA_TUPLE_ORIG: u16 = 1;
 const CTA_TUPLE_REPLY: u16 = 2;
 const CTA_STATUS: u16 = 3;
-/// `CTA_PROTOINFO`, `CTA_PROTOINFO_TCP` and `CTA_PROTOINFO_TCP_STATE`.
-const TCP_STATE: [u16; 3] = [4, 1, 1];
-/// From `SYN_RECV` to `CLOSE_WAIT`: at least one side can still send.
-const OPEN_STATES: std::ops::RangeInclusive<u8> = 2..=5;
-/// `TIME_WAIT` and `CLOSE`.
-const CLOSED_STATES: std::ops::RangeInclusive<u8> = 7..=8;
-const IPS_SEEN_REPLY: u8 = 2;
+const CTA_PROTOINFO: u16 = 4;
 const CTA_ID: u16 = 12;
 const CTA_ZONE: u16 = 18;
+const CTA_PROTOINFO_TCP: u16 = 1;
+const CTA_PROTOINFO_TCP_STATE: u16 = 1;
+// From linux/netfilter/nf_conntrack_tcp.h.
+const TCP_CONNTRACK_SYN_RECV: u8 = 2;
+const TCP_CONNTRACK_CLOSE_WAIT: u8 = 5;
+const TCP_CONNTRACK_TIME_WAIT: u8 = 7;
+const TCP_CONNTRACK_CLOSE: u8 = 8;
+// From linux/netfilter/nf_conntrack_common.h.
+const IPS_SEEN_REPLY: u8 = 1 << 1;
+
+/// The path of nested attributes that leads to the state of a TCP connection.
+const TCP_STATE: [u16; 3] = [CTA_PROTOINFO, CTA_PROTOINFO_TCP, CTA_PROTOINFO_TCP_STATE];
+/// At least one side can still send.
+const OPEN_STATES: RangeInclusive<u8> = TCP_CONNTRACK_SYN_RECV..=TCP_CONNTRACK_CLOSE_WAIT;
+const CLOSED_STATES: RangeInclusive<u8> = TCP_CONNTRACK_TIME_WAIT..=TCP_CONNTRACK_CLOSE;
 /// The length of `struct nfgenmsg`, which precedes the attributes.
 pub(super) const HEADER_LENGTH: usize = 4;
 /// The acknowledgements of this many requests fit into the socket's receive buffer.
