@@ -4,13 +4,13 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
-use std::hash::{DefaultHasher, Hash, Hasher};
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{Event, EventSource, ObjectReference};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
 use kube::api::{Api, ObjectMeta, PostParams};
+use ring::digest::{SHA256, digest};
 use tokio::sync::mpsc;
 
 use super::rbac::{self, EVENT_CREATE, Permission, Rule};
@@ -59,12 +59,15 @@ impl Notice {
         Self { is_warning: false, ..Self::warning(about, reason, text) }
     }
 
-    /// A hash of the content.
+    /// A hash of the content, which is the same in every build and on every architecture.
     #[must_use]
     pub fn id(&self) -> u64 {
-        let mut hash = DefaultHasher::new();
-        self.hash(&mut hash);
-        hash.finish()
+        let Self { about, is_warning, reason, text, occasion } = self;
+        let Subject { kind, api_version, namespace, name, uid } = about;
+        // JSON delimits the fields.
+        let content = serde_json::json!([kind, api_version, namespace, name, uid, is_warning, reason, text, occasion]);
+        let hash = digest(&SHA256, content.to_string().as_bytes());
+        hash.as_ref().first_chunk().copied().map_or(0, u64::from_be_bytes)
     }
 
     /// The API object, reported by `node` at the current time.
@@ -280,5 +283,18 @@ impl Permissions {
         let access = if is_allowed { Access::Allowed } else { Access::Denied { since: now() } };
         self.0.insert(namespace.to_owned(), access);
         Ok(is_allowed)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The hash is from `sha256sum`.
+    #[test]
+    fn the_name_of_an_event_is_the_same_in_every_build() {
+        let notice = Notice::warning(Subject::service("shop", "web", "u1"), "Refused", "no address".to_owned());
+        assert_eq!(notice.event("n1").metadata.name.as_deref(), Some("web.c30a511d33aa95ac"));
+        assert_ne!(Notice { occasion: 1, ..notice.clone() }.id(), notice.id());
     }
 }
