@@ -53,6 +53,7 @@ use super::socket::Target;
 use super::watchdog::Watchdog;
 use super::{Mismatch, Obstacle, RouteSet};
 use crate::base::clock::{self, Timer};
+use crate::base::message::Message;
 use crate::base::publish;
 use crate::base::time::Instant;
 use crate::base::vip::PeerHost;
@@ -346,10 +347,15 @@ impl Peer {
 
     /// Updates conflict detection and password rotation, and then logs and publishes the transition.
     fn on_state_change(&mut self, now: Instant, side: Side, from: StateName, to: StateName, reason: &Reason) {
-        let text = self.dialer.describe_reason(from, reason, self.settings.hops, &self.context.status);
-        // The state machine returns the reason of a blocked attempt as plain text.
-        let blocked = self.conflict.reason().filter(|blocked| blocked.to_string() == text);
-        let mut text = blocked.cloned().unwrap_or_else(|| text.into());
+        let obstacle = Obstacle::of(from, reason, self.dial_failure, || self.dialer.target.is_out_of_reach());
+        let mut text: Message =
+            self.dialer.describe_reason(from, reason, self.settings.hops, &self.context.status).into();
+        // The state machine has the reason of a blocked attempt only as text, in which the remedy is not separate.
+        if obstacle == Some(Obstacle::OtherSpeaker)
+            && let Some(blocked) = self.conflict.reason()
+        {
+            text = blocked.clone();
+        }
         if let Some(hint) = self.conflict.track(now, to, self.fsm.state().name(), reason) {
             text = hint.prefixed(format!("{text}; "));
         }
@@ -380,7 +386,6 @@ impl Peer {
         let has_other_connection = self.fsm.state().name() >= StateName::OpenConfirm;
         let is_failure = to == StateName::Idle && !is_intended && !has_other_connection;
 
-        let obstacle = Obstacle::of(from, reason, self.dial_failure, || self.dialer.target.is_out_of_reach());
         let transition = Transition { side, from, to, text, is_failure, obstacle };
         self.reporter.log_transition(&transition, &self.settings);
         self.reporter.report_state(now, transition, self.fsm.state(), local);
