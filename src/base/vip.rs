@@ -21,7 +21,7 @@ pub use attributes::{Attributes, PeerHost};
 pub(crate) use attributes::{FenceAttributes, Preference, RESTING_MED};
 pub(crate) use claim::{Claim, Nodes};
 pub use claim::{Interface, Owner};
-pub(crate) use condition::{Condition, HealthCause, Impairment, NodeHealth};
+pub(crate) use condition::{Condition, HealthCause, HealthImpairment, NodeHealth};
 pub(crate) use deadline::{Deadline, Deadlines, GrantKey};
 pub(crate) use desired::{Announcement, DesiredVip, VipSet, desired_of};
 pub(crate) use facts::{Facts, ServiceClaims, by_address};

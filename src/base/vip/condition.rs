@@ -23,7 +23,7 @@ pub(crate) enum NodeHealth {
 /// Tells nodes with the same [`NodeHealth`] apart.
 #[cfg_attr(not(feature = "daemon"), allow(dead_code, reason = "only the daemon derives it"))]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(crate) enum Impairment {
+pub(crate) enum HealthImpairment {
     /// The node is healthy, but its BGP sessions carry only one of the two address families of its VIPs.
     MissingFamily,
     /// The node is disconnected, but its check passes and its link works. It lacks a session, or some of its VIPs.
@@ -65,5 +65,5 @@ pub(crate) struct Condition {
     pub(crate) cause: Option<HealthCause>,
     /// The number of established BGP sessions.
     pub(crate) established_sessions: usize,
-    pub(crate) impairment: Option<Impairment>,
+    pub(crate) impairment: Option<HealthImpairment>,
 }

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::base::time::Instant;
-use crate::base::vip::{Condition, Impairment, NodeHealth};
+use crate::base::vip::{Condition, HealthImpairment, NodeHealth};
 use crate::ownership::election::elector::Moment;
 use crate::ownership::election::record::{MicroTime, Version};
 use crate::ownership::election::{Candidate, OtherCandidates, OtherNode};
@@ -65,17 +65,17 @@ pub(crate) fn parse_health(text: &str) -> NodeHealth {
 
 /// The stored form of an impairment, if the other candidates act on it.
 #[cfg(feature = "daemon")]
-pub(super) const fn encode_impairment(impairment: Impairment) -> Option<&'static str> {
+pub(super) const fn encode_impairment(impairment: HealthImpairment) -> Option<&'static str> {
     match impairment {
-        Impairment::MissingFamily => Some("missing-family"),
-        Impairment::Degraded => Some("degraded"),
-        Impairment::CheckTimedOut | Impairment::CheckFailed => None,
+        HealthImpairment::MissingFamily => Some("missing-family"),
+        HealthImpairment::Degraded => Some("degraded"),
+        HealthImpairment::CheckTimedOut | HealthImpairment::CheckFailed => None,
     }
 }
 
 #[cfg(feature = "daemon")]
-pub(super) fn parse_impairment(text: &str) -> Option<Impairment> {
-    let stored = [Impairment::MissingFamily, Impairment::Degraded];
+pub(super) fn parse_impairment(text: &str) -> Option<HealthImpairment> {
+    let stored = [HealthImpairment::MissingFamily, HealthImpairment::Degraded];
     stored.into_iter().find(|impairment| encode_impairment(*impairment) == Some(text))
 }
 
@@ -87,7 +87,7 @@ pub(crate) struct CandidateRecord {
     /// The candidate's health.
     pub(crate) health: NodeHealth,
     /// Older releases report none.
-    pub(crate) impairment: Option<Impairment>,
+    pub(crate) impairment: Option<HealthImpairment>,
     /// Why the candidate is unhealthy.
     pub(crate) reason: String,
     /// The number of routers that it has a session with.
@@ -197,7 +197,7 @@ fn by_rank(mut entries: Vec<&Entry>, priority: &impl Fn(&str) -> Priority) -> Ve
     entries.sort_by_key(|entry| Rank {
         is_older_release: !is_placing(&entry.record.candidate.instance),
         is_demoted: are_priorities_equal && !entry.is_alive,
-        lacks_family: entry.record.impairment == Some(Impairment::MissingFamily),
+        lacks_family: entry.record.impairment == Some(HealthImpairment::MissingFamily),
         sessions: Reverse(entry.record.established_sessions),
         priority: Reverse(priority_of(entry)),
         is_only_listed: !entry.is_alive,
@@ -269,7 +269,7 @@ impl CandidateTable {
     pub(crate) fn others_by_priority(&self, now: Instant, priority: impl Fn(&str) -> Priority) -> OtherCandidates {
         let healthy = self.entries.values().filter(|entry| entry.is_healthy(now));
         let degraded =
-            self.unexpired_entries(now).filter(|entry| entry.record.impairment == Some(Impairment::Degraded));
+            self.unexpired_entries(now).filter(|entry| entry.record.impairment == Some(HealthImpairment::Degraded));
         OtherCandidates {
             healthy: by_rank(healthy.collect(), &priority),
             degraded: by_rank(degraded.collect(), &priority),

@@ -13,7 +13,7 @@ use super::candidates::{CandidateRecord, CandidateTable};
 use super::elector::Moment;
 use super::record::Version;
 use crate::base::time::Instant;
-use crate::base::vip::{Impairment, NodeHealth, Peering};
+use crate::base::vip::{HealthImpairment, NodeHealth, Peering};
 use crate::ownership::liveness::{Contact, Interest};
 use crate::settings::Priority;
 
@@ -76,7 +76,7 @@ pub(crate) struct Rival {
     pub(crate) peering: Option<Peering>,
     pub(crate) withdrawn: WithdrawnTerms,
     pub(crate) health: NodeHealth,
-    pub(crate) impairment: Option<Impairment>,
+    pub(crate) impairment: Option<HealthImpairment>,
     /// The number of its BGP sessions.
     pub(crate) sessions: usize,
     pub(crate) priority: Priority,
@@ -88,7 +88,7 @@ pub(crate) struct Rival {
 
 impl Rival {
     pub(super) fn lacks_family(&self) -> bool {
-        self.impairment == Some(Impairment::MissingFamily)
+        self.impairment == Some(HealthImpairment::MissingFamily)
     }
 }
 

@@ -19,7 +19,7 @@ use super::response::{FailedCall, Response};
 use super::rivalry::{FamilyComparison, FamilyLack, SessionComparison};
 use super::{Candidate, Leadership, OtherCandidates};
 use crate::base::time::Instant;
-use crate::base::vip::{Condition, Grant, Impairment, NodeHealth, Peering, Tenure};
+use crate::base::vip::{Condition, Grant, HealthImpairment, NodeHealth, Peering, Tenure};
 use crate::ownership::legacy::Holder;
 use crate::ownership::liveness::{Contact, Evidence, Interest};
 use crate::ownership::paxos::survey::Survey;
@@ -74,7 +74,7 @@ impl<'a> Observation<'a> {
     }
 
     fn lacks_family(&self) -> bool {
-        self.condition.impairment == Some(Impairment::MissingFamily)
+        self.condition.impairment == Some(HealthImpairment::MissingFamily)
     }
 
     /// Whether a handover to `rival` would lose an address family. Neither sessions nor priority make up for that.

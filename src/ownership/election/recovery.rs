@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use crate::base::backoff;
 use crate::base::time::Instant;
-use crate::base::vip::{Impairment, NodeHealth};
+use crate::base::vip::{HealthImpairment, NodeHealth};
 
 /// How long the leader may need after another node to reconnect to a router. It covers the longest backoff.
 const RECONNECT_TIME: Duration = backoff::LONGEST.saturating_add(RECONNECT_MARGIN);
@@ -30,8 +30,8 @@ pub(crate) struct HealthReport {
 
 impl HealthReport {
     /// The report of a node, as if being degraded were no fault.
-    pub(crate) fn apart_from_degradation(health: NodeHealth, impairment: Option<Impairment>) -> Self {
-        let is_degraded = impairment == Some(Impairment::Degraded) || health == NodeHealth::Starting;
+    pub(crate) fn apart_from_degradation(health: NodeHealth, impairment: Option<HealthImpairment>) -> Self {
+        let is_degraded = impairment == Some(HealthImpairment::Degraded) || health == NodeHealth::Starting;
         Self { health: if is_degraded { NodeHealth::Healthy } else { health }, sessions: 0 }
     }
 }
@@ -278,7 +278,7 @@ mod tests {
 
     #[test]
     fn degraded_nodes_share_a_fault_only_if_their_checks_fail_too() {
-        let degraded = HealthReport::apart_from_degradation(NodeHealth::Disconnected, Some(Impairment::Degraded));
+        let degraded = HealthReport::apart_from_degradation(NodeHealth::Disconnected, Some(HealthImpairment::Degraded));
         let failing = HealthReport::apart_from_degradation(NodeHealth::Unhealthy, None);
         assert_eq!(grace_after(&[[degraded; 3], [failing, degraded, degraded]]), None);
         assert_eq!(grace_after(&[[degraded; 3], [failing; 3], [failing, degraded, degraded]]), Some(7));

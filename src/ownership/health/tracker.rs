@@ -9,7 +9,7 @@ use super::{
 };
 use crate::base::provider::{AssignmentProgress, ProviderAccess, ProviderStatus};
 use crate::base::time::{Instant, LogThrottle};
-use crate::base::vip::{Condition, HealthCause, Impairment, NodeHealth};
+use crate::base::vip::{Condition, HealthCause, HealthImpairment, NodeHealth};
 
 /// How long a rate-limited change of reason is delayed.
 const REPUBLISH_INTERVAL: Duration = Duration::from_secs(60);
@@ -40,7 +40,7 @@ pub(crate) struct Observation<'a> {
     pub(crate) is_drained: bool,
     /// How many of its VIPs the node serves. `None` leaves the last value in effect.
     pub(crate) coverage: Option<Coverage>,
-    /// See [`Impairment::MissingFamily`].
+    /// See [`HealthImpairment::MissingFamily`].
     pub(crate) lacks_family: bool,
 }
 
@@ -152,16 +152,16 @@ impl ConditionTracker {
         is_published
     }
 
-    fn impairment(&self, now: Instant, health: NodeHealth, observation: &Observation<'_>) -> Option<Impairment> {
+    fn impairment(&self, now: Instant, health: NodeHealth, observation: &Observation<'_>) -> Option<HealthImpairment> {
         match health {
             NodeHealth::Unhealthy if observation.health.state != HealthState::Bad => None,
             // A node that could not serve anyway must not claim the lease early.
             NodeHealth::Unhealthy if observation.has_timed_out && observation.has_link() && !observation.is_drained => {
-                Some(Impairment::CheckTimedOut)
+                Some(HealthImpairment::CheckTimedOut)
             }
-            NodeHealth::Unhealthy => Some(Impairment::CheckFailed),
-            NodeHealth::Disconnected if self.could_serve(now, observation) => Some(Impairment::Degraded),
-            NodeHealth::Healthy if observation.lacks_family => Some(Impairment::MissingFamily),
+            NodeHealth::Unhealthy => Some(HealthImpairment::CheckFailed),
+            NodeHealth::Disconnected if self.could_serve(now, observation) => Some(HealthImpairment::Degraded),
+            NodeHealth::Healthy if observation.lacks_family => Some(HealthImpairment::MissingFamily),
             NodeHealth::Healthy
             | NodeHealth::Disconnected
             | NodeHealth::Unknown
@@ -278,7 +278,11 @@ mod tests {
     }
 
     /// The impairment of a node whose check passes, after these steps of 3 s.
-    fn impairment_after(steps: &[(Sessions, Coverage)], outage: Option<&str>, is_drained: bool) -> Option<Impairment> {
+    fn impairment_after(
+        steps: &[(Sessions, Coverage)],
+        outage: Option<&str>,
+        is_drained: bool,
+    ) -> Option<HealthImpairment> {
         let mut now = Instant::from_boot(Duration::ZERO);
         let mut tracker = ConditionTracker::new(now, true);
         for (sessions, coverage) in steps.iter().flat_map(|step| [step; 3]).cloned() {
@@ -303,7 +307,7 @@ mod tests {
     fn only_a_node_that_could_serve_is_merely_degraded() {
         let idle = |sessions| (sessions, Coverage::Idle);
         let no_session = [idle(Sessions::Established), idle(Sessions::None)];
-        assert_eq!(impairment_after(&no_session, None, false), Some(Impairment::Degraded));
+        assert_eq!(impairment_after(&no_session, None, false), Some(HealthImpairment::Degraded));
         assert_eq!(impairment_after(&no_session, Some("dead path"), false), None);
         assert_eq!(impairment_after(&no_session, None, true), None);
 
@@ -313,7 +317,7 @@ mod tests {
         let penalized = |coverage| [(Sessions::Established, coverage), idle(Sessions::Established)];
         assert_eq!(
             impairment_after(&penalized(Coverage::Partial(String::new())), None, false),
-            Some(Impairment::Degraded)
+            Some(HealthImpairment::Degraded)
         );
         assert_eq!(impairment_after(&penalized(Coverage::Failed(String::new())), None, false), None);
     }

@@ -14,7 +14,7 @@ use super::requests::Request;
 use super::types::Situation;
 use super::view::{Provenance, View};
 use crate::base::time::Instant;
-use crate::base::vip::{Impairment, NodeHealth};
+use crate::base::vip::{HealthImpairment, NodeHealth};
 use crate::ownership::election::record::Record;
 use crate::ownership::liveness::{Evidence, Group};
 use crate::ownership::session::PatienceNotice;
@@ -172,7 +172,7 @@ impl Failover {
             ClaimGate::Open
         };
         let was_failing = matches!(situation.health, NodeHealth::Disconnected | NodeHealth::Unhealthy);
-        let was_degraded = situation.impairment == Some(Impairment::Degraded);
+        let was_degraded = situation.impairment == Some(HealthImpairment::Degraded);
         self.leader = Some(WatchedLeader { seen_at: now, group, gate, was_failing, was_degraded });
     }
 

@@ -16,7 +16,7 @@ use super::tracker::WriteKind;
 use super::types::{Event, Loss, Moment, Situation};
 use super::view::{Holding, Provenance, View};
 use crate::base::time::{DWELL, Instant};
-use crate::base::vip::{Impairment, NodeHealth};
+use crate::base::vip::{HealthImpairment, NodeHealth};
 use crate::ownership::election::priority::Failback;
 use crate::ownership::election::record::Record;
 use crate::ownership::election::{Candidate, OtherCandidates};
@@ -129,7 +129,8 @@ impl Elector {
     fn accepts_degraded_successor(&self) -> bool {
         let Situation { health, impairment, lacks_session, .. } = self.situation;
         let is_stopping = self.shutdown != Shutdown::Running;
-        let is_check_failing = matches!(impairment, Some(Impairment::CheckTimedOut | Impairment::CheckFailed));
+        let is_check_failing =
+            matches!(impairment, Some(HealthImpairment::CheckTimedOut | HealthImpairment::CheckFailed));
         // A drained leader can keep serving, so it does if it has a route that its successor might lack.
         is_stopping || is_check_failing || (health == NodeHealth::Drained && lacks_session)
     }
@@ -250,8 +251,8 @@ impl Elector {
             View::Theirs { record, .. } => {
                 // An offer that arrived during a fault was based on this node's outdated health.
                 let is_healthy = self.situation.health == NodeHealth::Healthy && !self.failover.was_failing_when_seen();
-                let is_degraded =
-                    self.situation.impairment == Some(Impairment::Degraded) && self.failover.was_degraded_when_seen();
+                let is_degraded = self.situation.impairment == Some(HealthImpairment::Degraded)
+                    && self.failover.was_degraded_when_seen();
                 let can_accept = is_healthy || (is_degraded && record.has_degraded_offer());
                 can_accept && record.offered_to() == Some(&self.author.instance)
             }

@@ -12,7 +12,7 @@ use super::tracker::{Write, WriteKind};
 use super::types::{Action, Moment, Situation};
 use super::view::{Provenance, View};
 use crate::base::time::Instant;
-use crate::base::vip::{Impairment, NodeHealth};
+use crate::base::vip::{HealthImpairment, NodeHealth};
 use crate::ownership::election::record::{LAST_TERM, MicroTime, Record};
 
 /// The number of retry periods that a node without a BGP session waits before it claims a vacant lease.
@@ -284,8 +284,8 @@ impl Elector {
     fn claim_at(&self, free_at: Instant) -> Option<Instant> {
         let period = self.config.retry_period;
         let Situation { health, impairment, others, .. } = &self.situation;
-        let is_slow = *impairment == Some(Impairment::CheckTimedOut) && !self.has_yielded;
-        let is_degraded = *impairment == Some(Impairment::Degraded);
+        let is_slow = *impairment == Some(HealthImpairment::CheckTimedOut) && !self.has_yielded;
+        let is_degraded = *impairment == Some(HealthImpairment::Degraded);
         let has_healthy_candidate =
             if is_slow || is_degraded { self.has_healthy_follower() } else { !others.healthy.is_empty() };
         let delay = match health {

@@ -11,7 +11,7 @@ mod yielding;
 use std::time::Duration;
 
 use super::*;
-use crate::base::vip::Impairment;
+use crate::base::vip::HealthImpairment;
 use crate::ownership::election::record::{
     ACKNOWLEDGED, FROM, INSTANCE, LAST_TERM, MicroTime, OFFER, RESUMED, Spec, TERM,
 };

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use super::damping::Fault;
 use crate::base::time::Instant;
-use crate::base::vip::{Impairment, NodeHealth};
+use crate::base::vip::{HealthImpairment, NodeHealth};
 use crate::ownership::election::OtherCandidates;
 use crate::ownership::election::fence::{Notice, Routers};
 use crate::ownership::election::priority::Ranking;
@@ -38,7 +38,7 @@ pub(crate) struct Situation {
     // This node.
     /// Decides whether this node campaigns, and whether it hands over as leader.
     pub(crate) health: NodeHealth,
-    pub(crate) impairment: Option<Impairment>,
+    pub(crate) impairment: Option<HealthImpairment>,
     /// The fault that makes this node unhealthy, if any.
     pub(crate) fault: Option<Fault>,
     /// Whether this node uses BGP and has no session.

@@ -146,9 +146,9 @@ fn a_leader_waits_only_for_a_fault_that_the_follower_has_shared() {
         ..Condition::default()
     };
     let up = condition(NodeHealth::Healthy, 1, None);
-    let no_session = condition(NodeHealth::Disconnected, 0, Some(Impairment::Degraded));
+    let no_session = condition(NodeHealth::Disconnected, 0, Some(HealthImpairment::Degraded));
     let no_link = condition(NodeHealth::Disconnected, 0, None);
-    let no_server = condition(NodeHealth::Unhealthy, 1, Some(Impairment::CheckFailed));
+    let no_server = condition(NodeHealth::Unhealthy, 1, Some(HealthImpairment::CheckFailed));
     for (own, theirs, grace_seconds) in [
         (&no_server, &no_session, None),
         (&no_server, &no_server, Some(5)),

@@ -436,7 +436,7 @@ fn last_resorts_claim_in_order_disconnected_drained_unhealthy() {
 }
 
 /// A follower of node-b, whose lease expires at 15 s.
-fn impaired_follower(health: NodeHealth, impairment: Option<Impairment>) -> Elector {
+fn impaired_follower(health: NodeHealth, impairment: Option<HealthImpairment>) -> Elector {
     let mut e = elector();
     e.situation.impairment = impairment;
     e.set_health(at(0), health);
@@ -448,12 +448,12 @@ fn impaired_follower(health: NodeHealth, impairment: Option<Impairment>) -> Elec
 #[test]
 fn a_node_that_has_only_timed_out_claims_after_five_retry_periods() {
     for (impairment, healthy, expected) in [
-        (Impairment::CheckTimedOut, vec![], Some(25_000)),
-        (Impairment::CheckTimedOut, vec![candidate("node-b", "b1")], Some(25_000)),
-        (Impairment::CheckTimedOut, vec![candidate("node-b", "b2")], None),
-        (Impairment::CheckTimedOut, vec![candidate("node-c", "c1")], None),
-        (Impairment::CheckFailed, vec![], Some(45_000)),
-        (Impairment::CheckFailed, vec![candidate("node-b", "b1")], None),
+        (HealthImpairment::CheckTimedOut, vec![], Some(25_000)),
+        (HealthImpairment::CheckTimedOut, vec![candidate("node-b", "b1")], Some(25_000)),
+        (HealthImpairment::CheckTimedOut, vec![candidate("node-b", "b2")], None),
+        (HealthImpairment::CheckTimedOut, vec![candidate("node-c", "c1")], None),
+        (HealthImpairment::CheckFailed, vec![], Some(45_000)),
+        (HealthImpairment::CheckFailed, vec![candidate("node-b", "b1")], None),
     ] {
         let mut e = impaired_follower(NodeHealth::Unhealthy, Some(impairment));
         e.set_candidates(at(100), healthy_candidates(&healthy));
@@ -579,11 +579,11 @@ fn a_running_leader_with_a_session_offers_the_lease_to_a_degraded_node_only_if_i
     let to_degraded = || vec![update(3, for_degraded_node(offering(10, 2000, "b1")))];
     let to_healthy = vec![update(3, offering(10, 2000, "c1"))];
     for (health, impairment, healthy, expected) in [
-        (NodeHealth::Unhealthy, Some(Impairment::CheckFailed), vec![], to_degraded()),
-        (NodeHealth::Unhealthy, Some(Impairment::CheckTimedOut), vec![], to_degraded()),
-        (NodeHealth::Unhealthy, Some(Impairment::CheckFailed), vec![candidate("node-c", "c1")], to_healthy),
+        (NodeHealth::Unhealthy, Some(HealthImpairment::CheckFailed), vec![], to_degraded()),
+        (NodeHealth::Unhealthy, Some(HealthImpairment::CheckTimedOut), vec![], to_degraded()),
+        (NodeHealth::Unhealthy, Some(HealthImpairment::CheckFailed), vec![candidate("node-c", "c1")], to_healthy),
         (NodeHealth::Unhealthy, None, vec![], vec![]),
-        (NodeHealth::Disconnected, Some(Impairment::Degraded), vec![], vec![]),
+        (NodeHealth::Disconnected, Some(HealthImpairment::Degraded), vec![], vec![]),
         (NodeHealth::Drained, None, vec![], vec![]),
         (NodeHealth::Healthy, None, vec![], vec![]),
     ] {
@@ -632,14 +632,14 @@ fn a_degraded_node_accepts_only_an_offer_that_is_meant_for_one() {
     preserved.annotations = for_degraded_node(offer_of_b(9, 900, "a1")).annotations;
     preserved.annotations.extend(plain.annotations.clone());
 
-    let degraded = Some(Impairment::Degraded);
+    let degraded = Some(HealthImpairment::Degraded);
     for (health, impairment, offer, expected) in [
         (NodeHealth::Disconnected, degraded, &meant, vec![update(2, claim_from_b(11, 3000))]),
         (NodeHealth::Disconnected, degraded, &plain, vec![]),
         (NodeHealth::Disconnected, degraded, &preserved, vec![]),
         (NodeHealth::Disconnected, None, &meant, vec![]),
         (NodeHealth::Drained, None, &meant, vec![]),
-        (NodeHealth::Unhealthy, Some(Impairment::CheckFailed), &meant, vec![]),
+        (NodeHealth::Unhealthy, Some(HealthImpairment::CheckFailed), &meant, vec![]),
     ] {
         let mut e = impaired_follower(health, impairment);
         assert_eq!(handle(&mut e, 3000, watch_event(offer.clone())), expected, "{health:?} {impairment:?}");

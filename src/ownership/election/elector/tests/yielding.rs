@@ -135,7 +135,7 @@ fn after_an_outage_of_the_store_the_other_candidates_get_time_to_reappear() {
 #[test]
 fn a_node_that_has_yielded_keeps_the_long_delay_until_it_recovers() {
     let mut e = unhealthy_leader();
-    e.situation.impairment = Some(Impairment::CheckTimedOut);
+    e.situation.impairment = Some(HealthImpairment::CheckTimedOut);
     timeout(&mut e, 11_200);
     timeout(&mut e, 12_200);
     assert_eq!(handle(&mut e, 12_300, write_response(8, emptied(16, 12_200))), [report(Event::Yielded)]);
