@@ -14,6 +14,7 @@ mod types;
 mod view;
 
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::duties::{Duties, Duty, DutyInputs};
@@ -41,7 +42,7 @@ const FALLBACK_OVERLAP: Duration = Duration::from_millis(1500);
 /// The placement state machine of one node. It decides which addresses the node serves and what it writes to the API.
 #[derive(Debug)]
 pub(crate) struct Agent {
-    settings: AgentSettings,
+    settings: Arc<AgentSettings>,
     /// Whether an input has changed since the last evaluation.
     is_dirty: bool,
     /// When the last evaluation ran. Members that expire later need another one.
@@ -80,7 +81,8 @@ pub(crate) struct Agent {
 
 impl Agent {
     pub(crate) fn new(settings: AgentSettings) -> Self {
-        let AgentSettings { lease, node, instance, announce_mode, .. } = &settings;
+        let settings = Arc::new(settings);
+        let AgentSettings { lease, node, instance, announce_mode, .. } = &*settings;
         let membership = Membership::new(lease.clone(), node, instance, *announce_mode, settings.has_holdover);
         Self {
             membership,
@@ -105,7 +107,7 @@ impl Agent {
         }
     }
 
-    pub(crate) const fn settings(&self) -> &AgentSettings {
+    pub(crate) fn settings(&self) -> &AgentSettings {
         &self.settings
     }
 

@@ -3,6 +3,7 @@
 //!
 //! Every node has this part. A follower keeps the grace period and the planner up to date, because it may be next.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::super::grace::Grace;
@@ -37,7 +38,7 @@ pub(super) struct Knowledge<'a> {
 
 #[derive(Debug)]
 pub(super) struct Coordinator {
-    settings: AgentSettings,
+    settings: Arc<AgentSettings>,
     /// Whether this node held the Services lease at the last evaluation.
     is_active: bool,
     /// `None` if there is no election.
@@ -52,8 +53,8 @@ pub(super) struct Coordinator {
 }
 
 impl Coordinator {
-    pub(super) fn new(settings: AgentSettings) -> Self {
-        let AgentSettings { lease, node, strategy, fences, announce_mode, .. } = &settings;
+    pub(super) fn new(settings: Arc<AgentSettings>) -> Self {
+        let AgentSettings { lease, node, strategy, fences, announce_mode, .. } = &*settings;
         let uses_arp = announce_mode.uses_arp();
         let planner = strategy.map(|strategy| Planner::new(lease.clone(), node, strategy, *fences, uses_arp));
         let grace = Grace::new(lease.retry_period);

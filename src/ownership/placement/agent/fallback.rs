@@ -4,6 +4,8 @@
 //! makes all nodes do so by storing a *suspended* plan. Afterwards it *adopts* the holders: the first plan leaves each
 //! address where it is. See "Mixed clusters" in docs/design/placement.md.
 
+use std::sync::Arc;
+
 use super::super::choice::Strategy;
 use super::super::demand::{History, by_precedence};
 use super::super::plan::{Entry, Node, Phase, Plan};
@@ -29,7 +31,7 @@ pub(super) enum LeaseStep {
 /// Decides whether the plan or the leases assign the addresses.
 #[derive(Debug)]
 pub(super) struct Fallback {
-    settings: AgentSettings,
+    settings: Arc<AgentSettings>,
     mode: PlacementMode,
     /// The revision of the plan when this node last followed the leases.
     revision: Option<u64>,
@@ -38,7 +40,7 @@ pub(super) struct Fallback {
 }
 
 impl Fallback {
-    pub(super) const fn new(settings: AgentSettings) -> Self {
+    pub(super) const fn new(settings: Arc<AgentSettings>) -> Self {
         Self { settings, mode: PlacementMode::Pending, revision: None, upgraded_since: None }
     }
 
