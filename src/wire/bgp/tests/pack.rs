@@ -3,7 +3,8 @@
 use proptest::collection::vec;
 use proptest::prelude::*;
 
-use super::properties::{sessions, updates};
+use super::properties::{prefixes, sessions, updates};
+use super::third_party::changes_in;
 use super::*;
 
 fn route(prefix: &str, med: Option<u32>) -> Update {
@@ -122,23 +123,30 @@ fn no_community_is_left_out_of_a_full_message() {
     }
 }
 
+/// Arbitrary updates seldom have equal attributes, so most of these have one of two sets, and can share a message.
+fn similar_updates() -> impl Strategy<Value = Update> {
+    let similar_route = (prefixes(), proptest::option::of(Just(7))).prop_map(|(prefix, med)| {
+        let Update::Announce(route) = route(&prefix.to_string(), med) else { unreachable!() };
+        Update::Announce(Route { local_pref: Some(100), ..route })
+    });
+    prop_oneof![3 => similar_route, 1 => updates()]
+}
+
 proptest! {
     /// Packing preserves the updates and their order, and yields valid messages.
     #[test]
-    fn packing_loses_nothing_and_yields_valid_messages(list in vec(updates(), 0..60), session in sessions()) {
+    fn packing_loses_nothing_and_yields_valid_messages(list in vec(similar_updates(), 0..60), session in sessions()) {
         let bytes = packed(list.clone(), &session);
-        let mut announced = 0;
-        let mut withdrawn = 0;
+        let mut changes = Vec::new();
         for frame in frames(&bytes) {
             prop_assert!(frame.len() <= MAX_LEN);
             let Ok(Message::Update(update)) = decode(frame, &session) else { panic!("{frame:?}") };
             prop_assert_eq!(update.outcome, Outcome::Accepted);
-            announced += update.announced;
-            withdrawn += update.withdrawn;
+            changes.extend(changes_in(frame, session));
         }
-        let count = |wanted: fn(&Update) -> bool| list.iter().filter(|update| wanted(update)).count();
-        prop_assert_eq!(announced, count(|update| matches!(update, Update::Announce(_))));
-        prop_assert_eq!(withdrawn, count(|update| matches!(update, Update::Withdraw(_))));
+        let separate = list.into_iter().map(|update| encode(&Outgoing::Update(update), &session));
+        let expected: Vec<_> = separate.flat_map(|frame| changes_in(&frame, session)).collect();
+        prop_assert_eq!(changes, expected);
     }
 
     /// A single update is packed as [`encode`] encodes it.

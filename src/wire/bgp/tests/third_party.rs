@@ -100,6 +100,25 @@ fn sent(update: bgp::Update, session: Session) -> Decoded {
     one
 }
 
+/// What an UPDATE does, for one prefix.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Change {
+    Announced { prefix: (IpAddr, u8), med: Option<u32> },
+    Withdrawn { prefix: (IpAddr, u8) },
+    EndOfRib,
+}
+
+/// The changes in one UPDATE, in their order. Our own decoder only counts them.
+pub(super) fn changes_in(frame: &[u8], session: Session) -> Vec<Change> {
+    let Decoded { announced, withdrawn, med, .. } = rustbgpd::seen(frame, session);
+    let mut changes: Vec<Change> = withdrawn.into_iter().map(|prefix| Change::Withdrawn { prefix }).collect();
+    changes.extend(announced.into_iter().map(|prefix| Change::Announced { prefix, med }));
+    if changes.is_empty() {
+        changes.push(Change::EndOfRib);
+    }
+    changes
+}
+
 /// The expected decoding of an announcement by a peer with four-octet AS numbers.
 fn expected_decoding(route: &bgp::Route, internal: bool) -> Decoded {
     let communities = route.communities.iter().filter(|community| internal || community.is_transitive());
