@@ -291,7 +291,7 @@ impl Process {
     /// Makes the elections and placement read the node's state again.
     fn invalidate(&mut self, now: Instant) {
         self.invalidate_elections(now);
-        self.invalidate_placement(now);
+        self.wake_placement(now);
     }
 
     fn invalidate_elections(&mut self, now: Instant) {
@@ -300,9 +300,9 @@ impl Process {
         }
     }
 
-    const fn invalidate_placement(&mut self, now: Instant) {
+    const fn wake_placement(&mut self, now: Instant) {
         if let Some(placement) = &mut self.placement {
-            placement.invalidate(now);
+            placement.wake(now);
         }
     }
 
@@ -317,7 +317,7 @@ impl Process {
             Input::KernelChanged => {
                 self.health.deadline = Some(now);
                 self.announcer.deadline = Some(now);
-                self.invalidate_placement(now);
+                self.wake_placement(now);
             }
             Input::Answer(Stream::Call(caller, id), answer) => {
                 self.client.as_mut().unwrap().handle_answer(now, caller, id, answer)
@@ -424,7 +424,7 @@ impl Process {
             if let Some(placement) = &mut self.placement
                 && (election.role != role || affects_standby)
             {
-                placement.invalidate(context.now);
+                placement.wake(context.now);
             }
         }
     }
@@ -458,7 +458,7 @@ impl Process {
         self.health.update_coverage(context.now, &self.facts, &self.announcer.state);
         if has_new_state {
             self.election(Purpose::ControlPlane).invalidate(context.now);
-            self.invalidate_placement(context.now);
+            self.wake_placement(context.now);
         }
     }
 }

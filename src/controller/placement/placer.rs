@@ -9,11 +9,17 @@ use std::sync::Arc;
 
 use super::local::LocalStates;
 use super::output::{Output, Renderer};
-use super::profile::NamedInterfaces;
+use super::profile::{NamedInterfaces, ProfileInputs};
+use super::proxy::DataPlane;
+use super::settings::PlacementSettings;
+use crate::base::keyed::Map;
 use crate::base::observed::AnnouncerState;
 use crate::base::time::Instant;
-use crate::base::vip::{Facts, Grant, Leftovers, NodeHealth, Nodes, ObjectName, Preference, Role, RoleGrant, Tenure};
+use crate::base::vip::{
+    Facts, Grant, Leftovers, NodeHealth, Nodes, ObjectName, Peering, Preference, Role, RoleGrant, Tenure,
+};
 use crate::controller::reconcile::Reconciled;
+use crate::host::net::Links;
 use crate::integrations::kube::inventory::Inventory;
 use crate::ownership::election::Leadership;
 use crate::ownership::election::elector::Moment;
@@ -58,17 +64,26 @@ pub(crate) struct Inputs<'a> {
     pub(crate) peers: &'a BTreeMap<PeerKey, PeerStatus>,
     pub(crate) evidence: &'a Arc<Evidence>,
     pub(crate) is_synced: bool,
+    pub(crate) node: NodeState,
+}
 
-    /// Whether any of the fields below may have changed since the last step.
-    pub(crate) is_node_changed: bool,
-    /// Describes this node, with the interfaces that Services name. `None` until its health is known.
-    pub(crate) profile: &'a dyn Fn(&NamedInterfaces) -> Option<Profile>,
+/// This node and its cluster, apart from the Services. A step compares it with that of the last one, so the caller
+/// need not know what has changed. Comparing a shared value with itself takes constant time.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct NodeState {
+    pub(crate) health: NodeHealth,
+    /// The number of established BGP sessions whose router is not silent.
+    pub(crate) sessions: usize,
+    pub(crate) peering: Arc<Option<Peering>>,
+    pub(crate) data_plane: DataPlane,
+    pub(crate) links: Arc<Links>,
     pub(crate) stage: ShutdownStage,
-    pub(crate) inventory: &'a Inventory,
+    /// `None` until the Nodes are listed.
+    pub(crate) inventory: Option<Arc<Inventory>>,
     pub(crate) lease: ServicesLease,
     pub(crate) census: Census,
-    /// The holder of a per-Service lease.
-    pub(crate) lease_holder: &'a dyn Fn(&ObjectName) -> Option<String>,
+    /// The node that holds each lease, as an edited copy of the previous value.
+    pub(crate) holders: Map<ObjectName, String>,
 }
 
 pub(crate) struct Outputs {
@@ -80,6 +95,13 @@ pub(crate) struct Outputs {
 /// Wraps the placement [`Agent`], keeps its inputs, and renders its decisions into an [`Output`].
 pub(crate) struct Placer {
     agent: Agent,
+    /// The parts of the profile that never change.
+    static_profile: Profile,
+    honors_exclude_label: bool,
+    /// The prepend count of standby routes, if they are enabled.
+    standby: Option<u8>,
+    /// `None` before the first step.
+    node: Option<NodeState>,
     /// The Services as of the last step.
     reconciled: Arc<Reconciled>,
     /// The demands that the plan decides.
@@ -106,9 +128,14 @@ struct Changes {
 }
 
 impl Placer {
-    pub(crate) fn new(settings: AgentSettings) -> Self {
+    pub(crate) fn new(settings: PlacementSettings) -> Self {
+        let PlacementSettings { agent, static_profile, honors_exclude_label, standby } = settings;
         Self {
-            agent: Agent::new(settings),
+            agent: Agent::new(agent),
+            static_profile,
+            honors_exclude_label,
+            standby,
+            node: None,
             reconciled: Arc::default(),
             placed_demands: Demands::new(),
             interfaces: NamedInterfaces::default(),
@@ -150,38 +177,62 @@ impl Placer {
             let peers = if settings.announce_mode == AnnounceMode::Arp { &BTreeMap::new() } else { inputs.peers };
             changes.addresses.extend(self.local_states.update(inputs.announcer, peers));
         }
-        let is_node_changed = inputs.is_node_changed || changes.profile;
+        let node = inputs.node;
+        let is_node_changed = self.node.as_ref() != Some(&node) || changes.profile;
         if is_node_changed {
-            self.profile = if self.is_loading() { None } else { (inputs.profile)(&self.interfaces) };
+            self.profile = self.describe(&node);
         }
+        let no_nodes = Inventory::default();
+        let inventory = node.inventory.as_deref().unwrap_or(&no_nodes);
 
         let youngest_demand = |address| self.reconciled.demands.get(&address).and_then(|demands| demands.last());
         let agent_inputs = AgentInputs {
             profile: self.profile.as_ref(),
             demands: &self.placed_demands,
-            inventory: inputs.inventory,
-            holder: inputs.lease.holder,
-            term: inputs.lease.term,
-            census: inputs.census,
-            lease_holder: &|demand| (inputs.lease_holder)(demand.lease.as_ref()?),
+            inventory,
+            holder: node.lease.holder,
+            term: node.lease.term,
+            census: node.census,
+            lease_holder: &|demand| node.holders.get(demand.lease.as_ref()?).cloned(),
             is_changed: is_node_changed || changes.placed_demands,
             local: &|address| self.local_states.get(address, youngest_demand(address)),
             changed_addresses: &changes.addresses,
             evidence: inputs.evidence,
             is_synced: inputs.is_synced,
-            is_released: inputs.stage == ShutdownStage::Release,
+            is_released: node.stage == ShutdownStage::Release,
             watch: inputs.watch,
         };
         let actions = self.agent.step(at, inputs.events, &agent_inputs);
 
         let is_rendered = actions.is_changed || is_node_changed || changes.services;
         if is_rendered {
-            self.render(at.now, inputs.inventory);
+            self.render(at.now, inventory);
         }
-        if inputs.stage == ShutdownStage::Stop && self.stays_bound.is_none() {
+        if node.stage == ShutdownStage::Stop && self.stays_bound.is_none() {
             self.stays_bound = Some(self.may_linger(at.now));
         }
+        self.node = Some(node);
         Outputs { actions, is_rendered }
+    }
+
+    /// This node's profile. `None` until the Services, the Nodes and its health are known.
+    fn describe(&self, node: &NodeState) -> Option<Profile> {
+        if self.is_loading() {
+            return None;
+        }
+        let observed = ProfileInputs {
+            health: node.health,
+            sessions: node.sessions,
+            peering: Option::clone(&node.peering),
+            proxy: node.data_plane.state,
+            node: &self.agent.settings().node,
+            inventory: node.inventory.as_deref()?,
+            honors_exclude_label: self.honors_exclude_label,
+            is_leaving: node.stage != ShutdownStage::Run,
+            links: &node.links,
+            named: &self.interfaces,
+        };
+        observed.profile(&self.static_profile)
     }
 
     fn apply_services(&mut self, reconciled: &Arc<Reconciled>) -> Changes {
@@ -230,9 +281,9 @@ impl Placer {
     }
 
     /// Sets the claims of Services together with their grants, so that the announcer never sees one without the other.
-    /// `prepend` is the configured prepend count of standby routes, if they are enabled.
-    pub(crate) fn write_facts(&self, now: Instant, prepend: Option<u8>, health: NodeHealth, facts: &mut Facts) {
-        let standby = self.standby_grant(now, prepend, health, facts);
+    pub(crate) fn write_facts(&self, now: Instant, facts: &mut Facts) {
+        let health = self.node.as_ref().map_or(NodeHealth::Unknown, |node| node.health);
+        let standby = self.standby_grant(now, self.standby, health, facts);
         facts.is_incomplete = self.output.desired.is_incomplete;
         facts.services = self.output.desired.claims.clone();
         facts.roles = self.output.roles().map(|role| (role, self.grant(now, role, standby))).collect();
@@ -304,6 +355,9 @@ mod tests {
 
     use super::*;
     use crate::base::time::Until;
+    use crate::controller::placement::proxy::Proxy;
+    use crate::host::net::Link;
+    use crate::integrations::kube::inventory::NodeInfo;
     use crate::ownership::election::record::MicroTime;
     use crate::ownership::placement::storage::StorageLimits;
     use crate::settings::LeaseConfig;
@@ -318,7 +372,7 @@ mod tests {
             renew_deadline: Duration::from_secs(3),
             retry_period: Duration::from_secs(1),
         };
-        Placer::new(AgentSettings {
+        let agent = AgentSettings {
             lease,
             node: "n1".to_owned(),
             instance: "n1/pa".to_owned(),
@@ -327,7 +381,24 @@ mod tests {
             announce_mode: AnnounceMode::Arp,
             has_holdover: false,
             limits: StorageLimits::DEFAULT,
-        })
+        };
+        let static_profile = Profile::default();
+        Placer::new(PlacementSettings { agent, static_profile, honors_exclude_label: true, standby: None })
+    }
+
+    fn healthy_node() -> NodeState {
+        NodeState {
+            health: NodeHealth::Healthy,
+            sessions: 1,
+            peering: Arc::default(),
+            data_plane: DataPlane { is_cilium: false, state: Proxy::Healthy },
+            links: Arc::default(),
+            stage: ShutdownStage::Run,
+            inventory: Some(Arc::default()),
+            lease: ServicesLease::UNKNOWN,
+            census: Census::Current,
+            holders: Map::new(),
+        }
     }
 
     fn listed_services() -> Arc<Reconciled> {
@@ -337,7 +408,7 @@ mod tests {
     }
 
     /// Runs a step without a watch.
-    fn step(placer: &mut Placer, services: &Arc<Reconciled>, is_node_changed: bool) -> Outputs {
+    fn step(placer: &mut Placer, services: &Arc<Reconciled>, node: NodeState) -> Outputs {
         let inputs = Inputs {
             events: Vec::new(),
             watch: None,
@@ -346,13 +417,7 @@ mod tests {
             peers: &BTreeMap::new(),
             evidence: &Arc::default(),
             is_synced: false,
-            is_node_changed,
-            profile: &|_| Some(Profile::default()),
-            stage: ShutdownStage::Run,
-            inventory: &Inventory::default(),
-            lease: ServicesLease::UNKNOWN,
-            census: Census::Current,
-            lease_holder: &|_| None,
+            node,
         };
         placer.step(Moment { now: NOW, wall: MicroTime(0) }, inputs)
     }
@@ -360,15 +425,39 @@ mod tests {
     #[test]
     fn a_step_evaluates_and_renders_only_after_a_change() {
         let mut placer = placer();
-        let mut work = |services, is_node_changed| {
-            let outputs = step(&mut placer, services, is_node_changed);
+        let mut work = |services| {
+            let outputs = step(&mut placer, services, healthy_node());
             (outputs.actions.is_changed, outputs.is_rendered)
         };
         let [services, same_demands] = [listed_services(), listed_services()];
-        assert_eq!(work(&services, true), (true, true));
-        assert_eq!(work(&services, false), (false, false));
-        assert_eq!(work(&same_demands, false), (false, true));
-        assert_eq!(work(&same_demands, true), (true, true));
+        assert_eq!(work(&services), (true, true));
+        assert_eq!(work(&services), (false, false));
+        assert_eq!(work(&same_demands), (false, true));
+    }
+
+    #[test]
+    fn a_step_finds_out_by_itself_that_the_node_has_changed() {
+        let edits: [fn(&mut NodeState); 10] = [
+            |node| node.health = NodeHealth::Drained,
+            |node| node.sessions = 0,
+            |node| node.peering = Arc::new(Some(Peering::default())),
+            |node| node.data_plane.state = Proxy::Down,
+            |node| node.links = Arc::new([(2, Link::new("eth0", true, &[]))].into()),
+            |node| node.stage = ShutdownStage::HandOver,
+            |node| node.inventory = Some(Arc::new([("n2".to_owned(), NodeInfo::default())].into_iter().collect())),
+            |node| node.lease.holder = Holder::Placing,
+            |node| node.census = Census::default(),
+            |node| node.holders = [(ObjectName::new("ns", "kubevip-web"), "n2".to_owned())].into(),
+        ];
+        let services = listed_services();
+        for edit in edits {
+            let mut placer = placer();
+            let mut node = healthy_node();
+            step(&mut placer, &services, node.clone());
+            edit(&mut node);
+            let evaluations = [(); 2].map(|()| step(&mut placer, &services, node.clone()).actions.is_changed);
+            assert_eq!(evaluations, [true, false], "{node:?}");
+        }
     }
 
     #[test]
@@ -403,7 +492,7 @@ mod tests {
     fn a_release_is_awaited_only_if_the_node_can_write_its_member_lease() {
         let mut placer = placer();
         assert!(placer.is_released(false));
-        step(&mut placer, &listed_services(), true);
+        step(&mut placer, &listed_services(), healthy_node());
         assert!(!placer.is_released(false));
     }
 }

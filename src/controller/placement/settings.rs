@@ -15,6 +15,7 @@ pub(crate) struct PlacementSettings {
     pub(crate) agent: AgentSettings,
     /// The parts of the profile that never change.
     pub(crate) static_profile: Profile,
+    pub(crate) honors_exclude_label: bool,
     /// The prepend count of standby routes, if they are enabled.
     pub(crate) standby: Option<u8>,
 }
@@ -36,6 +37,7 @@ impl PlacementSettings {
                 limits: StorageLimits::DEFAULT,
             },
             static_profile: static_profile(services, announce_mode, bgp, config.origin_fence(), interface),
+            honors_exclude_label: config.honors_exclude_label,
             standby: match bgp {
                 Some(bgp) if bgp.standby => Some(configured_standby_prepend(bgp.as_path_fence)),
                 Some(_) | None => None,

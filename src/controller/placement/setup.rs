@@ -21,9 +21,7 @@ use crate::ownership::election::store::SharedStore;
 use crate::ownership::liveness::Liveness;
 use crate::ownership::peering::{watch_peering, watch_silent_sessions};
 use crate::ownership::placement::Placements;
-use crate::ownership::placement::agent::AgentSettings;
 use crate::ownership::placement::records::Records;
-use crate::ownership::placement::report::Profile;
 use crate::protocols::bgp::{PeerKey, PeerStatus};
 use crate::settings::{Config, LeaseConfig, ServicesConfig};
 
@@ -48,18 +46,13 @@ pub(crate) struct Channels {
 
 /// Placement before the elections and the health monitor have started.
 pub(crate) struct PlacementSetup {
-    pub(super) settings: AgentSettings,
+    pub(super) settings: PlacementSettings,
     pub(super) services: ServicesConfig,
-    /// The parts of the profile that never change.
-    pub(super) static_profile: Profile,
     pub(super) peering: Receiver<Option<Peering>>,
     /// Whether addresses are placed, and advertised by BGP.
     pub(super) places_routes: bool,
     /// The number of BGP sessions whose hold timer is about to expire.
     pub(super) silent_sessions: Receiver<usize>,
-    pub(super) honors_exclude_label: bool,
-    /// The prepend count of standby routes, if they are enabled.
-    pub(super) standby: Option<u8>,
     /// Reads and writes the member Leases and the plan.
     pub(super) records: Records,
     pub(super) store: SharedStore,
@@ -76,21 +69,16 @@ impl PlacementSetup {
         store: SharedStore,
         channels: Channels,
     ) -> Self {
-        let PlacementSettings { agent, static_profile, standby } =
-            PlacementSettings::of(config, services, lease, interface);
         let bgp = placed_bgp(config);
         Self {
-            settings: agent,
+            settings: PlacementSettings::of(config, services, lease, interface),
             services: services.clone(),
-            static_profile,
             peering: match bgp {
                 Some(_) => watch_peering(config, channels.sessions.clone()),
                 None => publish::constant(None),
             },
             places_routes: bgp.is_some() && config.places_services(),
             silent_sessions: watch_silent_sessions(channels.sessions.clone()),
-            honors_exclude_label: config.honors_exclude_label,
-            standby,
             records: Records::new(lease, services),
             store,
             channels,
@@ -99,6 +87,6 @@ impl PlacementSetup {
 
     /// The name of this node's member Lease.
     pub(crate) fn member_lease(&self) -> ObjectName {
-        self.records.member(&self.settings.node)
+        self.records.member(&self.settings.agent.node)
     }
 }

@@ -6,25 +6,27 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use ipnetwork::IpNetwork;
+
 use super::election::Role;
 use super::heartbeats::{Client, Heartbeats};
 use super::settings::{INTERFACE, SUBNET, SUBNET_PREFIX, Settings, node_index, node_name};
 use super::{Caller, Context, Identity, Output};
+use crate::base::keyed::Map;
 use crate::base::observed::AnnouncerState;
 use crate::base::time::Instant;
-use crate::base::vip::{self, Condition, Facts, NodeHealth};
-use crate::controller::placement::placer::{Inputs, Outputs, Placer};
-use crate::controller::placement::profile::{NamedInterfaces, ProfileInputs};
-use crate::controller::placement::proxy::Proxy;
+use crate::base::vip::{self, Condition, Facts, Peering};
+use crate::controller::placement::placer::{Inputs, NodeState, Outputs, Placer};
+use crate::controller::placement::proxy::{DataPlane, Proxy};
 use crate::controller::placement::settings::PlacementSettings;
 use crate::controller::reconcile::Reconciled;
-use crate::host::net::Links;
+use crate::host::net::{Link, Links};
 use crate::integrations::kube::inventory::Inventory;
 use crate::ownership::election::record::MicroTime;
-use crate::ownership::placement::agent::{self, AgentSettings, Command, Event, WatchScope};
+use crate::ownership::placement::agent::{self, Command, Event, WatchScope};
 use crate::ownership::placement::membership::{self, OwnLease, RequestFailure};
 use crate::ownership::placement::records::classify_error;
-use crate::ownership::placement::report::{Attachment, Profile, Report, Stored};
+use crate::ownership::placement::report::{Report, Stored};
 use crate::ownership::placement::roster::ObservedLease;
 use crate::ownership::placement::shutdown::ShutdownStage;
 use crate::ownership::placement::storage::{Form, Head, PlanWrite};
@@ -62,47 +64,43 @@ enum CommandStep {
 
 /// A process's placer, and the state of its requests to the simulated API.
 pub(super) struct Placement {
-    settings: Rc<Settings>,
     pub(super) placer: Placer,
     /// The messages from the API for the next step.
     events: Vec<Event>,
-    static_profile: Profile,
-    /// The prepend count of standby routes, if they are enabled.
-    standby: Option<u8>,
-    health: NodeHealth,
+    peering: Arc<Option<Peering>>,
+    inventory: Arc<Inventory>,
+    /// The host's only link, without and with carrier.
+    links: [Arc<Links>; 2],
     /// Whether the request in flight for this node's member Lease is a read.
     is_reading_member: bool,
     command: Option<CommandStep>,
     /// The roles of the claims. `None` while the Services' addresses are unknown.
     roles: Option<Vec<vip::Role>>,
-    /// Whether this node's profile may have changed.
-    is_outdated: bool,
     pub(super) deadline: Option<Instant>,
 }
 
 impl Placement {
-    pub(super) fn new(now: Instant, identity: Identity, settings: &Rc<Settings>) -> Self {
+    pub(super) fn new(now: Instant, identity: Identity, settings: &Settings) -> Self {
         let config = settings.node_config(identity.node);
-        let PlacementSettings { agent, static_profile, standby } =
+        let mut placement =
             PlacementSettings::of(&config, settings.services(), settings.lease(Purpose::Services), INTERFACE);
-        let placer = Placer::new(AgentSettings { instance: identity.instance(Purpose::Services), ..agent });
+        placement.agent.instance = identity.instance(Purpose::Services);
+        let subnet = IpNetwork::new(SUBNET.into(), SUBNET_PREFIX).unwrap();
         Self {
-            settings: settings.clone(),
-            placer,
+            placer: Placer::new(placement),
             events: Vec::new(),
-            static_profile,
-            standby,
-            health: NodeHealth::Unknown,
+            peering: Arc::new(settings.peering(identity.node)),
+            inventory: Arc::default(),
+            links: [false, true]
+                .map(|has_carrier| Arc::new([(1, Link::new(INTERFACE, has_carrier, &[subnet]))].into())),
             is_reading_member: false,
             command: None,
             roles: None,
-            is_outdated: true,
             deadline: Some(now),
         }
     }
 
-    pub(super) const fn invalidate(&mut self, now: Instant) {
-        self.is_outdated = true;
+    pub(super) const fn wake(&mut self, now: Instant) {
         self.deadline = Some(now);
     }
 
@@ -162,7 +160,6 @@ impl Placement {
 
     pub(super) fn poll(&mut self, context: &mut Context<'_>, node: &NodeInputs<'_>, heartbeats: &mut Heartbeats) {
         let now = context.now;
-        self.health = node.condition.health;
         let inputs = Inputs {
             events: std::mem::take(&mut self.events),
             watch: Some(SCOPE),
@@ -171,13 +168,7 @@ impl Placement {
             peers: &BTreeMap::new(),
             evidence: &heartbeats.evidence,
             is_synced: node.is_synced,
-            is_node_changed: std::mem::take(&mut self.is_outdated),
-            profile: &|named| profile(context, &self.settings, &self.static_profile, node, named),
-            stage: node.stage,
-            inventory: &Inventory::default(),
-            lease: node.role.lease,
-            census: node.role.census,
-            lease_holder: &|_| None,
+            node: self.node_state(context, node),
         };
         let Outputs { actions, is_rendered } = self.placer.step(context.moment(), inputs);
         self.deadline = actions.deadline;
@@ -203,6 +194,21 @@ impl Placement {
         }
     }
 
+    fn node_state(&self, context: &Context<'_>, node: &NodeInputs<'_>) -> NodeState {
+        NodeState {
+            health: node.condition.health,
+            sessions: node.condition.established_sessions,
+            peering: self.peering.clone(),
+            data_plane: DataPlane { is_cilium: false, state: Proxy::Healthy },
+            links: self.links[usize::from(context.host.has_carrier)].clone(),
+            stage: node.stage,
+            inventory: Some(self.inventory.clone()),
+            lease: node.role.lease,
+            census: node.role.census,
+            holders: Map::new(),
+        }
+    }
+
     /// Logs a change of the roles.
     fn note_roles(&mut self, context: &mut Context<'_>) {
         let roles: Vec<_> = self.placer.output().roles().collect();
@@ -218,7 +224,7 @@ impl Placement {
             return false;
         }
         let previous_facts = facts.clone();
-        self.placer.write_facts(now, self.standby, self.health, facts);
+        self.placer.write_facts(now, facts);
         *facts != previous_facts
     }
 
@@ -256,36 +262,6 @@ impl Placement {
         self.command = Some(step);
         context.outputs.push(Output::Request(Caller::Coordinator, request));
     }
-}
-
-/// What this node publishes about its health and its link. `None` until its health is known.
-fn profile(
-    context: &Context<'_>,
-    settings: &Settings,
-    static_profile: &Profile,
-    node: &NodeInputs<'_>,
-    named: &NamedInterfaces,
-) -> Option<Profile> {
-    let inputs = ProfileInputs {
-        health: node.condition.health,
-        sessions: node.condition.established_sessions,
-        peering: settings.peering(context.node),
-        proxy: Proxy::Healthy,
-        node: &node_name(context.node),
-        inventory: &Inventory::default(),
-        honors_exclude_label: false,
-        is_leaving: node.stage != ShutdownStage::Run,
-        links: &Links::new(),
-        named,
-    };
-    let mut profile = inputs.profile(static_profile)?;
-
-    if profile.uses_arp() {
-        let names = vec![INTERFACE.to_owned()];
-        let subnets = [(SUBNET.into(), SUBNET_PREFIX)].into();
-        profile.links = vec![Attachment { names, has_carrier: context.host.has_carrier, subnets }];
-    }
-    Some(profile)
 }
 
 fn member_lease(context: &Context<'_>, report: Report) -> Rc<Content> {
