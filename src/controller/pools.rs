@@ -32,6 +32,13 @@ impl Pools {
         }
     }
 
+    pub(super) fn named(&self, name: &str) -> Option<model::AddressPool> {
+        match self {
+            Self::ConfigMap(pool) => pool.named(name),
+            Self::Objects(model) => model.pools.iter().find(|pool| *pool.name == *name).cloned(),
+        }
+    }
+
     /// Whether any pool may be open to the addresses of nodes.
     pub(super) fn list_node_ports(&self) -> bool {
         match self {

@@ -9,7 +9,8 @@ mod spelling;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
-use std::sync::Arc;
+use std::ops::Bound;
+use std::sync::{Arc, OnceLock};
 
 use super::model::range::{DASHES, RangeError, parse_range};
 use super::model::{AddressPool, Range, address, number};
@@ -38,14 +39,37 @@ const GLOBAL: &str = "global";
 const BY_DHCP: Range = (IpAddr::V4(Ipv4Addr::UNSPECIFIED), IpAddr::V4(Ipv4Addr::UNSPECIFIED));
 
 /// The ConfigMap's data.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Pool(BTreeMap<String, String>);
+#[derive(Clone, Debug, Default)]
+pub struct Pool {
+    data: BTreeMap<String, String>,
+    // Each of these visits all keys, so it is derived once, on first use.
+    /// The stored key for each key in lower case. Of several, it is the first.
+    stored_keys: OnceLock<BTreeMap<String, String>>,
+    /// The ranges of all pools. `None` if one is invalid.
+    ranges: OnceLock<Option<Vec<Range>>>,
+    #[cfg(feature = "daemon")]
+    warnings: OnceLock<Vec<Message>>,
+}
+
+impl PartialEq for Pool {
+    fn eq(&self, other: &Self) -> bool {
+        self.data == other.data
+    }
+}
+
+impl Eq for Pool {}
 
 impl Pool {
     /// Creates a pool from ConfigMap data.
     #[must_use]
     pub const fn new(data: BTreeMap<String, String>) -> Self {
-        Self(data)
+        Self {
+            data,
+            stored_keys: OnceLock::new(),
+            ranges: OnceLock::new(),
+            #[cfg(feature = "daemon")]
+            warnings: OnceLock::new(),
+        }
     }
 
     /// Whether strict mode is on. A misspelled value enables it rather than leaving the cluster unprotected.
@@ -74,18 +98,33 @@ impl Pool {
 
     /// Whether there are pools, all of them are valid, and none contains an address.
     pub(crate) fn lacks(&self, address: IpAddr) -> bool {
-        let mut entries = self.0.iter().filter(|(key, _)| is_pool_key(key));
-        self.has_pools() && entries.all(|(key, text)| self.pool(key, text).is_ok_and(|pool| !pool.spans(address)))
+        let Some(ranges) = self.ranges.get_or_init(|| self.parse_all_ranges()) else { return false };
+        self.has_pools() && ranges.iter().all(|(first, last)| !(*first..=*last).contains(&address))
+    }
+
+    fn parse_all_ranges(&self) -> Option<Vec<Range>> {
+        let mut ranges = Vec::new();
+        for (_, text) in self.data.iter().filter(|(key, _)| is_pool_key(key)) {
+            ranges.extend(self.parse_ranges(text).ok()?);
+        }
+        Some(ranges)
     }
 
     pub(crate) fn has_pools(&self) -> bool {
-        self.0.keys().any(|key| is_pool_key(key))
+        [CIDR, RANGE].iter().any(|kind| self.has_setting(&format!("{kind}-")))
+    }
+
+    fn stored_keys(&self) -> &BTreeMap<String, String> {
+        // A later entry replaces an earlier one.
+        self.stored_keys
+            .get_or_init(|| self.data.keys().rev().map(|key| (key.to_ascii_lowercase(), key.clone())).collect())
     }
 
     /// The stored key and the trimmed value of an entry. The case of a key does not matter: namespaces have none.
     fn get(&self, key: &str) -> Option<(&str, &str)> {
-        let exact = self.0.get_key_value(key);
-        let (stored, value) = exact.or_else(|| self.0.iter().find(|(stored, _)| stored.eq_ignore_ascii_case(key)))?;
+        let stored =
+            if self.data.contains_key(key) { key } else { self.stored_keys().get(&key.to_ascii_lowercase())?.as_str() };
+        let (stored, value) = self.data.get_key_value(stored)?;
         Some((stored.as_str(), value.trim()))
     }
 
@@ -101,7 +140,8 @@ impl Pool {
 
     /// Whether any key with this name exists, for whichever namespace.
     fn has_setting(&self, name: &str) -> bool {
-        self.0.keys().any(|key| key.get(..name.len()).is_some_and(|start| start.eq_ignore_ascii_case(name)))
+        let mut from_name = self.stored_keys().range::<str, _>((Bound::Included(name), Bound::Unbounded));
+        from_name.next().is_some_and(|(key, _)| key.starts_with(name))
     }
 
     #[cfg(feature = "daemon")]
@@ -177,9 +217,15 @@ impl Pool {
     /// Every valid pool, apart from those that stand for DHCP.
     #[cfg(feature = "daemon")]
     pub(crate) fn all(&self) -> Vec<AddressPool> {
-        let entries = self.0.iter().filter(|(key, _)| is_pool_key(key));
+        let entries = self.data.iter().filter(|(key, _)| is_pool_key(key));
         let pools = entries.filter_map(|(key, text)| self.pool(key, text).ok());
         pools.filter(|pool| pool.ranges != [BY_DHCP]).collect()
+    }
+
+    /// The pool with this stored key, if it is valid.
+    #[cfg(feature = "daemon")]
+    pub(crate) fn named(&self, key: &str) -> Option<AddressPool> {
+        self.pool(key, self.data.get(key)?).ok()
     }
 
     /// The pool of one `cidr-` or `range-` entry.

@@ -82,7 +82,7 @@ impl Ledger {
             PoolError::NoFreeAddress { key, .. } | PoolError::Exhausted { key } => key.clone(),
             _ => return None,
         };
-        let pool = pools.all().into_iter().find(|pool| *pool.name == *key)?;
+        let pool = pools.named(&key)?;
         let is_candidate = |address: IpAddr| {
             let is_missing = verdict.addresses.iter().all(|own| own.is_ipv6() != address.is_ipv6());
             pool.contains(address) && is_missing && has_family(&verdict.request.families, address)

@@ -33,7 +33,7 @@ impl Pool {
     pub(crate) fn findings(&self, PoolName { namespace, name }: &PoolName) -> Vec<Finding> {
         let object = Kind::Pool.named(format!("{namespace}/{name}"));
         let mut findings = Vec::new();
-        for (key, text) in self.0.iter().filter(|(key, _)| is_pool_key(key)) {
+        for (key, text) in self.data.iter().filter(|(key, _)| is_pool_key(key)) {
             if let Err(range) = self.pool(key, text) {
                 let message = PoolError::Invalid { key: key.clone(), range }.message();
                 findings.push(from_message(Severity::Error, INVALID_OBJECT, object.clone(), &message));
@@ -41,10 +41,10 @@ impl Pool {
         }
         findings.truncate(MAX_WARNINGS);
         for message in self.warnings() {
-            findings.push(from_message(Severity::Warning, INVALID_OBJECT, object.clone(), &message));
+            findings.push(from_message(Severity::Warning, INVALID_OBJECT, object.clone(), message));
         }
         // An empty pool beside others may be meant to keep a namespace from getting addresses.
-        let has_addresses = self.0.iter().any(|(key, text)| is_pool_key(key) && !entries(text).is_empty());
+        let has_addresses = self.data.iter().any(|(key, text)| is_pool_key(key) && !entries(text).is_empty());
         if findings.is_empty() && !has_addresses {
             let remedy = "set a key such as range-global=192.168.0.200-192.168.0.220";
             findings.push(Finding::warning(POOL_MISSING, object, "the ConfigMap lists no addresses", remedy));
@@ -53,11 +53,11 @@ impl Pool {
     }
 
     /// A warning for each entry with a doubtful value, or with a key that is close to a known one.
-    pub(in crate::controller) fn warnings(&self) -> Vec<Message> {
+    pub(in crate::controller) fn warnings(&self) -> &[Message] {
         let warning = |(key, value): (&String, &String)| {
             entry_warning(key, value.trim()).or_else(|| self.pool_warning(key, value))
         };
-        self.0.iter().filter_map(warning).take(MAX_WARNINGS).collect()
+        self.warnings.get_or_init(|| self.data.iter().filter_map(warning).take(MAX_WARNINGS).collect())
     }
 
     /// Warns of a pool that another one hides, or that is larger than it looks.
@@ -94,7 +94,7 @@ impl Pool {
     /// Why the ConfigMap `name`, which has this data, has no pool for a namespace.
     pub(in crate::controller) fn explain_missing(&self, name: &PoolName, namespace: &str) -> Message {
         let config_map = format!("ConfigMap {}/{}", name.namespace, name.name);
-        if self.0.is_empty() {
+        if self.data.is_empty() {
             return Message::new(
                 format!("the pool {config_map} is missing, empty or unreadable"),
                 "create it, or correct --servicesPool",
@@ -103,7 +103,7 @@ impl Pool {
         let cause = format!("{config_map} has no pool for namespace {namespace}");
         for (kind, scope) in [(CIDR, GLOBAL), (RANGE, GLOBAL), (CIDR, namespace), (RANGE, namespace)] {
             let key = format!("{kind}-{scope}");
-            if let Some(typo) = similar(&key, self.0.keys().map(String::as_str)) {
+            if let Some(typo) = similar(&key, self.data.keys().map(String::as_str)) {
                 return Message::new(
                     format!("{cause}, but has the similar key {typo}"),
                     format!("add {key}, or correct that key"),
