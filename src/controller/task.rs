@@ -31,7 +31,6 @@ use crate::controller::metallb;
 use crate::controller::placement::proxy::DataPlane;
 use crate::controller::placement::{Channels, PlacementSetup, owners};
 use crate::controller::pools::config_map::Pool;
-use crate::controller::pools::model::PoolId;
 use crate::controller::reconcile::{DesiredServices, HostState, Reconciled};
 use crate::controller::report::events::DiagnosisInputs;
 use crate::controller::report::neighbours::watch_neighbours;
@@ -82,7 +81,7 @@ pub(crate) struct ControllerOutputs {
     pub(crate) effects: publish::Receiver<Effects>,
     /// The addresses that have left this node, but whose replies it still sends.
     pub(crate) carried: publish::Sender<BTreeSet<IpAddr>>,
-    pub(crate) pool_usage: publish::Sender<BTreeMap<PoolId, usage::PoolUsage>>,
+    pub(crate) pool_usage: publish::Sender<usage::Usages>,
     /// The leases that Services need.
     pub(crate) leases: publish::Receiver<Leases>,
     /// The other nodes, if no election reports them.
@@ -438,7 +437,7 @@ impl Controller<'_> {
         source: &PoolSource,
         lease: &LeaseConfig,
         writer: &ServiceWriter,
-        usage: &publish::Sender<BTreeMap<PoolId, usage::PoolUsage>>,
+        usage: &publish::Sender<usage::Usages>,
     ) {
         if let Some(namespace) = &self.config.metallb_namespace {
             let statuses = metallb::StatusWriter {

@@ -3,12 +3,15 @@
 mod metrics;
 pub(in crate::controller) mod task;
 
-use std::collections::BTreeMap;
 use std::net::IpAddr;
 
+use crate::base::keyed::Map;
 use crate::controller::index::Index;
 use crate::controller::pools::model::{AddressPool, PoolId};
 use crate::controller::reconcile::DesiredServices;
+
+/// The usage of each pool.
+pub(crate) type Usages = Map<PoolId, PoolUsage>;
 
 /// The numbers of distinct addresses in one pool.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -57,7 +60,7 @@ struct UsageTracker {
     desired: DesiredServices,
     /// The Services that have each address. A shared address counts once.
     users: Index<IpAddr>,
-    usage: BTreeMap<PoolId, PoolUsage>,
+    usage: Usages,
 }
 
 impl UsageTracker {

@@ -9,11 +9,10 @@ use serde_json::{Value, json};
 
 use super::object::Kind;
 use super::specs::{BgpStatus, InterfaceStatus, L2Status, PoolStatus};
-use crate::base::keyed::Set;
+use crate::base::keyed::{Change, Set};
 use crate::base::peer::PeerName;
 use crate::base::vip::{Claim, Interface, ObjectName, Owner, ServiceClaims, Vip};
-use crate::controller::ipam::usage::PoolUsage;
-use crate::controller::pools::model::PoolId;
+use crate::controller::ipam::usage::Usages;
 
 /// A status object by kind and name.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -41,6 +40,8 @@ pub(super) struct StatusReconciler {
     peers: BTreeSet<PeerName>,
     /// The claimed addresses of each Service.
     addresses: BTreeMap<ObjectName, Vec<Vip>>,
+    /// The pools whose status this node writes, as last set.
+    pools: Usages,
 }
 
 /// An object as the API last returned it.
@@ -186,24 +187,24 @@ impl StatusReconciler {
         Some(json!(BgpStatus { node: self.node.clone(), name: name.into(), namespace: namespace.into(), peers }))
     }
 
-    /// Sets the pools whose status this node writes.
-    pub(super) fn set_pools(&mut self, pools: &BTreeMap<PoolId, PoolUsage>) {
-        let removed: Vec<StatusKey> =
-            self.pool_keys().filter(|key| !pools.contains_key(key.name.as_str())).cloned().collect();
-        for key in removed {
-            self.desired.remove(&key);
-            // Another node may write it from now on.
-            self.observed.remove(&key);
-        }
-
-        for (name, usage) in pools {
+    /// Sets the pools whose status this node writes. It visits only those that have changed.
+    pub(super) fn set_pools(&mut self, pools: &Usages) {
+        let earlier = std::mem::replace(&mut self.pools, pools.clone());
+        for Change { key: name, new, .. } in pools.changes_since(&earlier) {
+            let key = StatusKey { kind: Kind::Pool, name: name.to_string() };
+            let Some(usage) = new else {
+                self.desired.remove(&key);
+                // Another node may write it from now on.
+                self.observed.remove(&key);
+                continue;
+            };
             let status = PoolStatus {
                 assigned_v4: saturating_count(usage.assigned_v4),
                 assigned_v6: saturating_count(usage.assigned_v6),
                 available_v4: saturating_count(usage.available_v4),
                 available_v6: saturating_count(usage.available_v6),
             };
-            self.set_desired(StatusKey { kind: Kind::Pool, name: name.to_string() }, Some(json!(status)));
+            self.set_desired(key, Some(json!(status)));
         }
     }
 
@@ -222,14 +223,7 @@ impl StatusReconciler {
 
     /// Whether this node writes the status of any pool.
     pub(super) fn has_pools(&self) -> bool {
-        self.pool_keys().next().is_some()
-    }
-
-    /// The pools whose status this node writes. Keys sort by kind first, so those of pools are adjacent.
-    fn pool_keys(&self) -> impl Iterator<Item = &StatusKey> {
-        let first = StatusKey { kind: Kind::Pool, name: String::new() };
-        let keys = self.desired.range(first..).map(|(key, _)| key);
-        keys.take_while(|key| key.kind == Kind::Pool)
+        !self.pools.is_empty()
     }
 
     /// Replaces the observed objects of one kind with the result of a list, and compares all of that kind again.
@@ -288,6 +282,7 @@ mod tests {
 
     use super::*;
     use crate::base::vip::{Nodes, Route, Via};
+    use crate::controller::ipam::usage::PoolUsage;
     use crate::wire::bgp::Communities;
 
     /// Performs all writes, and returns their kinds and statuses.
@@ -338,7 +333,7 @@ mod tests {
         reconciler.set_pools(&[("p".into(), PoolUsage { available_v6: u128::MAX, ..PoolUsage::default() })].into());
         let status = json!({"assignedIPv4": 0, "assignedIPv6": 0, "availableIPv4": 0, "availableIPv6": i64::MAX});
         assert_eq!(flush(&mut reconciler), [(Kind::Pool, Some(status.clone()))]);
-        reconciler.set_pools(&BTreeMap::new());
+        reconciler.set_pools(&Usages::new());
         reconciler.replace_observed(Kind::Pool, [("p".to_owned(), ObservedStatus { uid: None, status })].into_iter());
         assert_eq!(flush(&mut reconciler), []);
     }

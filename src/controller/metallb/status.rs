@@ -19,8 +19,7 @@ use crate::base::peer::DeclaredPeer;
 use crate::base::publish;
 use crate::base::time::Instant;
 use crate::base::vip::{Nodes, ObjectName};
-use crate::controller::ipam::usage::PoolUsage;
-use crate::controller::pools::model::PoolId;
+use crate::controller::ipam::usage::Usages;
 use crate::controller::writer::ServiceWriter;
 use crate::controller::writer::terms::Terms;
 use crate::integrations::kube::inventory::Inventory;
@@ -51,7 +50,7 @@ pub(crate) struct StatusWriter {
     /// The BGPPeers that select this node.
     pub(crate) peers: publish::Receiver<Vec<DeclaredPeer>>,
     /// The numbers of assigned and available addresses in each pool.
-    pub(crate) usage: publish::Receiver<BTreeMap<PoolId, PoolUsage>>,
+    pub(crate) usage: publish::Receiver<Usages>,
     /// Supplies the UID of this node's Node, which owns the objects.
     pub(crate) inventory: publish::Receiver<Option<Arc<Inventory>>>,
 }
@@ -117,7 +116,7 @@ impl StatusWriter {
         if holds_lease {
             reconciler.set_pools(&usage);
         } else {
-            reconciler.set_pools(&BTreeMap::new());
+            reconciler.set_pools(&Usages::new());
         }
     }
 

@@ -10,8 +10,7 @@ use crate::base::publish;
 use crate::base::vip::{Claim, Condition, Facts, NodeHealth, ObjectName, Owner};
 use crate::controller::DesiredServices;
 use crate::controller::dataplane::effects::Effects;
-use crate::controller::ipam::usage::PoolUsage;
-use crate::controller::pools::model::PoolId;
+use crate::controller::ipam::usage::Usages;
 use crate::daemon::balance::setup::Balancer;
 use crate::daemon::checks::cilium::DataPlane;
 use crate::daemon::hooks::Progress;
@@ -111,7 +110,7 @@ pub(crate) struct Sources {
     pub(crate) failover: publish::Receiver<Summary>,
     /// The egress rules, VLANs and conntrack flushes that Services have caused on this node.
     pub(crate) effects: publish::Receiver<Effects>,
-    pub(crate) pool_usage: publish::Receiver<BTreeMap<PoolId, PoolUsage>>,
+    pub(crate) pool_usage: publish::Receiver<Usages>,
     pub(crate) findings: publish::Receiver<Findings>,
     pub(crate) data_plane: publish::Receiver<DataPlane>,
     /// `None` without a hook.

@@ -1,14 +1,10 @@
 //! Exports the usage of the pools, under vipcast's metric names and under MetalLB's.
 
-use std::collections::BTreeMap;
-
 use prometheus::{GaugeVec, Opts, Registry};
 
-use super::PoolUsage;
-use crate::controller::pools::model::PoolId;
+use super::Usages;
+use crate::base::keyed::Change;
 use crate::controller::request::{IPV4_FAMILY, IPV6_FAMILY};
-
-type Usages = BTreeMap<PoolId, PoolUsage>;
 
 /// The size of each pool and the number of its assigned addresses.
 struct Gauges {
@@ -76,13 +72,11 @@ impl PoolMetrics {
         })
     }
 
-    /// Exports the `current` pools under vipcast's names, and removes those that only `before` has.
+    /// Exports the pools under vipcast's names. `before` is what the last call has exported.
     pub(super) fn update(&self, before: &Usages, current: &Usages) {
-        for name in before.keys().filter(|name| !current.contains_key(*name)) {
-            self.by_family.remove(&[name, IPV4_FAMILY]);
-            self.by_family.remove(&[name, IPV6_FAMILY]);
-        }
-        for (name, usage) in current {
+        for Change { key: name, new, .. } in current.changes_since(before) {
+            // A pool that is gone has neither family.
+            let usage = new.copied().unwrap_or_default();
             self.set_family([name, IPV4_FAMILY], usage.assigned_v4, usage.available_v4);
             self.set_family([name, IPV6_FAMILY], usage.assigned_v6, usage.available_v6);
         }
@@ -97,17 +91,15 @@ impl PoolMetrics {
         }
     }
 
-    /// Like [`Self::update`], for MetalLB's names. `current` is `None` if this node does not export them.
-    pub(super) fn update_for_metallb(&self, before: &Usages, current: Option<&Usages>) {
-        let no_pools = Usages::new();
-        let current = current.unwrap_or(&no_pools);
-        for name in before.keys().filter(|name| !current.contains_key(*name)) {
-            for gauges in [&self.metallb_both, &self.metallb_v4, &self.metallb_v6] {
-                gauges.remove(&[name]);
-            }
-        }
-
-        for (name, usage) in current {
+    /// Like [`Self::update`], for MetalLB's names.
+    pub(super) fn update_for_metallb(&self, before: &Usages, current: &Usages) {
+        for Change { key: name, new, .. } in current.changes_since(before) {
+            let Some(usage) = new else {
+                for gauges in [&self.metallb_both, &self.metallb_v4, &self.metallb_v6] {
+                    gauges.remove(&[name]);
+                }
+                continue;
+            };
             let available = usage.available_v4.saturating_add(usage.available_v6);
             self.metallb_both.set(&[name], usage.assigned_v4 + usage.assigned_v6, available);
             self.metallb_v4.set(&[name], usage.assigned_v4, usage.available_v4);

@@ -1,15 +1,13 @@
 //! Publishes the usage of the pools, and exports it as metrics.
 
-use std::collections::BTreeMap;
 use std::io;
 
 use super::metrics::PoolMetrics;
-use super::{PoolUsage, UsageTracker};
+use super::{UsageTracker, Usages};
 use crate::base::publish;
 use crate::base::vip::{Nodes, ObjectName};
 use crate::controller::ipam::source::PoolSource;
 use crate::controller::pools::Pools;
-use crate::controller::pools::model::PoolId;
 use crate::controller::writer::ServiceWriter;
 
 /// Follows the pools and the Services until the process exits. `lease` is that of the allocator.
@@ -17,7 +15,7 @@ pub(in crate::controller) async fn run(
     mut source: PoolSource,
     writer: ServiceWriter,
     lease: ObjectName,
-    usage: publish::Sender<BTreeMap<PoolId, PoolUsage>>,
+    usage: publish::Sender<Usages>,
 ) -> io::Result<()> {
     let metrics = PoolMetrics::new(prometheus::default_registry()).map_err(io::Error::other)?;
     let mut desired = writer.desired.clone();
@@ -26,7 +24,7 @@ pub(in crate::controller) async fn run(
     let mut tracker = UsageTracker::default();
     let mut pools = source.get_and_update();
     tracker.set_pools(pools.as_ref().map(Pools::all).unwrap_or_default());
-    let mut had_metallb_names = false;
+    let mut with_metallb_names = Usages::new();
     loop {
         let services = desired.get_and_update();
         tracker.set_services(&services);
@@ -34,11 +32,11 @@ pub(in crate::controller) async fn run(
         let is_allocator = terms.current().contains_key(&allocator);
         let has_metallb_names = is_allocator && matches!(pools, Some(Pools::Objects(_)));
 
-        let before = usage.get();
-        if !services.is_incomplete && (tracker.usage != *before || has_metallb_names != had_metallb_names) {
-            metrics.update(&before, &tracker.usage);
-            metrics.update_for_metallb(&before, has_metallb_names.then_some(&tracker.usage));
-            had_metallb_names = has_metallb_names;
+        if !services.is_incomplete {
+            metrics.update(&usage.get(), &tracker.usage);
+            let exported = if has_metallb_names { tracker.usage.clone() } else { Usages::new() };
+            metrics.update_for_metallb(&with_metallb_names, &exported);
+            with_metallb_names = exported;
             usage.set(tracker.usage.clone());
         }
 
