@@ -170,9 +170,10 @@ impl Allocator {
     fn update_pools(&mut self, last_pools: &mut Option<Pools>, ledger: &mut Ledger) {
         let current = self.source.get_and_update();
         if current != *last_pools {
-            *last_pools = current;
             ledger.retry_all();
         }
+        // An equal value is replaced too, because comparing a shared one with itself takes constant time.
+        *last_pools = current;
     }
 
     /// Whether the lease is new and has had no other holder, so that no earlier allocator can still be writing. Reads

@@ -27,7 +27,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) enum PoolSource {
     ConfigMap(Receiver<Pool>),
     /// The value is `None` until the objects have been listed.
-    Objects(Receiver<Option<Model>>),
+    Objects(Receiver<Option<Arc<Model>>>),
 }
 
 impl PoolSource {
@@ -35,7 +35,7 @@ impl PoolSource {
     pub(crate) fn get_and_update(&mut self) -> Option<Pools> {
         match self {
             Self::ConfigMap(pool) => Some(Pools::ConfigMap(pool.get_and_update())),
-            Self::Objects(model) => Option::clone(&model.get_and_update()).map(Arc::new).map(Pools::Objects),
+            Self::Objects(model) => Option::clone(&model.get_and_update()).map(Pools::Objects),
         }
     }
 

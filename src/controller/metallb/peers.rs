@@ -166,6 +166,11 @@ fn read_password(spec: &PeerSpec, store: &Store) -> Result<Option<SecretString>,
     Ok(if password.is_empty() { None } else { Some(password.into()) })
 }
 
+/// Whether a BGPPeer refers to the Secret with this name. It need not be valid, because the Secret may be what it lacks.
+pub(super) fn names_secret(peer: &Object, name: &str) -> bool {
+    peer.spec.pointer("/passwordSecret/name").is_some_and(|named| named == name)
+}
+
 fn read_secret(store: &Store, name: &str) -> Result<String, Invalid> {
     let error = |reason: &str| invalid!("passwordSecret: Secret {} {reason}", shortened(name));
     let secret = store.get(Kind::Secret, name).ok_or_else(|| error("was not found in this namespace"))?;

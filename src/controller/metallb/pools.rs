@@ -109,13 +109,18 @@ impl ParsedPool {
         found
     }
 
+    /// Whether the pool admits a Namespace because of its labels.
+    pub(super) fn selects(&self, namespace: &Object) -> bool {
+        !self.namespace_selectors.0.is_empty() && self.namespace_selectors.matches(namespace.labels())
+    }
+
     /// The pool, with the namespaces that its selectors match now.
     pub(super) fn resolve(&self, namespaces: &[&Object]) -> AddressPool {
         let mut pool = self.pool.clone();
         if let Some(scope) = &mut pool.scope
             && !self.namespace_selectors.0.is_empty()
         {
-            let selected = namespaces.iter().filter(|namespace| self.namespace_selectors.matches(namespace.labels()));
+            let selected = namespaces.iter().filter(|namespace| self.selects(namespace));
             scope.namespaces.get_or_insert_default().extend(selected.map(|namespace| namespace.name().to_owned()));
         }
         pool

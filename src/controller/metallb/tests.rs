@@ -353,3 +353,44 @@ fn extended_next_hop_is_offered_for_ipv4_routes_over_ipv6() {
     assert!(!is_offered("192.0.2.1", true));
     assert!(!is_offered("::ffff:192.0.2.1", true));
 }
+
+impl Cluster {
+    /// Whether this new version of an object would be translated, and whether its deletion would.
+    fn is_affected_by(&self, kind: Kind, name: &str, labels: Value) -> [bool; 2] {
+        let object: Object = serde_json::from_value(json!({"metadata": {"name": name, "labels": labels}})).unwrap();
+        [WatchUpdate::Changed(object.clone()), WatchUpdate::Gone(object)]
+            .map(|update| self.translator.is_affected_by(&self.store, kind, &update))
+    }
+}
+
+#[test]
+fn a_namespace_is_translated_only_if_a_pool_selects_it_before_or_after() {
+    let mut cluster = Cluster::new();
+    cluster.put(Kind::Pool, "all", json!({"addresses": ["10.0.0.0/24"]}));
+    cluster.put(
+        Kind::Pool,
+        "listed",
+        json!({"addresses": ["10.0.1.0/24"], "serviceAllocation": {"namespaces": ["shop"]}}),
+    );
+    assert_eq!(cluster.is_affected_by(Kind::Namespace, "shop", json!({"team": "x"})), [false; 2]);
+
+    let allocation = json!({"namespaceSelectors": [{"matchLabels": {"team": "x"}}]});
+    cluster.put(Kind::Pool, "selected", json!({"addresses": ["10.0.2.0/24"], "serviceAllocation": allocation}));
+    assert_eq!(cluster.is_affected_by(Kind::Namespace, "shop", json!({"team": "x"})), [true; 2]);
+    assert_eq!(cluster.is_affected_by(Kind::Namespace, "shop", json!({"team": "y"})), [false; 2]);
+
+    // The last valid version of the pool still selects it, and the Namespace loses its label.
+    cluster.put_object(Kind::Namespace, "shop", json!({"metadata": {"labels": {"team": "x"}}}));
+    cluster.put(Kind::Pool, "selected", json!({"addresses": []}));
+    assert_eq!(cluster.is_affected_by(Kind::Namespace, "shop", json!({"team": "y"})), [true; 2]);
+}
+
+#[test]
+fn a_secret_is_translated_only_if_a_peer_names_it() {
+    let mut cluster = Cluster::new();
+    let translation = cluster.put(Kind::Peer, "tor", peer(json!({"passwordSecret": {"name": "md5"}})));
+    assert!(translation.peers.is_empty());
+    assert_eq!(cluster.is_affected_by(Kind::Secret, "md5", json!({})), [true; 2]);
+    assert_eq!(cluster.is_affected_by(Kind::Secret, "webhook-certificate", json!({})), [false; 2]);
+    assert_eq!(cluster.is_affected_by(Kind::Pool, "new", json!({})), [true; 2]);
+}

@@ -13,7 +13,7 @@ use super::advertisements::{self, Candidates, ParsedBgp, ParsedL2};
 use super::bfd;
 use super::communities::{self, Aliases};
 use super::object::{Kind, Object};
-use super::peers::ParsedPeer;
+use super::peers::{ParsedPeer, names_secret};
 use super::pools::{Overlap, ParsedPool};
 use super::schema::Invalid;
 use super::store::Store;
@@ -25,6 +25,7 @@ use crate::controller::findings::{INVALID_OBJECT, POOL_MISSING, from_message};
 use crate::controller::pools::model::{
     AddressPool, BgpAdvertisement, Coverage, EXCLUDE_LABEL, L2Advertisement, Model, PoolId,
 };
+use crate::integrations::kube::WatchUpdate;
 use crate::integrations::kube::inventory::Inventory;
 
 /// The label that every node implicitly has. MetalLB's speakers do not see it, so a selector can tell the two apart.
@@ -173,7 +174,25 @@ pub(crate) struct Translator {
 }
 
 impl Translator {
-    /// Translates all objects on every call. A cluster has few, so nothing is updated incrementally.
+    /// Whether an update that `store` does not have yet can change the last translation. Namespaces and Secrets come
+    /// and go, and matter only if an object refers to them.
+    pub(super) fn is_affected_by(&self, store: &Store, kind: Kind, update: &WatchUpdate<Object>) -> bool {
+        let object = match update {
+            WatchUpdate::All { .. } => return true,
+            WatchUpdate::New(object) | WatchUpdate::Changed(object) | WatchUpdate::Gone(object) => object,
+        };
+        match kind {
+            Kind::Namespace => {
+                let mut versions = store.get(kind, object.name()).into_iter().chain([object]);
+                versions.any(|namespace| self.pools.values().any(|pool| pool.selects(namespace)))
+            }
+            Kind::Secret => store.objects(Kind::Peer).into_iter().any(|peer| names_secret(peer, object.name())),
+            // All other watched kinds are MetalLB's own.
+            _ => true,
+        }
+    }
+
+    /// Translates all objects on every call. They seldom change, so nothing is updated incrementally.
     pub(crate) fn translate(&mut self, store: &Store, nodes: &NodeView<'_>) -> Translation {
         let mut pass = Pass {
             store,
@@ -192,7 +211,7 @@ impl Translator {
 
         let (excluded_nodes, eligible_nodes) = available_nodes(nodes.inventory)
             .partition(|(_, labels)| nodes.honors_exclude_label && labels.contains_key(EXCLUDE_LABEL));
-        let overlaps = overlaps(store, &pools);
+        let overlaps = pass.overlaps(&pools);
         let candidates = Candidates { pools: &self.pool_labels, overlaps, nodes: eligible_nodes, excluded_nodes };
         let l2 = self.resolve_l2(&mut pass, &candidates);
         let bgp = self.resolve_bgp(&mut pass, &candidates, &pools);
@@ -345,18 +364,21 @@ impl Pass<'_> {
         }
         specs.retain(|name, _| valid_versions.contains_key(name));
     }
+
+    /// The overlaps between the pools as they are declared, and the `pools` that are in effect.
+    fn overlaps(&self, pools: &[AddressPool]) -> Vec<Overlap> {
+        let spec_in_effect = |object: &Object| self.specs.get(&Kind::Pool)?.get(object.name());
+        // The pools in effect do not overlap each other.
+        let mut waiting = self.store.objects(Kind::Pool);
+        waiting.retain(|object| spec_in_effect(object) != Some(&object.spec));
+        let declared = waiting.into_iter().filter_map(|object| ParsedPool::parse(object, &mut Vec::new()).ok());
+        declared.flat_map(|parsed| parsed.overlaps_with(pools)).collect()
+    }
 }
 
 /// The conflict check for kinds whose objects cannot invalidate each other.
 const fn no_conflict<T>(_: &T, _: &ParsedObjects<T>) -> Option<Invalid> {
     None
-}
-
-/// The overlaps between the pools as they are declared, and the `pools` that are in effect.
-fn overlaps(store: &Store, pools: &[AddressPool]) -> Vec<Overlap> {
-    let objects = store.objects(Kind::Pool).into_iter();
-    let declared = objects.filter_map(|object| ParsedPool::parse(object, &mut Vec::new()).ok());
-    declared.flat_map(|parsed| parsed.overlaps_with(pools)).collect()
 }
 
 /// The nodes whose network is available, under each name that vipcast may have there, with their labels.

@@ -5,6 +5,7 @@
 //! kind has been listed once.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt as _;
@@ -59,7 +60,7 @@ pub(crate) struct Inputs {
 }
 
 /// Starts the watch. The model is `None` until every kind has been listed.
-pub(crate) fn start(tasks: &mut Tasks, inputs: Inputs) -> publish::Receiver<Option<Model>> {
+pub(crate) fn start(tasks: &mut Tasks, inputs: Inputs) -> publish::Receiver<Option<Arc<Model>>> {
     let (model, receiver) = publish::channel(None);
     let watch = ObjectWatch {
         route: inputs.api.background_route("MetalLB definitions"),
@@ -79,7 +80,7 @@ pub(crate) fn start(tasks: &mut Tasks, inputs: Inputs) -> publish::Receiver<Opti
 /// The task that watches all kinds.
 struct ObjectWatch {
     inputs: Inputs,
-    model: publish::Sender<Option<Model>>,
+    model: publish::Sender<Option<Arc<Model>>>,
     /// Used to read the CRD and the namespace of deleted objects.
     route: Route,
     store: Store,
@@ -154,8 +155,9 @@ impl ObjectWatch {
             let is_configuration = Kind::CONFIGURATION.contains(&kind);
             match update {
                 Ok(update) => {
+                    let is_relevant = self.translator.is_affected_by(&self.store, kind, &update);
                     let effect = self.store.apply(kind, update);
-                    is_changed |= effect.is_changed;
+                    is_changed |= is_relevant && effect.is_changed;
                     // Only MetalLB's own kinds can become orphans.
                     if is_configuration && !effect.deleted.is_empty() {
                         deleted_objects.entry(kind).or_default().extend(effect.deleted);
@@ -205,7 +207,7 @@ impl ObjectWatch {
         self.object_findings.set(translation.findings(&self.inputs.namespace).into_iter().collect());
         self.reported_problems = translation.problems;
         self.inputs.peers.send(translation.peers);
-        self.model.set(Some(translation.model));
+        self.model.set(Some(Arc::new(translation.model)));
     }
 
     /// Records Events for the speaker's problems, which it has logged itself.
