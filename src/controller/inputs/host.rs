@@ -20,7 +20,7 @@ use crate::base::time::Instant;
 use crate::base::vip::{PeerHost, Vip};
 use crate::controller::reconcile::admission::ClusterReserved;
 use crate::controller::reconcile::{HostState, ReservedBy};
-use crate::host::net::{Link, Links, gateways};
+use crate::host::net::{GatewayCache, Link, Links};
 use crate::integrations::kube::Endpoints;
 use crate::integrations::kube::nodes::NodeAddresses;
 use crate::ownership::placement::Placements;
@@ -50,6 +50,7 @@ impl HostWatch {
     pub(crate) async fn run(mut self, node: String, host: publish::Sender<HostState>) {
         let mut state = HostState { node, ..HostState::default() };
         let mut conflicts = Conflicts::default();
+        let mut gateways = GatewayCache::default();
         let mut last_gateways = BTreeSet::new();
         let mut poll_at = now();
         self.read_links(&mut state);
@@ -57,7 +58,7 @@ impl HostWatch {
         loop {
             if now() >= poll_at {
                 // If the gateways cannot be read, they are not reserved.
-                last_gateways = gateways().await.unwrap_or_default();
+                last_gateways = gateways.get(&self.links.get()).await.unwrap_or_default();
                 poll_at = now() + GATEWAY_POLL_INTERVAL;
             }
 

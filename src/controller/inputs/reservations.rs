@@ -26,7 +26,7 @@ use crate::base::vip::ObjectName;
 use crate::controller::reconcile::ReservedBy;
 use crate::controller::reconcile::admission::{ClusterNetwork, ClusterReserved};
 use crate::controller::writer::service_api::REQUEST_TIMEOUT;
-use crate::host::net::{Link, Links, gateways, is_routable};
+use crate::host::net::{GatewayCache, Link, Links, is_routable};
 use crate::integrations::kube::follow::{ListError, Updates};
 use crate::integrations::kube::inventory::Inventory;
 use crate::integrations::kube::partial::{metadata, resource};
@@ -106,11 +106,12 @@ pub(crate) fn publish_host(
         let mut renew_at = now();
         let mut retry = Retry::new(rand::random());
         let mut log_throttle = LogThrottle::default();
+        let mut gateways = GatewayCache::default();
         let mut routers = BTreeSet::new();
         loop {
             let mut record = HostRecord::of_links(&links.get_and_update());
             let peer_addresses: Vec<_> = peers.get_and_update().keys().filter_map(|key| key.host.address()).collect();
-            routers = gateways().await.unwrap_or(routers);
+            routers = gateways.get(&links.get()).await.unwrap_or(routers);
             record.routers = routers.iter().chain(&peer_addresses).copied().take(MAX_ITEMS).collect();
             record.control_plane = vips.get_and_update().iter().copied().collect();
 

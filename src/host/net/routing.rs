@@ -65,7 +65,7 @@ pub(crate) async fn links_towards(destinations: &[IpAddr]) -> BTreeSet<u32> {
     indexes
 }
 
-fn links_of(route: &RouteMessage) -> Vec<u32> {
+pub(super) fn links_of(route: &RouteMessage) -> Vec<u32> {
     let mut indexes = Vec::new();
     for attribute in &route.attributes {
         match attribute {
@@ -134,23 +134,30 @@ async fn default_routes(family: AddressFamily, table: u8) -> Result<Vec<RouteMes
 /// # Errors
 /// When the kernel does not list its routes.
 pub async fn gateways() -> Result<BTreeSet<IpAddr>, Error> {
-    let mut gateways = BTreeSet::new();
-    for family in [AddressFamily::Inet, AddressFamily::Inet6] {
-        let routes = default_routes(family, RouteHeader::RT_TABLE_UNSPEC).await?;
-        let mut attributes = Vec::new();
-        for attribute in routes.iter().flat_map(|route| &route.attributes) {
-            match attribute {
-                RouteAttribute::MultiPath(hops) => attributes.extend(hops.iter().flat_map(|hop| &hop.attributes)),
-                other => attributes.push(other),
-            }
+    Ok(routers_of(&all_default_routes().await?))
+}
+
+/// The unicast default routes of all tables. The kernel visits every route to find them.
+pub(super) async fn all_default_routes() -> Result<Vec<RouteMessage>, Error> {
+    let mut routes = default_routes(AddressFamily::Inet, RouteHeader::RT_TABLE_UNSPEC).await?;
+    routes.extend(default_routes(AddressFamily::Inet6, RouteHeader::RT_TABLE_UNSPEC).await?);
+    Ok(routes)
+}
+
+pub(super) fn routers_of(routes: &[RouteMessage]) -> BTreeSet<IpAddr> {
+    let mut attributes = Vec::new();
+    for attribute in routes.iter().flat_map(|route| &route.attributes) {
+        match attribute {
+            RouteAttribute::MultiPath(hops) => attributes.extend(hops.iter().flat_map(|hop| &hop.attributes)),
+            other => attributes.push(other),
         }
-        gateways.extend(attributes.into_iter().filter_map(|attribute| match attribute {
-            RouteAttribute::Gateway(RouteAddress::Inet(v4)) => Some(IpAddr::V4(*v4)),
-            RouteAttribute::Gateway(RouteAddress::Inet6(v6)) => Some(IpAddr::V6(*v6)),
-            _ => None,
-        }));
     }
-    Ok(gateways)
+    let routers = attributes.into_iter().filter_map(|attribute| match attribute {
+        RouteAttribute::Gateway(RouteAddress::Inet(v4)) => Some(IpAddr::V4(*v4)),
+        RouteAttribute::Gateway(RouteAddress::Inet6(v6)) => Some(IpAddr::V6(*v6)),
+        _ => None,
+    });
+    routers.collect()
 }
 
 /// The interfaces whose subnet contains the first VIP, longest prefix first.

@@ -38,7 +38,7 @@ impl Match {
         Self { message_type, field: Some(Field { offset: ROUTE_PROTOCOL, value: protocol }) }
     }
 
-    pub(super) const fn default_route(message_type: u16) -> Self {
+    pub(in crate::host::net) const fn default_route(message_type: u16) -> Self {
         Self { message_type, field: Some(Field { offset: ROUTE_PREFIX_LENGTH, value: 0 }) }
     }
 

@@ -1,0 +1,68 @@
+//! Remembers the routers of the default routes.
+//!
+//! Listing them visits every route, and a routing daemon may have installed a million. They are therefore listed again
+//! only if they may have changed.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::{self, ErrorKind};
+use std::net::IpAddr;
+
+use libc::{RTM_DELROUTE, RTM_NEWROUTE, RTNLGRP_IPV4_ROUTE, RTNLGRP_IPV6_ROUTE};
+use rtnetlink::sys::Socket;
+use rtnetlink::sys::protocols::NETLINK_ROUTE;
+use socket2::SockRef;
+
+use super::monitor::{Match, filter_accepting};
+use super::routing::{all_default_routes, links_of, routers_of};
+use super::{Error, Link, Links};
+
+/// The result of [`super::gateways`], for a caller that asks often.
+#[derive(Debug, Default)]
+pub(crate) struct GatewayCache(Option<Listing>);
+
+#[derive(Debug)]
+struct Listing {
+    routers: BTreeSet<IpAddr>,
+    /// Has a message if a default route was added or removed since.
+    notifications: Socket,
+    /// The links of the routes, by index. The kernel silently removes the IPv4 routes of a link that goes down or loses
+    /// its address.
+    links: BTreeMap<u32, Option<Link>>,
+}
+
+impl GatewayCache {
+    pub(crate) async fn get(&mut self, links: &Links) -> Result<BTreeSet<IpAddr>, Error> {
+        let listing = match self.0.take() {
+            Some(listing) if listing.is_current(links) => listing,
+            Some(_) | None => Listing::read(links).await?,
+        };
+        Ok(self.0.insert(listing).routers.clone())
+    }
+}
+
+impl Listing {
+    /// Subscribes and then lists, so that no change is missed.
+    async fn read(links: &Links) -> Result<Self, Error> {
+        let notifications = subscribe()?;
+        let routes = all_default_routes().await?;
+        let indexes = routes.iter().flat_map(links_of);
+        let links = indexes.map(|index| (index, links.get(&index).cloned())).collect();
+        Ok(Self { routers: routers_of(&routes), notifications, links })
+    }
+
+    fn is_current(&self, links: &Links) -> bool {
+        let notification = self.notifications.recv(&mut [0_u8; 1].as_mut_slice(), 0);
+        let is_quiet = notification.is_err_and(|error| error.kind() == ErrorKind::WouldBlock);
+        is_quiet && self.links.iter().all(|(index, link)| links.get(index) == link.as_ref())
+    }
+}
+
+fn subscribe() -> io::Result<Socket> {
+    let mut socket = Socket::new(NETLINK_ROUTE)?;
+    socket.set_non_blocking(true)?;
+    SockRef::from(&socket).attach_filter(&filter_accepting(&[RTM_NEWROUTE, RTM_DELROUTE].map(Match::default_route)))?;
+    socket.bind_auto()?;
+    socket.add_membership(RTNLGRP_IPV4_ROUTE)?;
+    socket.add_membership(RTNLGRP_IPV6_ROUTE)?;
+    Ok(socket)
+}
