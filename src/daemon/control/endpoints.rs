@@ -14,7 +14,7 @@ use crate::base::time::Instant;
 use crate::daemon::control::{ControlServer, Controllable};
 use crate::daemon::http::{self as web, Alive, Page, Pages, TEXT};
 use crate::daemon::shutdown::SignalStream;
-use crate::daemon::status::{metrics, page, table};
+use crate::daemon::status::{page, table};
 use crate::settings::Config;
 
 /// How long a rendered page is cached. Requests are unauthenticated and must not monopolize the CPU.
@@ -118,7 +118,7 @@ fn render_html(node: &dyn Controllable) -> Page {
 }
 
 fn render_metrics(node: &dyn Controllable) -> Page {
-    Page::new("text/plain; version=0.0.4; charset=utf-8", metrics::render(&node.status()))
+    Page::new("text/plain; version=0.0.4; charset=utf-8", node.metrics())
 }
 
 fn render_json(node: &dyn Controllable) -> Page {

@@ -11,6 +11,7 @@ use crate::daemon::status::document::{NodeStatus, Pool};
 use crate::daemon::status::failover::{Failover, RouterDetection};
 use crate::daemon::status::features::{Hooks, Priority};
 use crate::daemon::status::history::EventLog;
+use crate::daemon::status::metrics;
 use crate::daemon::status::report::{Report, moment};
 use crate::daemon::status::service_features::ServiceFeatures;
 use crate::daemon::status::snapshot::{Snapshot, Sources};
@@ -40,23 +41,17 @@ pub(crate) struct RunningNode {
 impl Controllable for RunningNode {
     fn status(&self) -> NodeStatus {
         let snapshot = self.sources.snapshot();
-        let moment = moment();
-        let (advice, findings) = snapshot.findings.iter().cloned().partition(Finding::is_advice);
-        NodeStatus {
-            failover: self.failover(&snapshot),
-            priority: Priority::new(self.config.priority, &snapshot.elections, moment.now),
-            drain_losses: drain_losses(&self.sources.candidate_settings.get(), &snapshot, moment.now),
-            ignores_services: self.config.services.is_none() && self.config.needs_kubernetes(),
-            hooks: self.hooks(),
-            pool: self.pool(),
-            pools: self.pools(),
-            findings,
-            advice,
-            metallb_namespace: self.config.metallb_namespace.clone(),
-            standby: standby_vips(&snapshot),
-            service_features: ServiceFeatures::new(&self.sources.effects.get(), *self.sources.data_plane.get()),
-            ..self.report(&snapshot, moment, |report| report.document())
-        }
+        self.report(&snapshot, moment(), |report| self.with_features(report, report.document()))
+    }
+
+    /// This builds one VIP at a time, so that a scrape needs little more memory than its answer.
+    fn metrics(&self) -> String {
+        let snapshot = self.sources.snapshot();
+        let route_counts: Vec<usize> = snapshot.peers.values().map(|peer| peer.announced.len()).collect();
+        self.report(&snapshot, moment(), |report| {
+            let status = self.with_features(report, report.outline());
+            metrics::render_parts(&status, report.vips(), &route_counts)
+        })
     }
 
     /// The kubelet probes every few seconds, so this visits no VIP or Service.
@@ -80,8 +75,8 @@ impl Controllable for RunningNode {
 
 impl RunningNode {
     /// Collects the inputs of a report, and lets `render` build the part that is needed.
-    fn report<T>(&self, snapshot: &Snapshot, moment: Moment, render: fn(Report<'_>) -> T) -> T {
-        render(Report {
+    fn report<T>(&self, snapshot: &Snapshot, moment: Moment, render: impl FnOnce(&Report<'_>) -> T) -> T {
+        render(&Report {
             node: &self.config.node_name,
             started: self.started,
             snapshot,
@@ -91,6 +86,28 @@ impl RunningNode {
             has_only_routed_peers: self.config.metallb_namespace.is_some() && !self.config.bgp.is_on,
             moment,
         })
+    }
+
+    /// Adds the findings, failover and the optional features to a document of `report`.
+    fn with_features(&self, report: &Report<'_>, document: NodeStatus) -> NodeStatus {
+        let snapshot = report.snapshot;
+        let now = report.moment.now;
+        let (advice, findings) = snapshot.findings.iter().cloned().partition(Finding::is_advice);
+        NodeStatus {
+            failover: self.failover(snapshot),
+            priority: Priority::new(self.config.priority, &snapshot.elections, now),
+            drain_losses: drain_losses(&self.sources.candidate_settings.get(), snapshot, now),
+            ignores_services: self.config.services.is_none() && self.config.needs_kubernetes(),
+            hooks: self.hooks(),
+            pool: self.pool(),
+            pools: self.pools(),
+            findings,
+            advice,
+            metallb_namespace: self.config.metallb_namespace.clone(),
+            standby: standby_vips(snapshot),
+            service_features: ServiceFeatures::new(&self.sources.effects.get(), *self.sources.data_plane.get()),
+            ..document
+        }
     }
 
     /// How the leases and routes of this node fail over. `None` without an election and without BGP Services.

@@ -13,6 +13,7 @@ use tokio::task::JoinSet;
 use super::protocol::{Command, MAX_REQUEST_BYTES, Probe, Request, Response};
 use super::socket::{BoundSocket, Error};
 use crate::daemon::status::document::{NodeStatus, VERSION};
+use crate::daemon::status::metrics;
 use crate::daemon::telemetry::{self, UnknownLevel};
 
 /// The delay after a failed `accept`.
@@ -33,6 +34,11 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 pub(crate) trait Controllable: Send + Sync + 'static {
     /// The node's current status.
     fn status(&self) -> NodeStatus;
+
+    /// The status as Prometheus metrics.
+    fn metrics(&self) -> String {
+        metrics::render(&self.status())
+    }
 
     /// Why the node is not ready, or `None` if it is.
     fn unready_reason(&self) -> Option<String> {

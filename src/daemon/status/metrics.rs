@@ -1,19 +1,21 @@
 //! Renders the status as Prometheus metrics. The `kube_vip` metrics keep existing dashboards working.
 //!
-//! Nothing is kept between scrapes: each one fills a new registry from the status document. docs/reference/metrics.md
-//! lists the metrics.
+//! Nothing is kept between scrapes: each one is derived from the status document. docs/reference/metrics.md lists the
+//! metrics.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod scrape;
+mod vips;
 
-use prometheus::{CounterVec, GaugeVec, Opts, Registry, Result, TextEncoder};
+use std::collections::BTreeMap;
 
+use self::scrape::Sample;
+pub(super) use self::scrape::Scrape;
 use super::document::{BUILD, Balancer, BalancerServer, Counts, Leadership, NodeStatus, Peer, Role, Vip};
 use super::events::EventKind;
 use super::failover::{Detection, Failover};
 use super::features::{Hooks, Priority};
 use super::process;
 use super::service_features::ServiceFeatures;
-use crate::base::text::{MAX_MESSAGE, elide};
 use crate::daemon::telemetry;
 
 /// The maximum number of VIPs, and of leases, with their own series. Control-plane VIPs come first; totals include all.
@@ -28,7 +30,13 @@ const SESSION_STATES: [&str; 6] = ["IDLE", "CONNECT", "ACTIVE", "OPENSENT", "OPE
 
 /// Renders the Prometheus text format.
 pub(crate) fn render(status: &NodeStatus) -> String {
-    let scrape = Scrape(Registry::new());
+    let route_counts: Vec<usize> = status.peers.iter().map(|peer| peer.announced.len()).collect();
+    render_parts(status, status.vips.iter().cloned(), &route_counts)
+}
+
+/// Like [`render`], for a status that lacks its VIPs and its peers' routes. `route_counts` has the order of the peers.
+pub(crate) fn render_parts(status: &NodeStatus, vips: impl Iterator<Item = Vip>, route_counts: &[usize]) -> String {
+    let scrape = Scrape::default();
     if let Some(failover) = &status.failover {
         add_failover(&scrape, failover);
     }
@@ -38,73 +46,10 @@ pub(crate) fn render(status: &NodeStatus) -> String {
     add_node(&scrape, status);
     add_findings(&scrape, status);
     add_leases(&scrape, &reported_leases(status), &status.node);
-    add_vips(&scrape, &status.vips);
-    add_served(&scrape, status);
-    add_active_services(&scrape, &status.vips);
+    vips::add(&scrape, vips, &status.services);
     add_balancers(&scrape, &status.balancers);
-    add_peers(&scrape, &status.peers);
-
-    // Include the metrics that are recorded directly in the global registry.
-    let families = [scrape.0.gather(), prometheus::gather()].concat();
-    TextEncoder::new().encode_to_string(&families).unwrap_or_default()
-}
-
-/// The label values of one series, in the order of the label names, and its value.
-type Sample = (Vec<String>, f64);
-
-fn bounded(labels: &[String]) -> Vec<String> {
-    labels.iter().map(|value| elide(value, MAX_MESSAGE).into_owned()).collect()
-}
-
-/// The metrics of one scrape.
-pub(super) struct Scrape(Registry);
-
-impl Scrape {
-    /// Adds a gauge with these label names.
-    pub(super) fn gauge(&self, name: &str, help: &str, labels: &[&str], samples: impl IntoIterator<Item = Sample>) {
-        let result = GaugeVec::new(Opts::new(name, help), labels).and_then(|gauge| {
-            for (labels, value) in samples {
-                // kube-vip's label sets are not always unique, so keep the highest value.
-                let series = gauge.with_label_values(&bounded(&labels));
-                series.set(series.get().max(value));
-            }
-            self.0.register(Box::new(gauge))
-        });
-        log_failure(name, result);
-    }
-
-    /// Adds a counter with these label names. Samples with the same label values are added up.
-    pub(super) fn counter(&self, name: &str, help: &str, labels: &[&str], samples: impl IntoIterator<Item = Sample>) {
-        let result = CounterVec::new(Opts::new(name, help), labels).and_then(|counter| {
-            for (labels, value) in samples {
-                counter.with_label_values(&bounded(&labels)).inc_by(value);
-            }
-            self.0.register(Box::new(counter))
-        });
-        log_failure(name, result);
-    }
-
-    /// Adds a counter without labels.
-    pub(super) fn scalar_counter(&self, name: &str, help: &str, value: f64) {
-        self.counter(name, help, &[], [(vec![], value)]);
-    }
-
-    /// Adds a gauge without labels.
-    pub(super) fn scalar_gauge(&self, name: &str, help: &str, value: f64) {
-        self.gauge(name, help, &[], [(vec![], value)]);
-    }
-}
-
-/// Logs a registration error. Metric names are static, so it indicates a bug.
-fn log_failure(name: &str, result: Result<()>) {
-    if let Err(error) = result {
-        tracing::error!(
-            purpose = name,
-            reason = %error,
-            event = "metric_failed",
-            "failed to register a metric; please report this bug"
-        );
-    }
+    add_peers(&scrape, &status.peers, route_counts);
+    scrape.finish()
 }
 
 /// The sample value of a boolean.
@@ -322,6 +267,9 @@ fn add_node(scrape: &Scrape, status: &NodeStatus) {
         from_usize(refused),
     );
 
+    let help = "Number of Services that no node serves in full.";
+    scrape.scalar_gauge("vipcast_services_down", help, from_usize(status.services_down.len()));
+
     let failures = from_u64(*netlink_failures);
     scrape.scalar_counter("vipcast_netlink_failures_total", "Number of failed netlink requests.", failures);
 
@@ -348,7 +296,7 @@ fn add_dropped_lines(scrape: &Scrape) {
     scrape.scalar_counter("vipcast_log_lines_dropped_total", help, from_u64(telemetry::dropped_lines()));
 }
 
-fn add_peers(scrape: &Scrape, peers: &[Peer]) {
+fn add_peers(scrape: &Scrape, peers: &[Peer], route_counts: &[usize]) {
     let states = peers.iter().flat_map(session_state_samples);
     let help = "1 for the current state of the BGP session.";
     scrape.gauge("kube_vip_manager_bgp_session_info", help, &["state", "peer"], states);
@@ -364,7 +312,7 @@ fn add_peers(scrape: &Scrape, peers: &[Peer]) {
         establishments,
     );
 
-    let routes = peer_samples(peers, |peer| Some(from_usize(peer.announced.len())));
+    let routes = peers.iter().zip(route_counts).map(|(peer, count)| (vec![peer.peer.clone()], from_usize(*count)));
     scrape.gauge("vipcast_bgp_routes", "Number of routes advertised to the peer.", &["peer"], routes);
 
     let hold_times_left = peer_samples(peers, hold_seconds_left);
@@ -426,84 +374,6 @@ fn message_samples(peer: &Peer, Counts { sent, received }: &Counts) -> Vec<Sampl
     samples
 }
 
-fn add_vips(scrape: &Scrape, vips: &[Vip]) {
-    let states = [
-        vip_count(vips, "wanted", |vip| vip.wanted),
-        vip_count(vips, "bound", |vip| vip.bound),
-        vip_count(vips, "announced", |vip| !vip.announced_to.is_empty()),
-        vip_count(vips, "incomplete", Vip::is_incomplete),
-    ];
-    let help = "Number of VIPs on this node, by state.";
-    scrape.gauge("vipcast_virtual_ips", help, &["state"], states);
-
-    let vips_with_series = vips.get(..MAX_SERIES).unwrap_or(vips);
-    let announced = vips_with_series.iter().flat_map(|vip| {
-        let recipients = vip.announced_to.iter();
-        recipients.map(move |to| (vec![vip.address.clone(), to.peer.clone()], to.since.seconds_ago))
-    });
-    let help = "Seconds for which this node has announced the VIP to a peer or LAN.";
-    scrape.gauge("vipcast_virtual_ip_announced_seconds", help, &["address", "to"], announced);
-
-    let desired_vips = vips_with_series.iter().filter(|vip| vip.wanted);
-    let incomplete = desired_vips.map(|vip| (vec![vip.address.clone()], from_bool(vip.is_incomplete())));
-    let help = "Whether a VIP that this node should announce is missing from a peer or LAN.";
-    scrape.gauge("vipcast_virtual_ip_incomplete", help, &["address"], incomplete);
-
-    // Control-plane VIPs are few, so a frequently changing label is affordable.
-    let control_plane_vips = vips.iter().filter(|vip| vip.services.is_empty());
-    let reasons = control_plane_vips.filter_map(|vip| Some((vec![vip.address.clone(), vip.why_not.clone()?], INFO)));
-    let help = "The reason why this node does not fully announce a control-plane VIP.";
-    scrape.gauge("vipcast_virtual_ip_why_not", help, &["address", "reason"], reasons);
-}
-
-/// The number of VIPs in one state.
-fn vip_count(vips: &[Vip], state: &str, is_in_state: fn(&Vip) -> bool) -> Sample {
-    let number = vips.iter().filter(|vip| is_in_state(vip)).count();
-    (vec![state.to_owned()], from_usize(number))
-}
-
-/// Reports every address that this node knows, because an alert cannot see a series that has disappeared.
-fn add_served(scrape: &Scrape, status: &NodeStatus) {
-    let mut samples = Vec::new();
-    // Whether this node serves each Service address. The map has the same order on all nodes.
-    let mut service_addresses = BTreeMap::new();
-    // `status.services` lists what this node does not serve. An entry in `status.vips` takes precedence below.
-    for address in status.services.iter().flat_map(|service| &service.addresses) {
-        service_addresses.insert(address, false);
-    }
-    for vip in &status.vips {
-        // Control-plane VIPs come first, so that the limit on series omits Service addresses first.
-        if vip.services.is_empty() {
-            samples.push((vec![vip.address.clone()], from_bool(vip.is_served())));
-        } else {
-            service_addresses.insert(&vip.address, vip.is_served());
-        }
-    }
-
-    // All nodes must omit the same addresses. If only its owner omitted one, the others' zeros would raise an alert.
-    samples.extend(
-        service_addresses.into_iter().map(|(address, is_served)| (vec![address.clone()], from_bool(is_served))),
-    );
-    samples.truncate(MAX_SERIES);
-    let help = "Whether this node announces the VIP. 0 on all nodes is an outage.";
-    scrape.gauge("vipcast_virtual_ip_served", help, &["address"], samples);
-
-    let help = "Number of Services that no node serves in full.";
-    scrape.scalar_gauge("vipcast_services_down", help, from_usize(status.services_down.len()));
-}
-
-/// Counts the served Services by namespace, as kube-vip does. A Service with several VIPs counts once.
-fn add_active_services(scrape: &Scrape, vips: &[Vip]) {
-    let services: BTreeSet<&String> = vips.iter().filter(|vip| vip.wanted).flat_map(|vip| &vip.services).collect();
-    let mut by_namespace = BTreeMap::<String, f64>::new();
-    for service in services {
-        let namespace = service.split('/').next().unwrap_or_default();
-        *by_namespace.entry(namespace.to_owned()).or_default() += 1.0;
-    }
-    let samples = by_namespace.into_iter().map(|(namespace, count)| (vec![namespace], count));
-    scrape.gauge("kube_vip_active_services", "Number of Services that this node serves.", &["namespace"], samples);
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -541,9 +411,9 @@ mod tests {
     #[test]
     fn a_leader_without_a_heartbeat_address_is_degraded_unless_heartbeats_are_off() {
         let degraded = |failover: &Failover| {
-            let scrape = Scrape(Registry::new());
+            let scrape = Scrape::default();
             add_failover(&scrape, failover);
-            let text = TextEncoder::new().encode_to_string(&scrape.0.gather()).unwrap();
+            let text = scrape.finish();
             text.lines().find_map(|line| line.strip_prefix("vipcast_failover_degraded ")).unwrap().to_owned()
         };
         let leader = Failover { leases: 1, heartbeats: true, address: None, ..Failover::default() };

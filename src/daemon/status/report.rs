@@ -40,6 +40,18 @@ pub(crate) struct Report<'a> {
 impl Report<'_> {
     /// Builds the whole document. The fields for failover and the optional features are left empty.
     pub(crate) fn document(&self) -> NodeStatus {
+        let peers = &self.snapshot.peers;
+        NodeStatus {
+            vips: self.vips().collect(),
+            reason_codes: self.reason_codes(),
+            peers: peers.iter().map(|(key, peer)| self.peer(key, peer)).collect(),
+            sent_attributes: peers.iter().flat_map(|(key, peer)| sent_attributes(key, peer)).collect(),
+            ..self.outline()
+        }
+    }
+
+    /// The document without its VIPs and routes, whose number can be that of the addresses times that of the peers.
+    pub(crate) fn outline(&self) -> NodeStatus {
         let Self { snapshot, moment, .. } = self;
         let main_election = snapshot.elections.main();
         let other_elections =
@@ -53,18 +65,15 @@ impl Report<'_> {
             started: Since::new(self.started, moment),
             mode: if snapshot.elections.is_enabled { Mode::Lease } else { Mode::Anycast },
             configuration: report_configuration(&snapshot.reload, moment),
-            vips: self.vips(),
             services: self.services(),
             services_down: self.services_down(),
-            reason_codes: self.reason_codes(),
             leadership: main_election.map(|(lease, election)| self.leadership(lease, election)),
             other_leases: other_elections.map(|(lease, election)| self.leadership(lease, election)).collect(),
             other_nodes: snapshot.other_nodes.iter().map(report_other_node).collect(),
             balancers: snapshot.balancers.iter().map(report_balancer).collect(),
             health: self.health(),
             drain: self.drain(),
-            peers: snapshot.peers.iter().map(|(key, peer)| self.peer(key, peer)).collect(),
-            sent_attributes: snapshot.peers.iter().flat_map(|(key, peer)| sent_attributes(key, peer)).collect(),
+            peers: snapshot.peers.iter().map(|(key, peer)| self.session(key, peer)).collect(),
             events: self.events(),
             event_counts: self.log.events.counts().clone(),
             netlink_failures: self.netlink_failures,

@@ -12,6 +12,15 @@ use crate::protocols::bgp::{Direction, PeerKey, PeerStatus, StatusMessage};
 
 impl Report<'_> {
     pub(super) fn peer(&self, key: &PeerKey, peer: &PeerStatus) -> document::Peer {
+        document::Peer {
+            announced: peer.announced.keys().map(ToString::to_string).collect(),
+            unsendable: unsendable_routes(peer),
+            ..self.session(key, peer)
+        }
+    }
+
+    /// A peer without its routes.
+    pub(super) fn session(&self, key: &PeerKey, peer: &PeerStatus) -> document::Peer {
         let negotiated = peer.session();
         let traffic = peer.traffic.counts();
 
@@ -29,8 +38,8 @@ impl Report<'_> {
             last_down: peer.last_down.as_ref().map(|message| timed_message(message, &self.moment)),
             last_sent: peer.last_sent.as_ref().map(|message| timed_message(message, &self.moment)),
             last_received: peer.last_received.as_ref().map(|message| timed_message(message, &self.moment)),
-            announced: peer.announced.keys().map(ToString::to_string).collect(),
-            unsendable: unsendable_routes(peer),
+            announced: Vec::new(),
+            unsendable: Vec::new(),
             heard: traffic.last_received_at.map(|at| Since::new(at, &self.moment)),
             messages: counts_by_direction(&traffic.messages, |kind| kind.name().to_owned()),
             notifications: counts_by_direction(&traffic.notifications, |(code, subcode)| format!("{code}/{subcode}")),

@@ -9,39 +9,34 @@ use std::collections::{BTreeMap, BTreeSet};
 use ipnetwork::IpNetwork;
 
 use super::{Report, join_reasons};
-use crate::base::vip::{Claim, Owner, Route, Vip};
+use crate::base::vip::{Claim, ObjectName, Owner, Route, Vip};
 use crate::daemon::status::document::{self, Announced, Since};
 
 impl Report<'_> {
-    pub(super) fn vips(&self) -> Vec<document::Vip> {
+    /// Builds each entry only when it is read, because it has a line for each peer.
+    pub(crate) fn vips(&self) -> impl Iterator<Item = document::Vip> {
         let claims = self.snapshot.claims();
-        let mut services = BTreeMap::<Vip, Vec<String>>::new();
+        let mut services = BTreeMap::<Vip, Vec<&ObjectName>>::new();
         for claim in &claims {
-            if let Owner::Service(name) = &claim.owner {
-                let names = services.entry(claim.vip).or_default();
-                let name = name.to_string();
-                // A Service that uses both ARP and BGP has two claims, which are adjacent.
-                if names.last() != Some(&name) {
-                    names.push(name);
-                }
+            let names = services.entry(claim.vip).or_default();
+            // A Service that uses both ARP and BGP has two claims, which are adjacent.
+            if let Owner::Service(name) = &claim.owner
+                && names.last() != Some(&name)
+            {
+                names.push(name);
             }
         }
 
-        // Several Services may share a VIP. It gets one entry, based on its first claim.
-        let mut listed_vips = BTreeSet::new();
-        let mut vips = Vec::new();
-        for claim in claims {
-            let is_first_claim = listed_vips.insert(claim.vip);
-            if is_first_claim {
-                let services = services.remove(&claim.vip).unwrap_or_default();
-                vips.push(document::Vip { services, ..self.vip(claim.vip, Some(claim)) });
-            }
-        }
         // An address that is still bound stays visible after its last claim has gone.
-        for vip in self.snapshot.announcer.bound.iter().filter(|vip| !listed_vips.contains(vip)) {
-            vips.push(self.vip(*vip, None));
-        }
-        vips
+        let bound = self.snapshot.announcer.bound.iter().copied();
+        let unclaimed: Vec<Vip> = bound.filter(|vip| !services.contains_key(vip)).collect();
+        // Several Services may share a VIP. It gets one entry, based on its first claim.
+        let claimed = claims.into_iter().filter_map(move |claim| {
+            let names = services.remove(&claim.vip)?;
+            let services = names.into_iter().map(ToString::to_string).collect();
+            Some(document::Vip { services, ..self.vip(claim.vip, Some(claim)) })
+        });
+        claimed.chain(unclaimed.into_iter().map(move |vip| self.vip(vip, None)))
     }
 
     /// A VIP's status, without its Services. `claim` is `None` if the VIP is no longer configured.
