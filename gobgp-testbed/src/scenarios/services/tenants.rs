@@ -2,13 +2,14 @@
 
 use std::net::IpAddr;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
 use super::conflicts::{TAKE_ADDRESS_FLAG, occupy, wait_refused};
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::expect::{MAIN_SLICE, NetworkChange, neighbor_host, wait_warning};
+use crate::host::Host;
 use crate::json::Lookup as _;
 use crate::lab::Net;
 use crate::parts::api::{Api, LEASES, NODES};
@@ -190,7 +191,34 @@ pub(super) fn reserved(cluster: &mut Cluster) -> Result<()> {
 
     // The administrator releases the addresses of a retired node.
     api.delete(&format!("{LEASES}/plndr-svcs-lock-reserved.n2"))?;
-    wait_nodes(&bird, "10.76.0.12", &[1])
+    wait_nodes(&bird, "10.76.0.12", &[1])?;
+    follows_default_routes(&api, cluster.site.node(1)?)
+}
+
+/// n1 reads its default routes again when a link changes, also if the kernel has removed one without a notification.
+fn follows_default_routes(api: &Api, n1: &Host) -> Result<()> {
+    let _uplink = NetworkChange::ip(n1, "link add second0 up type veth peer name second1", "link del second0")?;
+    n1.ip("link set second1 up")?;
+    n1.ip("address add 10.75.0.11/24 dev second0")?;
+    for router in ["10.75.0.1", "10.75.0.2"] {
+        n1.ip(&format!("route replace default table 75 via {router}"))?;
+        let _pod = NetworkChange::ip(n1, "link add pod0 type veth peer name pod1", "link del pod0")?;
+        wait_second_routers(api, &[router])?;
+    }
+    n1.ip("address del 10.75.0.11/24 dev second0")?;
+    wait_second_routers(api, &[])
+}
+
+/// Waits until these are the routers in 10.75.0.0/24 that n1 reserves.
+fn wait_second_routers(api: &Api, expected: &[&str]) -> Result<()> {
+    wait::until(&format!("the reserved routers {expected:?}"), TIMEOUT, || {
+        let lease = api.lease_at(&format!("{LEASES}/plndr-svcs-lock-reserved.n1"))?.context("no Lease")?;
+        let record: Value = serde_json::from_str(lease.annotation("vipcast.io/reserved").context("no record")?)?;
+        let routers = record.items_at("/routers").iter().filter_map(Value::as_str);
+        let actual: Vec<&str> = routers.filter(|router| router.starts_with("10.75.")).collect();
+        ensure!(actual == expected, "the record is {record}");
+        Ok(())
+    })
 }
 
 pub(super) fn wait_reservation(api: &Api, name: &str) -> Result<()> {
