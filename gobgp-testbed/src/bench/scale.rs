@@ -6,7 +6,9 @@ mod arp;
 mod bgp;
 mod fleet;
 mod nodes;
+mod scrape;
 mod specs;
+mod unrelated;
 
 use std::fmt;
 use std::time::Duration;
@@ -31,13 +33,17 @@ struct Part {
     measure: fn(&mut Cluster, &Options) -> Result<()>,
 }
 
-const PARTS: [Part; 6] = [
+const PARTS: [Part; 10] = [
     Part { name: "local", measure: nodes::measure_local_services },
     Part { name: "burst", measure: nodes::measure_burst },
     Part { name: "nodes", measure: nodes::measure_elected },
     Part { name: "ecmp", measure: nodes::measure_ecmp },
     Part { name: "arp", measure: arp::measure },
     Part { name: "bgp", measure: bgp::measure },
+    Part { name: "keys", measure: unrelated::measure_keys },
+    Part { name: "routes", measure: unrelated::measure_routes },
+    Part { name: "pools", measure: unrelated::measure_pools },
+    Part { name: "scrape", measure: scrape::measure },
 ];
 
 /// vipcast, or a program that it is compared with.

@@ -3,13 +3,13 @@
 use std::fmt::Write as _;
 use std::ops::Range;
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 use serde_json::{Value, json};
 
 use crate::cluster::Cluster;
 use crate::lab::{Net, node_numbers};
 use crate::lan;
-use crate::parts::api::Api;
+use crate::parts::api::{Api, object_path};
 use crate::parts::service::{SERVICES, SLICES};
 use crate::parts::vipcast::VipcastSpec;
 use crate::parts::{arp, metallb};
@@ -40,6 +40,17 @@ fn service_name(number: u32) -> String {
 /// Creates the Services with these numbers, each with the address [`arp::address`] and a ready endpoint.
 pub(super) fn create(cluster: &Cluster, numbers: Range<u32>) -> Result<()> {
     send_all(cluster, numbers.flat_map(|number| [service_request(number), slice_request(number)]))
+}
+
+/// Creates these objects, whose kinds must have a regular plural.
+pub(super) fn create_objects(cluster: &Cluster, objects: impl Iterator<Item = Value>) -> Result<()> {
+    let mut requests = Vec::new();
+    for body in objects {
+        let own_path = object_path(&body)?;
+        let (collection, _) = own_path.rsplit_once('/').context("the path has no collection")?;
+        requests.push(Request { operation: Operation::Create, path: collection.to_owned(), body });
+    }
+    send_all(cluster, requests.into_iter())
 }
 
 /// Writes the status of the Services with these numbers, as MetalLB's controller would.
