@@ -1,22 +1,23 @@
 # shellcheck shell=bash
 # The Rust API of the releases; see docs/operate/upgrading.md.
-# Sourced by gobgp-testbed/run, which defines die, quiet, $repo, $cargo and $target.
+# Sourced by gobgp-testbed/run, which defines die, quiet, $repo, $cargo, $target, $everything and $DEV_FEATURES.
 
 # Latest first, because the later release wins where two disagree.
 readonly API_RELEASES="79f0222 baa83df c922dc6"
 
-# document_api DIRECTORY NAME: writes rustdoc's JSON for the library in DIRECTORY, with and without the daemon.
+# document_api DIRECTORY NAME ARGUMENT..: writes rustdoc's JSON for the library in DIRECTORY, with and without the daemon.
+# The arguments select the packages and features of the first.
 document_api() {
-    local directory=$1 name=$2 variant features
+    local manifest=(--manifest-path "$1/Cargo.toml")
+    document_library "$2-daemon" "${manifest[@]}" "${@:3}"
+    document_library "$2-pure" "${manifest[@]}" --package vipcast --no-default-features
+}
+
+# document_library NAME ARGUMENT..
+document_library() {
     mkdir -p "$target/api"
-    for variant in daemon pure; do
-        features=()
-        [ $variant = daemon ] || features=(--no-default-features)
-        RUSTDOC=$repo/gobgp-testbed/api/rustdoc "$cargo" rustdoc --locked --manifest-path "$directory/Cargo.toml" \
-            --target-dir "$target" --package vipcast --lib "${features[@]}" \
-            -- -Z unstable-options --output-format json --document-hidden-items --cap-lints allow
-        mv "$target/doc/vipcast.json" "$target/api/$name-$variant.json"
-    done
+    RUSTDOC=$repo/gobgp-testbed/api/rustdoc "$cargo" doc --locked --target-dir "$target" --no-deps --lib "${@:2}"
+    mv "$target/doc/vipcast.json" "$target/api/$1.json"
 }
 
 api_tool() {
@@ -25,7 +26,8 @@ api_tool() {
 }
 
 check_exports() {
-    document_api "$repo" current
+    # With these features, the dependencies are those that clippy has checked.
+    document_api "$repo" current "${everything[@]}" "${DEV_FEATURES[@]}"
     api_tool check "$target/api/current"
 }
 
@@ -35,7 +37,7 @@ generate_api_test() {
         rm -rf "$directory"
         mkdir -p "$directory"
         git -C "$repo" archive "$commit" | tar -x --touch -C "$directory"
-        quiet "documenting the release $commit" document_api "$directory" "$commit"
+        quiet "documenting the release $commit" document_api "$directory" "$commit" --package vipcast
         builds+=("$target/api/$commit")
     done
     rm -r "$directory"

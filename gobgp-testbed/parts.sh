@@ -1,6 +1,6 @@
 # shellcheck shell=bash
 # Testbed prerequisites: root, network namespaces, Debian packages and pinned Go programs.
-# Sourced by gobgp-testbed/run, which defines say, die, quiet, $repo, $cargo, $bin and $logs.
+# Sourced by gobgp-testbed/run, which defines say, die, quiet, $repo, $cargo, $bin, $logs and $DEV_FEATURES.
 
 readonly RUST_MIN=1.95 GO_MIN=1.26
 readonly METALLB=0.16.2 METALLB_MODULE=go.universe.tf/metallb
@@ -249,10 +249,9 @@ build_release() {
     mkdir -p "$directory"
     # With the times of the commit, cargo would take the release that it built before for this one.
     git -C "$repo" archive "$commit" | tar -x --touch -C "$directory"
-    # The release shares the compiled dependencies of the current sources. An empty test gives them the same features.
-    echo '//! Empty.' >"$directory/tests/empty.rs"
+    # The release shares the compiled dependencies of the current sources.
     quiet "building the release $commit (2 to 7 minutes on two cores)" \
-        env CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=false "$cargo" build --locked --workspace --bin vipcast --test empty \
+        env CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=false "$cargo" build --locked --workspace --bin vipcast "${DEV_FEATURES[@]}" \
         --manifest-path "$directory/Cargo.toml" --target-dir "${target:?}"
     cp --remove-destination "$target/debug/vipcast" "$bin/vipcast-$commit"
     rm -r "$directory"

@@ -110,7 +110,7 @@ run_quick_test() {
     select_kubernetes
     check_formatting
     # This compiles the library and its tests side by side.
-    quiet "building the unit tests" "$cargo" test --locked "${everything[@]}" --lib "${DEV_FEATURES[@]}" --no-run
+    quiet "building the unit tests" "$cargo" test --locked "${everything[@]}" --lib --test imports --no-run
     build_testbed
     build_prerequisites --quick
     unlock
