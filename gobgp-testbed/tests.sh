@@ -73,15 +73,19 @@ run_tests_before_scenarios() {
     [ $# -eq 0 ] || install_packages "$PACKAGING$PLATFORM_PACKAGES"
     [ $# -eq 0 ] || quiet "linking on an Arm workstation" check_arm_workstation
     build_tier "$@"
-
-    quiet "unit tests" run_unit_tests
-    [ $# -eq 0 ] || quiet "release packaging" check_packaging
-    [ $# -eq 0 ] || quiet "the Debian package under systemd" check_under_systemd
     unlock
+
+    # Its build comes before the lints, which would keep Cargo's lock for minutes. Its whole output is shown on failure,
+    # because each line may be a cell of the outage table that has changed.
+    failure_lines=+1 start_spare_job "simulation" simulate all "0..$seeds"
+    quiet "unit tests" run_unit_tests
+    if [ $# -gt 0 ]; then
+        lock
+        quiet "release packaging" check_packaging
+        quiet "the Debian package under systemd" check_under_systemd
+        unlock
+    fi
     start_spare_job "lints" lint "$@"
-    start_spare_job "simulation" simulate defects "0..$seeds"
-    # Its whole output is shown on failure, because each line is a cell that has changed.
-    failure_lines=+1 start_spare_job "outage table" simulate outages
     quiet "the demo" "$testbed" demo
 }
 

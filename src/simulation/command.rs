@@ -10,7 +10,7 @@ use super::scenario::Scenario;
 use super::trace::Level;
 use super::{outages, parallel_map, run, shrink, summary};
 
-const USAGE: &str = "usage: simulate N | [churn] FIRST..END | trace N | defects [FIRST..END] | \
+const USAGE: &str = "usage: simulate N | [churn] FIRST..END | trace N | defects [FIRST..END] | all FIRST..END | \
     outages [update | TIMERS STATE EVENT COLUMN]";
 /// The seeds among which each defect must show.
 const DEFECT_SEEDS: Range<u64> = 0..20_000;
@@ -21,10 +21,17 @@ enum Verdict {
     Failed,
 }
 
+impl Verdict {
+    fn is_excused(&self) -> bool {
+        matches!(self, Self::Passed { exceptions, .. } if !exceptions.is_empty())
+    }
+}
+
 pub(crate) fn execute(args: &[&str]) -> Result<(), String> {
     match args {
         ["defects"] => find_defects(),
         ["defects", seeds] => find_defects().and(execute(&[seeds])),
+        ["all", seeds] => execute(&["defects", seeds]).and(outages::check()),
         ["outages"] => outages::check(),
         ["outages", "update"] => outages::update(),
         ["outages", timers, state, event, column] => outages::trace([timers, state, event], column),
@@ -60,7 +67,8 @@ fn check_seeds(seeds: Range<u64>, is_selected: fn(&u64) -> bool) -> Result<(), S
     let verdicts = parallel_map(&selected, |seed| check_seed(*seed));
 
     let failed = verdicts.iter().filter(|verdict| **verdict == Verdict::Failed).count();
-    println!("seeds {seeds:?}: {} passed, {failed} failed", verdicts.len() - failed);
+    let excused = verdicts.iter().filter(|verdict| verdict.is_excused()).count();
+    println!("seeds {seeds:?}: {} passed, {failed} failed, {excused} needed an exception", verdicts.len() - failed);
     print_exceptions(&verdicts);
     if failed == 0 { Ok(()) } else { Err("`gobgp-testbed/run simulate trace N` explains a failure".to_owned()) }
 }
