@@ -13,7 +13,7 @@ use crate::base::time::{Instant, Until};
 use crate::base::vip::{Assignment, Deadlines, Facts, Grant, GrantKey, Nodes, Role, RoleGrant, Vip, VipSet};
 
 /// The VIPs that the claims and grants allow this node to serve.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct DesiredVips {
     /// The facts as of the last update.
     facts: Facts,
@@ -72,7 +72,7 @@ pub(crate) struct Changes {
 ///
 /// It finds the VIPs that a change or the end of a grant affects. It tells a renewal, which only moves a deadline, from
 /// a change that needs those VIPs to be evaluated again.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 struct GrantIndex {
     groups: BTreeMap<GrantKey, GrantGroup>,
     /// The groups whose grant or members have changed since the last refresh.
@@ -187,7 +187,7 @@ impl GrantIndex {
 }
 
 /// The VIPs that have a claim under one grant.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 struct GrantGroup {
     vips: BTreeSet<Vip>,
     /// Those with a claim under another grant too. The grant that expires later wins, so a renewal affects them.

@@ -8,7 +8,7 @@ use crate::base::vip::Vip;
 use crate::host::net::Binding;
 
 /// A job that is to be started.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Request {
     pub(crate) operation: Operation,
     pub(crate) vips: Vec<Vip>,

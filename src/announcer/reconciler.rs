@@ -59,14 +59,14 @@ pub(crate) struct BindPolicy {
 }
 
 /// The kernel job that has been started and has not finished.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct RunningJob {
     operation: Operation,
     vips: BTreeSet<Vip>,
 }
 
 /// The announcer's state machine. After any input, call [`Self::reconcile`], and then ask for jobs and the deadline.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Reconciler {
     policy: BindPolicy,
     /// The claims and grants as last set.

@@ -129,6 +129,7 @@ pub(super) enum ApiError {
 pub(super) type Response = Result<Option<Lease>, ApiError>;
 
 /// A request to one API server.
+#[derive(Clone)]
 pub(super) enum Query {
     Lease(Request),
     Readyz,
@@ -145,6 +146,7 @@ impl fmt::Display for Query {
 }
 
 /// How a [`Query`] ends, unless its server stays silent.
+#[derive(Clone)]
 pub(super) enum Answer {
     Lease(Response),
     Ready,
@@ -173,7 +175,7 @@ impl WatchEvent {
 }
 
 /// The current Leases and the history of their changes, as etcd keeps them.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct Store {
     leases: BTreeMap<LeaseName, Lease>,
     /// The change at index `i` has revision `i + 1`.

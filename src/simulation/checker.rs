@@ -42,7 +42,7 @@ pub(super) struct WrongRoute {
 }
 
 /// A stored version of the control-plane Lease.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct LeaseRecord {
     pub(super) writer: usize,
     pub(super) stored_at: Duration,
@@ -123,7 +123,7 @@ enum Demand {
 }
 
 /// What has been observed about one address so far.
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct AddressHistory {
     current: Observation,
     /// The node that served the address last.
@@ -144,6 +144,7 @@ struct AddressHistory {
 }
 
 /// Follows the observations of every address, and records the first violation of a property.
+#[derive(Clone)]
 pub(super) struct Checker {
     topology: Topology,
     /// The faults that have begun, in that order.

@@ -61,6 +61,7 @@ impl Services {
 }
 
 /// A change of one Service.
+#[derive(Clone)]
 pub(super) struct Edit {
     pub(super) at: Duration,
     pub(super) result: Services,

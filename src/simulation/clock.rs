@@ -11,6 +11,7 @@ const MILLION: u64 = 1_000_000;
 /// No run lasts this long. Later deadlines are cut to it, so that their conversion cannot overflow.
 const HORIZON: Duration = Duration::from_secs(3600);
 
+#[derive(Clone)]
 pub(super) struct Clock {
     /// What CLOCK_BOOTTIME shows at `running_since`.
     base: Instant,

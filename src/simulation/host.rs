@@ -16,6 +16,7 @@ const RECONNECT_DELAYS: std::ops::Range<u64> = 375..500;
 const WATCHDOG_GRACE: Duration = Duration::from_millis(100);
 
 /// The state that the kernel keeps for a node. It outlives the vipcast process.
+#[derive(Clone)]
 pub(super) struct Host {
     pub(super) clock: Clock,
     /// The bound addresses, each with the end of its lifetime on the node's clock, if it has one.
@@ -77,7 +78,7 @@ impl Route {
 }
 
 /// The routes of one node by which the routers forward. They follow the received ones with a delay.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct Forwarding {
     pub(super) routes: BTreeMap<Vip, Route>,
     /// The next versions of `routes`, in order, each with the earliest true time at which it applies.
@@ -127,7 +128,7 @@ pub(super) struct SessionPath {
 }
 
 /// The BGP session between a node and the router. Its timers use the true time.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct Session {
     /// The state at the node's end.
     pub(super) is_established: bool,

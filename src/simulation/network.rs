@@ -34,6 +34,7 @@ pub(super) enum ServerState {
 }
 
 /// The LAN and the paths to the API, as the faults in force leave them.
+#[derive(Clone)]
 pub(super) struct Network {
     topology: Topology,
     /// The faults in force.

@@ -14,6 +14,7 @@ use std::fs;
 use super::parallel_map;
 use super::trace::Level;
 use case::{COLUMNS, Case, EVENTS, STATES, TIMERS};
+use trial::WarmUps;
 
 /// Relative to the root of the repository.
 const SNAPSHOT: &str = "src/simulation/outages.txt";
@@ -72,32 +73,42 @@ fn named<T: Copy>(values: &[(&str, T)], name: &str) -> Result<T, String> {
 }
 
 fn measure() -> String {
-    let mut rows = Vec::new();
+    let mut blocks: Vec<Vec<RowName<'_>>> = Vec::new();
     for (timers, _) in TIMERS {
         for (state_name, state) in STATES {
             let events = EVENTS.into_iter().filter(|(_, event)| state.is_tried_with(*event));
-            rows.extend(events.map(|(event, _)| [timers, state_name, event]));
+            blocks.push(events.map(|(event, _)| [timers, state_name, event]).collect());
         }
     }
-    let lines = parallel_map(&rows, |row| format_row(*row, &COLUMNS.map(|(column, _)| measure_cell(*row, column))));
+    let jobs: Vec<_> = blocks.iter().flat_map(|rows| COLUMNS.map(|(column, _)| (rows, column))).collect();
+    let columns = parallel_map(&jobs, |(rows, column)| measure_column(rows, column));
 
     let titles = format_row(["# timers", "state", "event"], &COLUMNS.map(|(column, _)| column.to_owned()));
     let mut table = HEADER.to_owned();
-    let mut previous_block = None;
-    for ([timers, state, _], line) in rows.into_iter().zip(lines) {
-        let block = Some([timers, state]);
-        if block != previous_block {
-            write!(table, "\n{titles}").unwrap();
+    for (rows, columns) in blocks.iter().zip(columns.chunks(COLUMNS.len())) {
+        write!(table, "\n{titles}").unwrap();
+        for (index, row) in rows.iter().enumerate() {
+            let cells: Vec<String> = columns.iter().map(|column| column[index].clone()).collect();
+            table.push_str(&format_row(*row, &cells));
         }
-        previous_block = block;
-        table.push_str(&line);
     }
     table
 }
 
-fn measure_cell(row: RowName<'_>, column: &str) -> String {
-    let case = named_case(row, column).unwrap();
-    if case.can_exist() { trial::worst(&case, Level::Off).impact.to_string() } else { "-".to_owned() }
+/// The cells of rows that differ only in their event.
+fn measure_column(rows: &[RowName<'_>], column: &str) -> Vec<String> {
+    let mut warm_ups = None;
+    let mut cells = Vec::new();
+    for row in rows {
+        let case = named_case(*row, column).unwrap();
+        if case.can_exist() {
+            let warm_ups = warm_ups.get_or_insert_with(|| WarmUps::new(&case, Level::Off));
+            cells.push(warm_ups.worst(&case).impact.to_string());
+        } else {
+            cells.push("-".to_owned());
+        }
+    }
+    cells
 }
 
 fn format_row([timers, state, event]: RowName<'_>, cells: &[String]) -> String {

@@ -100,6 +100,7 @@ pub(super) enum Stream {
 }
 
 /// What the world delivers to a process.
+#[derive(Clone)]
 pub(super) enum Input {
     Packet(Packet),
     GratuitousArp(Vip),
@@ -170,11 +171,28 @@ impl Context<'_> {
 }
 
 /// What runs on a node. All times are on the node's clock.
-pub(super) trait Program {
+pub(super) trait Program: CloneProgram {
     fn step(&mut self, context: &mut Context<'_>, inputs: Vec<Input>);
     fn deadline(&self) -> Option<Instant>;
     /// The term, if the program announces the address under a lease and would not yield it.
     fn leased_term(&self, now: Instant, vip: Vip) -> Option<u64>;
+}
+
+/// Lets a world with running programs be copied.
+pub(super) trait CloneProgram {
+    fn clone_program(&self) -> Box<dyn Program>;
+}
+
+impl<P: Program + Clone + 'static> CloneProgram for P {
+    fn clone_program(&self) -> Box<dyn Program> {
+        Box::new(self.clone())
+    }
+}
+
+impl Clone for Box<dyn Program> {
+    fn clone(&self) -> Self {
+        (**self).clone_program()
+    }
 }
 
 pub(super) fn start(now: Instant, identity: Identity, settings: &Rc<Settings>, host: &Host) -> Box<dyn Program> {
@@ -189,6 +207,7 @@ pub(super) fn start(now: Instant, identity: Identity, settings: &Rc<Settings>, h
 }
 
 /// The parts of one process. Each keeps the deadline at which it has to run next.
+#[derive(Clone)]
 struct Process {
     settings: Rc<Settings>,
     /// `None` with [`ApiModel::Shared`].

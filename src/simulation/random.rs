@@ -5,6 +5,7 @@ use std::convert::Infallible;
 use rand::TryRng;
 use rand::rngs::Xoshiro256PlusPlus;
 
+#[derive(Clone)]
 pub(super) enum Random {
     Seeded(Xoshiro256PlusPlus),
     /// Always draws the middle of a range, so that one more draw changes no later one.

@@ -13,6 +13,7 @@ pub(super) enum Level {
     Details,
 }
 
+#[derive(Clone)]
 pub(super) struct Trace {
     level: Level,
     pub(super) text: String,

@@ -43,6 +43,7 @@ const LAN_LATENCY: Duration = Duration::from_micros(200);
 /// A process that is due this often without the clock advancing would spin in production.
 const MAX_STEPS_PER_INSTANT: usize = 1000;
 
+#[derive(Clone)]
 enum Event {
     Start(usize),
     Inject(Fault),
@@ -73,6 +74,7 @@ enum Event {
 }
 
 /// A simulated machine, with its kernel and the vipcast process if that runs.
+#[derive(Clone)]
 struct Node {
     host: Host,
     server: Server,
@@ -124,6 +126,7 @@ impl Node {
 }
 
 /// The whole simulated cluster: its nodes, network and API server, and the checker that observes them.
+#[derive(Clone)]
 pub(super) struct World {
     pub(super) now: Instant,
     topology: Topology,

@@ -36,7 +36,7 @@ pub(crate) struct LinkFault {
     pub(crate) is_covered_by_health: bool,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 enum LinkState {
     Up,
     Down {
@@ -143,7 +143,7 @@ impl AnnouncedVip {
 ///
 /// The caller reports VIPs, link changes and claims of other hosts, takes each [`Turn`] from [`Self::due`], and reports
 /// whether it was sent.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Announcements {
     interface: Arc<str>,
     /// The interval of periodic announcements.

@@ -33,7 +33,7 @@ pub(super) struct Queue {
 }
 
 /// The queues. A VIP is in one at most.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Pending {
     by_vip: BTreeMap<Vip, Queue>,
     queues: BTreeMap<Queue, BTreeSet<Vip>>,

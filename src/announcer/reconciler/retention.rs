@@ -24,7 +24,7 @@ const MAX_RETENTION: Duration = Duration::from_secs(600);
 const EXPIRY_LEAD: Duration = Duration::from_secs(2);
 
 /// The timers of the retained addresses.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Retained {
     /// The addresses that have had a route since they were bound.
     routed: BTreeSet<Vip>,

@@ -6,7 +6,7 @@ use super::shared_lifetime::VipRange;
 use crate::base::vip::Vip;
 
 /// A position in a set of VIPs that may change between turns.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct RoundRobin {
     /// The VIP with which the previous turn ended.
     cursor: Option<Vip>,

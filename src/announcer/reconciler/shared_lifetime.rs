@@ -38,14 +38,14 @@ enum DeadlineSource {
 }
 
 /// The members with one [`DeadlineSource`]. A renewal changes their deadline in one step.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Cohort {
     deadline: Instant,
     vips: BTreeSet<Vip>,
 }
 
 /// The VIPs that share one lifetime. It ends by the earliest of their deadlines.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Sharing {
     /// The VIPs that may have the shared lifetime in the kernel.
     members: BTreeMap<Vip, DeadlineSource>,

@@ -24,7 +24,7 @@ pub(super) enum Scope {
 }
 
 /// The schedule of verifications.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Verification {
     /// When the last verification began.
     began_at: Instant,

@@ -14,7 +14,7 @@ use crate::protocols::bgp::adj_out::Unsendable;
 use crate::protocols::bgp::{PeerKey, PeerStatus};
 
 /// Derives the [`LocalState`] of each address, which the agent reports to the coordinator.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct LocalStates {
     /// The announcer's state as of the last update.
     announcer: AnnouncerState,

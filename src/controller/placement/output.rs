@@ -28,7 +28,7 @@ use crate::ownership::placement::report::{Impairment, Penalty, Profile};
 use crate::ownership::placement::succession::Interim;
 
 /// The result of the last rendering, together with the inputs that it was derived from.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Output {
     /// The claims, leases and verdicts after placement has corrected them.
     pub(crate) desired: DesiredServices,

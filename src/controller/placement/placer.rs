@@ -93,6 +93,7 @@ pub(crate) struct Outputs {
 }
 
 /// Wraps the placement [`Agent`], keeps its inputs, and renders its decisions into an [`Output`].
+#[derive(Clone)]
 pub(crate) struct Placer {
     agent: Agent,
     /// The parts of the profile that never change.

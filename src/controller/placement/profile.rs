@@ -17,7 +17,7 @@ use crate::ownership::placement::report::{Attachment, Impairment, Profile};
 const MAX_LINKS: usize = 64;
 
 /// The interfaces that Services name, each with the number of its demands.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct NamedInterfaces(BTreeMap<Arc<str>, usize>);
 
 impl NamedInterfaces {

@@ -122,7 +122,7 @@ impl CandidateRecord {
 }
 
 /// The candidate Leases of all other nodes.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct CandidateTable {
     /// This node's name. Its own Lease is ignored.
     own_node: String,
@@ -144,7 +144,7 @@ enum Source {
 }
 
 /// A candidate's Lease, and what the watch has shown of its history.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Entry {
     record: CandidateRecord,
     /// When it was last seen to change, or first seen.

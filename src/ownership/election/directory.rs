@@ -96,6 +96,7 @@ impl Rival {
 pub(crate) type Rivals = BTreeMap<String, Rival>;
 
 /// The other candidates for one lease. It applies each watch event to both views.
+#[derive(Clone)]
 pub(crate) struct Directory {
     /// This node's name.
     own_node: String,

@@ -7,7 +7,7 @@ use crate::ownership::election::record::Record;
 use crate::ownership::legacy::releases::Holder;
 
 /// The kind of the current holder, and of this node's predecessor.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct HolderTracker {
     /// The holder in the last record that had one. That record may be a stale watch event.
     last_seen: Option<SeenHolder>,
@@ -17,7 +17,7 @@ pub(super) struct HolderTracker {
     foreign_predecessor: Option<String>,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct SeenHolder {
     node: String,
     kind: Holder,

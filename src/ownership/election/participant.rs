@@ -84,7 +84,7 @@ impl<'a> Observation<'a> {
 }
 
 /// The elector, and the state from which its inputs are derived.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Participant {
     /// The lease's namespace and name.
     lease: String,

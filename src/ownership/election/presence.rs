@@ -34,7 +34,7 @@ impl Presence {
 }
 
 /// Follows the claims and the announcer's state.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(crate) struct PresenceTracker {
     // The inputs of the last update.
     facts: Facts,
@@ -92,7 +92,7 @@ impl PresenceTracker {
 }
 
 /// The address counts of all leases. An entry is removed when its counts reach zero.
-#[derive(Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Tallies {
     leases: BTreeMap<ObjectName, Tally>,
     /// The addresses that are bound or advertised without a claim.
@@ -100,7 +100,7 @@ struct Tallies {
 }
 
 /// The address counts of one lease.
-#[derive(Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Tally {
     /// The addresses that are bound or advertised, and that only this lease claims.
     present: isize,

@@ -9,6 +9,7 @@ use crate::base::time::Instant;
 use crate::integrations::kube::{CallError, Rejection};
 
 /// The result of a request.
+#[derive(Clone)]
 pub(crate) struct Response {
     /// When the request was started.
     pub(super) sent: Instant,
@@ -74,6 +75,7 @@ impl fmt::Display for Operation {
 }
 
 /// How a request ended. A lost compare-and-swap is not an error.
+#[derive(Clone)]
 pub(super) struct Outcome {
     operation: Operation,
     error: Option<CallError>,

@@ -19,6 +19,7 @@ use crate::protocols::bgp::{Advertised, PeerKey, PeerStatus};
 use crate::wire::bgp::Family;
 
 /// Follows the VIPs of one kind of owner that this node should advertise.
+#[derive(Clone)]
 pub(crate) struct CoverageTracker {
     /// Selects the claims: those of the control plane, or those of Services.
     selects_owner: fn(&Owner) -> bool,
@@ -45,6 +46,7 @@ pub(crate) struct CoverageTracker {
 }
 
 /// The routes of one established session.
+#[derive(Clone)]
 struct SessionRoutes {
     peer: PeerKey,
     /// The routes that the peer has been sent.
@@ -287,7 +289,7 @@ fn owned_claims(facts: &Facts, selects_owner: fn(&Owner) -> bool, vip: Vip) -> i
 /// binding does not count, because no other node could take its addresses over.
 ///
 /// It finds those that run out without a search of all.
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct ActiveGrants {
     /// When each ends, if ever.
     ends: BTreeMap<Nodes, Option<Instant>>,

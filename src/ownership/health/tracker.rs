@@ -75,6 +75,7 @@ impl Observation<'_> {
 }
 
 /// Debounces the observations into one condition of the node: that for the control plane, or that for Services.
+#[derive(Clone)]
 pub(crate) struct ConditionTracker {
     /// Whether another node may take over.
     is_elected: bool,

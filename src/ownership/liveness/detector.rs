@@ -72,7 +72,7 @@ pub(crate) struct Actions {
 }
 
 /// Exchanges heartbeats and queries with other processes, and derives the evidence from their responses.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Detector {
     /// This process's public key, which identifies it.
     key: Key,

@@ -89,6 +89,7 @@ pub(crate) enum Action<V> {
 }
 
 /// An operation on one register.
+#[derive(Clone)]
 pub(crate) struct Proposal<V> {
     name: String,
     operation: Operation<V>,
@@ -102,6 +103,7 @@ pub(crate) struct Proposal<V> {
 }
 
 /// The attempt in progress, and the responses to its last request.
+#[derive(Clone)]
 struct Attempt<V> {
     ballot: Ballot,
     proposer: Proposer<V>,
@@ -251,6 +253,7 @@ impl<V: Clone + PartialEq> Attempt<V> {
 }
 
 /// The failed attempts at one operation.
+#[derive(Clone)]
 pub(super) struct Retries {
     /// What the operation reports if it times out.
     pub(super) last_error: ProposalError,

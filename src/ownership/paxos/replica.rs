@@ -34,6 +34,7 @@ pub(crate) enum Effect<V> {
 }
 
 /// The state of one member.
+#[derive(Clone)]
 pub(crate) struct Replica<V> {
     /// The cluster size.
     members: usize,

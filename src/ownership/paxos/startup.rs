@@ -23,6 +23,7 @@ pub(crate) enum Verdict {
 }
 
 /// A member that does not vote yet.
+#[derive(Clone)]
 pub(crate) struct Startup {
     members: usize,
     leases_expire_at: Instant,

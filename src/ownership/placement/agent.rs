@@ -40,7 +40,7 @@ use view::View;
 const FALLBACK_OVERLAP: Duration = Duration::from_millis(1500);
 
 /// The placement state machine of one node. It decides which addresses the node serves and what it writes to the API.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Agent {
     settings: Arc<AgentSettings>,
     /// Whether an input has changed since the last evaluation.

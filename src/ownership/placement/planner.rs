@@ -101,7 +101,7 @@ impl<'a> PlannerInputs<'a> {
 }
 
 /// The result of one round.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Decision {
     /// The plan, with an unchanged revision.
     pub(crate) plan: Plan,

@@ -68,7 +68,7 @@ enum PeerSync {
 }
 
 /// The state of one peer, and what its last status showed.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 struct PeerHistory {
     state: PeerSync,
     routes_lost_at: Option<Instant>,
@@ -77,7 +77,7 @@ struct PeerHistory {
 }
 
 /// The history of this node's sessions and of its path.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct RouterSync {
     /// When the peers have dropped the sessions of a previous process.
     previous_sessions_end: Instant,

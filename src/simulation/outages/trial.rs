@@ -43,22 +43,45 @@ pub(super) struct Trial {
 
 /// The longest outage and the most moves at any fault time, with the trace of that outage.
 pub(super) fn worst(case: &Case, level: Level) -> Trial {
-    let trials: Vec<Trial> = (0..FAULT_TIMES).map(|index| run(case, FAULT_SPACING * index, level)).collect();
-    let moves = trials.iter().map(|trial| trial.impact.moves).max().unwrap();
-    let mut worst = trials.into_iter().max_by_key(|trial| trial.impact).unwrap();
-    worst.impact.moves = moves;
-    worst
+    WarmUps::new(case, level).worst(case)
 }
 
-fn run(case: &Case, delay: Duration, level: Level) -> Trial {
+/// The cluster just before the event, for each fault time. Cases that differ only in their event share these.
+pub(super) struct WarmUps(Vec<WarmUp>);
+
+struct WarmUp {
+    world: World,
+    /// The owner before the state began.
+    first_owner: usize,
+}
+
+impl WarmUps {
+    pub(super) fn new(case: &Case, level: Level) -> Self {
+        Self((0..FAULT_TIMES).map(|index| warm_up(case, FAULT_SPACING * index, level)).collect())
+    }
+
+    pub(super) fn worst(&self, case: &Case) -> Trial {
+        let trials: Vec<Trial> = self.0.iter().map(|warm_up| run_event(case, warm_up)).collect();
+        let moves = trials.iter().map(|trial| trial.impact.moves).max().unwrap();
+        let mut worst = trials.into_iter().max_by_key(|trial| trial.impact).unwrap();
+        worst.impact.moves = moves;
+        worst
+    }
+}
+
+fn warm_up(case: &Case, delay: Duration, level: Level) -> WarmUp {
     let mut world = World::without_jitter(case.topology(), level);
     world.run_for(START_TIME);
     let first_owner = world.checker.owner(case.column.address).unwrap();
     let lead_time = STATE_TIME + delay;
     inject(&mut world, case.state.faults(first_owner, lead_time));
     world.run_for(lead_time);
+    WarmUp { world, first_owner }
+}
 
-    let owner = owner(case, &world).unwrap_or(first_owner);
+fn run_event(case: &Case, warm_up: &WarmUp) -> Trial {
+    let mut world = warm_up.world.clone();
+    let owner = owner(case, &world).unwrap_or(warm_up.first_owner);
     let mut client = Client { owner, observed_at: world.now, impact: Impact::default() };
     inject(&mut world, case.event_faults(owner));
     world.run_watching(WATCH_TIME, |world| client.observe(case, world));

@@ -22,6 +22,7 @@ use crate::simulation::world::earliest;
 const PROBE_TIME: Duration = Duration::from_millis(60);
 
 /// Binds and announces the addresses that the node's claims and grants allow.
+#[derive(Clone)]
 pub(super) struct Announcer {
     reconciler: Reconciler,
     /// `None` with BGP.

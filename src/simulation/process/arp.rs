@@ -13,6 +13,7 @@ use crate::simulation::scenario::CONTROL_PLANE;
 use crate::simulation::world::earliest;
 
 /// The ARP backend of a simulated process.
+#[derive(Clone)]
 pub(super) struct Arp {
     announcements: Announcements,
     /// The directives of the last call, against which changes are detected.

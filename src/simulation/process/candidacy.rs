@@ -31,6 +31,7 @@ pub(in crate::simulation) struct CandidateLease {
 }
 
 /// The request in flight for this node's candidate Lease, if any.
+#[derive(Clone)]
 enum WriterState {
     /// `version` is that of the last write, if it succeeded.
     Idle {
@@ -42,6 +43,7 @@ enum WriterState {
 }
 
 /// This node's candidacy in one election, and its view of the other candidates.
+#[derive(Clone)]
 pub(super) struct Candidacy {
     purpose: Purpose,
     name: LeaseName,

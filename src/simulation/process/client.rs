@@ -12,6 +12,7 @@ use crate::integrations::kube::policy::{
 use crate::simulation::api::{Answer, ApiError, Query, Request, Response};
 use crate::simulation::world::earliest;
 
+#[derive(Clone)]
 struct RunningCall {
     call: Call,
     request: Request,
@@ -21,11 +22,13 @@ struct RunningCall {
     read: Option<u64>,
 }
 
+#[derive(Clone)]
 struct Route {
     caller: policy::Caller,
     running: Option<RunningCall>,
 }
 
+#[derive(Clone)]
 struct Probe {
     server: String,
     check_at: Instant,
@@ -33,6 +36,7 @@ struct Probe {
 }
 
 /// The API client of one process.
+#[derive(Clone)]
 pub(super) struct Client {
     table: Table,
     timeout: Duration,

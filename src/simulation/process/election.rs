@@ -46,18 +46,21 @@ pub(super) enum Phase {
     Released,
 }
 
+#[derive(Clone)]
 enum InFlight {
     Read { attempt: Attempt, sent: Instant },
     Write { attempt: Attempt, sent: Instant, is_creation: bool },
 }
 
 /// What the next poll passes to the participant.
+#[derive(Clone)]
 enum Delivery {
     Watched(Input),
     Response(response::Response),
 }
 
 /// This node's part in the election for the control-plane lease or the Services lease.
+#[derive(Clone)]
 pub(super) struct Election {
     purpose: Purpose,
     /// The key of this election's grant.

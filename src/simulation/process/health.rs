@@ -30,6 +30,7 @@ const ETCD_CHECK_TIME: Duration = Duration::from_secs(4);
 const FAULT_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A health check in progress.
+#[derive(Clone)]
 struct Check {
     pending: PendingCheck,
     started_at: Instant,
@@ -37,6 +38,7 @@ struct Check {
 }
 
 /// What a check waits for.
+#[derive(Clone)]
 enum Wait {
     /// The API may next answer at this time. No other server answers first, because a fault delays them all.
     SharedApi {
@@ -59,6 +61,7 @@ impl Check {
 }
 
 /// Runs the simulated health check, and derives the conditions for the control plane and for Services.
+#[derive(Clone)]
 pub(super) struct HealthMonitor {
     gate: TimedGate,
     check: Option<Check>,

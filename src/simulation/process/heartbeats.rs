@@ -24,6 +24,7 @@ pub(super) enum Client {
     Directory,
 }
 
+#[derive(Clone)]
 pub(in crate::simulation) struct Packet {
     from: Key,
     to: Key,
@@ -31,12 +32,14 @@ pub(in crate::simulation) struct Packet {
 }
 
 /// A neighbor probe. Its result is decided at its start, and reported when it times out.
+#[derive(Clone)]
 struct RunningProbe {
     ends_at: Instant,
     result: ProbeResult,
 }
 
 /// A process's failure detector, with the interests of its users and its last evidence.
+#[derive(Clone)]
 pub(super) struct Heartbeats {
     key: Key,
     detector: Detector,

@@ -28,6 +28,7 @@ enum State {
     Writing { sent: Instant },
 }
 
+#[derive(Clone)]
 pub(super) struct KubeVip {
     lease: LeaseConfig,
     state: State,

@@ -70,12 +70,14 @@ enum Client {
     Completion,
 }
 
+#[derive(Clone)]
 struct RunningProposal {
     client: Client,
     proposal: Proposal<Lease>,
     wait: Wait,
 }
 
+#[derive(Clone)]
 struct RunningStartup {
     startup: Startup,
     /// This member's greeting when the round began.
@@ -85,6 +87,7 @@ struct RunningStartup {
 }
 
 /// A process together with its part of the lease store.
+#[derive(Clone)]
 pub(super) struct Member {
     process: Process,
     /// The responses and watch events for the process.

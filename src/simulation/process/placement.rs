@@ -54,6 +54,7 @@ pub(super) struct NodeInputs<'a> {
 }
 
 /// The step of a command that is in flight.
+#[derive(Clone)]
 enum CommandStep {
     /// A revocation first reads the member's Lease, and then sends this write.
     Reading(Request),
@@ -63,6 +64,7 @@ enum CommandStep {
 }
 
 /// A process's placer, and the state of its requests to the simulated API.
+#[derive(Clone)]
 pub(super) struct Placement {
     pub(super) placer: Placer,
     /// The messages from the API for the next step.

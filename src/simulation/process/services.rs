@@ -14,6 +14,7 @@ use crate::simulation::defect::Defect;
 const SLICE: &str = "slice";
 
 /// What the watch of the Services and their EndpointSlices delivers.
+#[derive(Clone)]
 pub(in crate::simulation) enum ServiceEvent {
     List(Services),
     /// The Services after one edit.
@@ -21,6 +22,7 @@ pub(in crate::simulation) enum ServiceEvent {
 }
 
 /// What one process knows about the Services.
+#[derive(Clone)]
 pub(super) struct ServiceView {
     cache: ServiceCache,
     host: HostState,

@@ -12,6 +12,7 @@ use crate::ownership::paxos::voting::Greeting;
 use crate::simulation::api::Lease;
 
 /// A round whose responses are being collected.
+#[derive(Clone)]
 struct RunningRound {
     broadcast: u64,
     started_at: Instant,
@@ -20,6 +21,7 @@ struct RunningRound {
     outcomes: Vec<(usize, Option<Outcome>)>,
 }
 
+#[derive(Clone)]
 pub(super) struct Surveyor {
     pub(super) survey: Survey,
     members: usize,

@@ -24,6 +24,7 @@ struct Observation {
 }
 
 /// Follows whether the router has just the routes that this node advertises.
+#[derive(Clone)]
 pub(super) struct SyncTracker {
     sync: RouterSync,
     last_observation: Option<Observation>,

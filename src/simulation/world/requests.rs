@@ -36,6 +36,7 @@ pub(super) struct Call {
 }
 
 /// How far one of a node's watches has got.
+#[derive(Clone)]
 pub(super) struct Watch {
     /// The last revision that was delivered. `None` until the list.
     revision: Option<usize>,

@@ -27,7 +27,7 @@ struct EtcdCheck {
 }
 
 /// What an API server remembers between requests.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct Server {
     checks: [EtcdCheck; ETCD_CHECKS],
 }
@@ -42,6 +42,7 @@ pub(super) struct Exchange {
 }
 
 /// What happens next to a request.
+#[derive(Clone)]
 pub(super) enum Stage {
     Arrive(Query),
     ReachEtcd(Request),

@@ -5,7 +5,7 @@ use std::time::Duration;
 use crate::base::time::Instant;
 use crate::ownership::liveness::evidence::{Pause, PauseCause};
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct PauseMeter {
     /// Shorter interruptions are ignored.
     threshold: Duration,

@@ -72,7 +72,7 @@ struct PathSuspicion {
 }
 
 /// Schedules the neighbor probes, and counts their misses against this node's path, its witness and leaders' hosts.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Prober {
     /// The heartbeat interval.
     interval: Duration,

@@ -37,7 +37,7 @@ struct AcknowledgedHeartbeat {
 }
 
 /// Schedules the heartbeats to one successor or candidate, and derives its promise from the acknowledgements.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Sender {
     /// The heartbeat interval.
     interval: Duration,

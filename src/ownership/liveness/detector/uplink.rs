@@ -54,7 +54,7 @@ pub(crate) struct UplinkProbe {
 }
 
 /// A loss that another node has reported.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct LossReport {
     /// The rack of the reporting node.
     rack: Rack,
@@ -66,7 +66,7 @@ struct LossReport {
 
 /// Queries the nodes in other racks to detect the loss of this rack's uplink, and to confirm the losses that others
 /// report.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct UplinkMonitor {
     /// The heartbeat interval.
     interval: Duration,

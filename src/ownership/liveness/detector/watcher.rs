@@ -22,7 +22,7 @@ const BURST_INTERVALS: u32 = SUSPICION_INTERVALS;
 const ABSENCE_INTERVALS: u32 = PROMISE_INTERVALS;
 
 /// Tracks this process's promise to one leader, and collects the other successors' views once the leader is silent.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Watcher {
     /// The leader's interval.
     interval: Duration,
@@ -36,7 +36,7 @@ pub(super) struct Watcher {
 }
 
 /// The state of a leader whose heartbeats are overdue. Its next heartbeat ends the suspicion.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Suspicion {
     /// Since when heartbeats could have arrived and did not.
     since: Instant,

@@ -28,7 +28,7 @@ pub(super) enum NeededWrite<'a> {
     Plan(&'a Plan, Form),
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct SentCommand {
     /// The version that the command replaces. `None` if it creates the plan's Lease.
     version: Option<Version>,
@@ -41,7 +41,7 @@ struct SentCommand {
 }
 
 /// Paces the commands.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Commands {
     /// The command that is in flight, or the last one that has completed.
     last: Option<SentCommand>,

@@ -36,7 +36,7 @@ pub(super) struct Knowledge<'a> {
     pub(super) profile: &'a Profile,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Coordinator {
     settings: Arc<AgentSettings>,
     /// Whether this node held the Services lease at the last evaluation.

@@ -4,7 +4,7 @@ use super::super::membership::{RequestFailure, Response};
 
 /// The latest failures of the two kinds of requests: those for this node's member Lease, and *commands*, which write
 /// the plan or another node's Lease.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct RequestFailures {
     /// The last failure of a request for the member Lease, until a write succeeds.
     member: Option<RequestFailure>,

@@ -29,7 +29,7 @@ pub(super) enum LeaseStep {
 }
 
 /// Decides whether the plan or the leases assign the addresses.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Fallback {
     settings: Arc<AgentSettings>,
     mode: PlacementMode,

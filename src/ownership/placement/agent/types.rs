@@ -91,7 +91,7 @@ pub(crate) enum WatchEvent {
 }
 
 /// A message from the API.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 #[expect(clippy::large_enum_variant, reason = "an event lives only until the next step")]
 pub(crate) enum Event {
     Watch(WatchEvent),

@@ -6,7 +6,7 @@ use super::failures::RequestFailures;
 use super::types::{WatchEvent, WatchScope};
 use crate::ownership::election::elector::Moment;
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct View {
     /// The member Leases of the nodes in the scope of the watch.
     pub(super) roster: Roster,
