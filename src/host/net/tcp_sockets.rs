@@ -13,11 +13,14 @@ use socket2::SockRef;
 use super::bpf::{ACCEPT, DROP, load_u16, skip_unless_equal};
 use super::netlink::Socket;
 
-/// The attributes INET_DIAG_INFO and INET_DIAG_CGROUP_ID.
+/// The attributes INET_DIAG_INFO, INET_DIAG_SKMEMINFO and INET_DIAG_CGROUP_ID.
 const INFO: u16 = 2;
+const MEMORY: u16 = 7;
 const CGROUP_ID: u16 = 21;
 /// The offset of `tcpi_data_segs_out` in `struct tcp_info` (Linux 4.6).
 const DATA_SEGMENTS_OUT_OFFSET: usize = 156;
+/// The offset of SK_MEMINFO_SNDBUF in the attribute [`MEMORY`].
+const SEND_BUFFER_OFFSET: usize = 12;
 /// The multicast groups SKNLGRP_INET_TCP_DESTROY and SKNLGRP_INET6_TCP_DESTROY, as a bit mask.
 const DESTROY_GROUPS: u32 = 0b101;
 /// The offset of `idiag_dport` in a netlink message.
@@ -35,6 +38,8 @@ pub(crate) struct TcpSocket {
     pub(crate) inode: u32,
     /// The cgroup of the process that created the socket (Linux 5.8).
     pub(crate) cgroup: Option<u64>,
+    /// The size of its send buffer. [`ClosedSockets`] does not report this.
+    pub(crate) send_buffer: Option<u32>,
     /// Whether any payload was sent. Only [`ClosedSockets`] reports this; a listed socket has `false`.
     pub(crate) has_sent_data: bool,
 }
@@ -75,7 +80,7 @@ pub(crate) fn list(selector: Selector) -> io::Result<Vec<TcpSocket>> {
     let mut sockets = Vec::new();
     for (family, any) in [(AF_INET, SocketId::new_v4()), (AF_INET6, SocketId::new_v6())] {
         let socket_id = SocketId { source_port, destination_port, ..any };
-        let extensions = ExtensionFlags::empty();
+        let extensions = ExtensionFlags::SKMEMINFO;
         let request = InetRequest { family, protocol: IPPROTO_TCP, extensions, states: states.clone(), socket_id };
         sockets.extend(netlink.dump(SockDiagMessage::InetRequest(request), parse)?);
     }
@@ -130,6 +135,7 @@ fn parse(payload: &[u8]) -> Option<TcpSocket> {
         state,
         inode: header.inode,
         cgroup: None,
+        send_buffer: None,
         has_sent_data: false,
     };
 
@@ -137,16 +143,20 @@ fn parse(payload: &[u8]) -> Option<TcpSocket> {
     for attribute in NlasIterator::new(attributes).map_while(Result::ok) {
         match attribute.kind() {
             CGROUP_ID => socket.cgroup = attribute.value().try_into().ok().map(u64::from_ne_bytes),
-            INFO => socket.has_sent_data = data_segments_out(attribute.value()).is_some_and(|count| count > 0),
+            MEMORY => socket.send_buffer = read_field(attribute.value(), SEND_BUFFER_OFFSET),
+            INFO => {
+                let segments = read_field(attribute.value(), DATA_SEGMENTS_OUT_OFFSET);
+                socket.has_sent_data = segments.is_some_and(|count| count > 0);
+            }
             _ => {}
         }
     }
     Some(socket)
 }
 
-/// Reads `tcpi_data_segs_out`. Returns `None` if the kernel's `struct tcp_info` is too short to have it.
-fn data_segments_out(tcp_info: &[u8]) -> Option<u32> {
-    let field = tcp_info.get(DATA_SEGMENTS_OUT_OFFSET..)?.first_chunk()?;
+/// Reads a field of a kernel structure. Returns `None` if this kernel's version of it is too short.
+fn read_field(structure: &[u8], offset: usize) -> Option<u32> {
+    let field = structure.get(offset..)?.first_chunk()?;
     Some(u32::from_ne_bytes(*field))
 }
 

@@ -9,11 +9,23 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::Path;
 
+use socket2::SockRef;
+
 use crate::host::net::tcp_sockets::{ClosedSockets, Selector, TcpSocket, TcpState, list};
 
 /// How to resolve a conflict.
 pub(crate) const REMEDY: &str =
     "give vipcast a second address of the node with --sourceIP, or peer with the other speaker at 127.0.0.1";
+
+/// The send buffer by which the connection of `vipcast check` is recognized. The kernel shows the size to every process,
+/// and setting it needs no privilege. It never chooses this one by itself.
+const PROBE_SEND_BUFFER: u32 = 10_006;
+
+/// Marks a connection as a probe, so that the daemon on this node does not take it for another speaker's.
+pub(super) fn mark_as_probe(socket: &SockRef<'_>) -> io::Result<()> {
+    // The kernel doubles the value.
+    socket.set_send_buffer_size(PROBE_SEND_BUFFER as usize / 2)
+}
 
 /// The local and remote address of a session. The local port is not meaningful.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -55,6 +67,7 @@ impl Endpoints {
         // A closing socket, such as that of a previous vipcast process, is no session. Nor is one with inode 0, which
         // no process has open.
         sockets.retain(|socket| socket.state != TcpState::Other && socket.inode != 0 && self.has_addresses_of(socket));
+        sockets.retain(|socket| socket.send_buffer != Some(PROBE_SEND_BUFFER));
         Ok(sockets)
     }
 }
@@ -161,5 +174,18 @@ mod tests {
         child.wait().unwrap();
         assert_eq!(find_from("127.0.0.1:0"), None);
         drop(accepted);
+    }
+
+    #[test]
+    fn the_probe_of_another_process_is_no_conflict() {
+        let router = TcpListener::bind("127.0.0.1:0").unwrap();
+        let remote = router.local_addr().unwrap();
+        let stream = TcpStream::connect(remote).unwrap();
+        mark_as_probe(&SockRef::from(&stream)).unwrap();
+        let mut child = Command::new("cat").stdin(Stdio::piped()).stdout(OwnedFd::from(stream)).spawn().unwrap();
+
+        assert_eq!(list(Selector::RemotePort(remote.port())).unwrap().len(), 1);
+        assert_eq!(find(Endpoints { local: "127.0.0.1:0".parse().unwrap(), remote }, remote.port()).unwrap(), None);
+        child.wait().unwrap();
     }
 }

@@ -7,6 +7,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use socket2::SockRef;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -79,6 +80,9 @@ pub(crate) async fn reach(
         }
         result => result?,
     };
+    if let Err(error) = other_speaker::mark_as_probe(&SockRef::from(&stream)) {
+        return Ok(classify_error(&error));
+    }
 
     let Ok(writable) = timeout(connect_timeout, stream.writable()).await else { return Ok(Reach::TimedOut) };
 
