@@ -186,14 +186,15 @@ fn hold_time_warning(hold_time: Option<Duration>, lease: &LeaseConfig) -> Option
     }
 
     let max_hold_seconds = (earliest_takeover / ROUTER_SLACK).as_secs();
-    let remedy = if max_hold_seconds < MIN_HOLD_TIME {
-        "increase --leaseDuration (vip_leaseduration)".to_owned()
+    let shorter_hold_time = if max_hold_seconds < MIN_HOLD_TIME {
+        String::new()
     } else {
-        format!("set --bgpHoldTimer (bgp_hold_time) to {max_hold_seconds} or less")
+        format!(", or --bgpHoldTimer (bgp_hold_time) to {max_hold_seconds} or less")
     };
     Some(format!(
         "this router keeps the route of an unreachable leader for {} to {} s (hold time {} s), but another node \
-             can take the lease after {} s, so failover depends on MED; {remedy} if this router does not compare MED",
+             can take the lease after {} s, so failover depends on MED; if this router does not compare MED, \
+             enable BFD, or set --bgpFence (bgp_fence) to origin{shorter_hold_time}",
         hold.as_secs(),
         max_route_lifetime.as_secs(),
         hold.as_secs(),
@@ -224,12 +225,12 @@ mod tests {
             hold_time_warning(Some(Duration::from_secs(9)), &long_lease).as_deref(),
             Some(
                 "this router keeps the route of an unreachable leader for 9 to 18 s (hold time 9 s), but another node \
-             can take the lease after 14 s, so failover depends on MED; set --bgpHoldTimer (bgp_hold_time) to 7 or less \
-             if this router does not compare MED"
+             can take the lease after 14 s, so failover depends on MED; if this router does not compare MED, enable \
+             BFD, or set --bgpFence (bgp_fence) to origin, or --bgpHoldTimer (bgp_hold_time) to 7 or less"
             )
         );
         let short_lease_warning = hold_time_warning(Some(Duration::from_secs(3)), &lease());
-        assert!(short_lease_warning.is_some_and(|text| text.contains("increase --leaseDuration (vip_leaseduration)")));
+        assert!(short_lease_warning.is_some_and(|text| text.ends_with("or set --bgpFence (bgp_fence) to origin")));
         assert!(hold_time_warning(None, &lease()).is_some_and(|text| text.starts_with("hold time 0")));
     }
 
