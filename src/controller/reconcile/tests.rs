@@ -419,14 +419,12 @@ fn a_conflicting_address_is_withheld_until_the_conflict_ends() {
         r#"{"loadBalancer": {"ingress": [{"ip": "10.0.0.1"}]}, "conditions": [{"type": "vipcast.io/Assigned"}]}"#;
     let web = ServiceObject { status: serde_json::from_str(status).unwrap(), ..object("web", 1, 1, 80, "Cluster") };
     let mut services = services(Election::One, &[web], &[("web", &["n1"])]);
-    let message = "failed to bind 10.0.0.1: another machine answers for it".to_owned();
-    let mut desired =
-        services.desired_for(&HostState { answered_elsewhere: [(ip(1), message.clone())].into(), ..host() });
+    let cause = "failed to bind 10.0.0.1: another machine answers for it";
+    let stored = format!("{cause}; give both the same lease name");
+    let mut desired = services.desired_for(&HostState { answered_elsewhere: [(ip(1), stored)].into(), ..host() });
+    let message = Message::new(cause, "choose another address for the Service, or free this one");
     let verdict = desired.verdicts.remove(0);
-    assert_eq!(
-        (verdict.addresses, verdict.refusals, verdict.is_status_wrong),
-        (vec![], vec![Message::plain(message)], true)
-    );
+    assert_eq!((verdict.addresses, verdict.refusals, verdict.is_status_wrong), (vec![], vec![message], true));
     // It stays claimed so that binding is retried, and the pool does not allocate it.
     assert_eq!((desired.claims.len(), desired.reserved.get(&ip(1))), (1, Some(&ReservedBy::Node)));
     let verdict = services.desired_for(&host()).verdicts.remove(0);

@@ -178,10 +178,13 @@ impl ServiceCache {
     }
 }
 
-/// Reads a conflict as the member Leases of all releases store it: `CAUSE; REMEDY`.
+/// Reads a conflict as the member Leases of all releases store it: `CAUSE; REMEDY`. That remedy is for the administrator
+/// of the node, so the owner of the Service gets another.
 fn decode_conflict(stored: &str) -> Message {
-    let (cause, remedy) = stored.rsplit_once("; ").unzip();
-    Message { cause: cause.unwrap_or(stored).to_owned(), remedy: remedy.map(str::to_owned) }
+    match stored.rsplit_once("; ") {
+        Some((cause, _)) => Message::new(cause, "choose another address for the Service, or free this one"),
+        None => Message::plain(stored),
+    }
 }
 
 /// Leaves the lease and the placement of shared addresses to the Services that had them first.

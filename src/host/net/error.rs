@@ -87,8 +87,8 @@ impl Error {
             ),
             Self::Taken(address, mac) => Message::new(
                 format!("bind {address}: address already in use by {}", lan::describe_host(*mac, *address)),
-                "if that host runs vipcast, give both the same lease name. Otherwise choose another VIP, or remove the \
-                 address from that host. With --arpTakeAddress, both hosts would answer",
+                "choose another address, or remove it from that host. If that host runs vipcast for the same control \
+                 plane, give both the same lease name. With --arpTakeAddress, both hosts would answer",
             ),
             Self::Anothers(address) => Message::new(
                 format!("bind {address}: address already in use by another vipcast on this node"),

@@ -20,8 +20,8 @@ use crate::wait::{self, TIMEOUT};
 const FOREIGN_HOST: u8 = 78;
 /// The start of every MAC address in the lab.
 const LAB_MAC_PREFIX: &str = "02:00:";
-/// The flag that the Event about another host's address suggests.
-pub(super) const TAKE_ADDRESS_FLAG: &str = "--arpTakeAddress";
+/// How the Event about an address that another host uses goes on.
+pub(super) const CONFLICT_REMEDY: &str = "choose another address for the Service";
 
 /// One Service requests another host's address, and one the control-plane VIP. No leader binds either until it is free.
 pub(super) fn address_in_use(cluster: &mut Cluster) -> Result<()> {
@@ -52,7 +52,7 @@ pub(super) fn address_in_use(cluster: &mut Cluster) -> Result<()> {
 
     let foreign_service = ready_service(&api, "theirs", foreign_ip, &[])?;
     let vip_service = ready_service(&api, "plane", control_plane_vip, &[])?;
-    wait_refused(&foreign_service, TAKE_ADDRESS_FLAG)?;
+    wait_refused(&foreign_service, CONFLICT_REMEDY)?;
     wait_refused(&vip_service, "in use by another vipcast on this node")?;
 
     // The next leader, on another node, finds both addresses in use on the LAN, and logs the MAC addresses that answer.
@@ -91,7 +91,7 @@ fn expect_probed_again(cluster: &Cluster, other_host: &Host, foreign_ip: IpAddr)
     wait_bound_on(cluster, foreign_ip, &[])?;
     let _conflict = occupy(other_host, foreign_ip)?;
     let later_service = ready_service(&cluster.api(1)?, "later", foreign_ip, &[])?;
-    wait_refused(&later_service, TAKE_ADDRESS_FLAG)?;
+    wait_refused(&later_service, CONFLICT_REMEDY)?;
     ensure!(owners(cluster, foreign_ip)?.is_empty(), "a node has bound {foreign_ip}");
     later_service.delete()
 }

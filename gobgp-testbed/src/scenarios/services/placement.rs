@@ -184,7 +184,7 @@ fn expect_inherited_address(cluster: &Cluster, api: &Api, other_speaker: &Host) 
     inherited_service.set_endpoints(MAIN_SLICE, &[ready_on("n3")])?;
 
     // While the other speaker answers, vipcast binds nothing and names the flag that would override that.
-    wait_warning(|| inherited_service.events(), "--arpTakeAddress")?;
+    wait_warning(|| inherited_service.events(), super::conflicts::CONFLICT_REMEDY)?;
     wait_bound_on(cluster, address, &[])?;
 
     drop(speaker_binding);

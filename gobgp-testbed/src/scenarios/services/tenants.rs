@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
-use super::conflicts::{TAKE_ADDRESS_FLAG, occupy, wait_refused};
+use super::conflicts::{CONFLICT_REMEDY, occupy, wait_refused};
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::expect::{MAIN_SLICE, NetworkChange, neighbor_host, wait_warning};
@@ -79,10 +79,10 @@ fn expect_hosts_protected(cluster: &mut Cluster, api: &Api) -> Result<()> {
     late.set_endpoints(MAIN_SLICE, &[ready_on("n3")])?;
 
     for (service, address) in &services {
-        wait_refused(service, TAKE_ADDRESS_FLAG)?;
+        wait_refused(service, CONFLICT_REMEDY)?;
         expect_bound_on(cluster, *address, &[])?;
     }
-    wait_refused(&late, TAKE_ADDRESS_FLAG)?;
+    wait_refused(&late, CONFLICT_REMEDY)?;
     expect_bound_on(cluster, late_ip, &[])?;
 
     // The Service gets the address once the host is gone.
