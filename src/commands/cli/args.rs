@@ -16,7 +16,7 @@ use super::control::{self, ControlRequest};
 use super::manifest::{self, ManifestRequest, crds, viewer};
 use crate::base::text::escape;
 use crate::daemon::checks::catalog;
-use crate::settings::options::{ARP_TAKE, Kind, OPTIONS, SINGLE_NODE, Spec};
+use crate::settings::options::{ARP_TAKE, Group, Kind, OPTIONS, SINGLE_NODE, Spec};
 use crate::settings::{Command, Diagnostic, compatibility, describe_invisible, distance, reference};
 
 /// The argument of `reference`.
@@ -258,7 +258,12 @@ fn command() -> Clap {
 
 /// The flags of the daemon that are not specific to a subcommand.
 pub(super) fn global_options() -> Vec<Arg> {
-    OPTIONS.iter().filter(|spec| spec.is_flag).map(|spec| option_arg(spec)).collect()
+    options_by_group().filter(|spec| spec.is_flag).map(option_arg).collect()
+}
+
+/// The options in the order of the reference. The help lists its headings in the order in which they first occur.
+fn options_by_group() -> impl Iterator<Item = &'static Spec> {
+    Group::ALL.into_iter().flat_map(|group| OPTIONS.iter().copied().filter(move |spec| spec.group == group))
 }
 
 /// The flags of the daemon, for a place where they are accepted but not documented.
@@ -268,7 +273,7 @@ fn hidden_options() -> impl Iterator<Item = Arg> {
 
 /// The global flags, and those that only the subcommand `command` accepts.
 fn options_of(command: &str) -> Vec<Arg> {
-    let accepted = OPTIONS.iter().filter(|spec| {
+    let accepted = options_by_group().filter(|spec| {
         let is_command_flag = spec.local.iter().any(|(owner, _)| *owner == command);
         spec.is_flag || is_command_flag
     });

@@ -119,6 +119,16 @@ fn help_shows_every_option_with_its_default_and_variables() {
 }
 
 #[test]
+fn help_has_the_headings_of_the_reference_in_order() {
+    let Ok(Action::Print(help)) = parse(["vipcast", "manager", "--help"].map(OsString::from)) else {
+        panic!("no help");
+    };
+    let titles = crate::settings::options::Group::ALL.map(|group| format!("\n{}:\n", group.title()));
+    let positions: Vec<usize> = titles.iter().filter_map(|title| help.find(title)).collect();
+    assert!(positions.len() > 10 && positions.is_sorted(), "{positions:?}");
+}
+
+#[test]
 fn completion_scripts_name_every_option() {
     for (shell, before, after) in [("bash", "--", " "), ("zsh", "'*--", "="), ("fish", " -l ", " ")] {
         let Ok(Action::Print(script)) = parse(["vipcast", "completion", shell].map(OsString::from)) else {
