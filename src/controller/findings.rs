@@ -16,6 +16,8 @@ pub(super) const NO_ENDPOINTS: Code = Code::new("no_endpoints");
 pub(super) const NOT_ADVERTISED: Code = Code::new("not_advertised");
 pub(crate) const NO_ELIGIBLE_NODE: Code = Code::new("no_eligible_node");
 pub(super) const NO_BGP_SESSION: Code = Code::new("service_without_session");
+/// This node is drained, and no other advertises the Service.
+pub(crate) const LAST_NODE_DRAINED: Code = Code::new("last_node_drained");
 pub(super) const OUTSIDE_POOL: Code = Code::new("outside_pool");
 pub(super) const OUTSIDE_SUBNET: Code = Code::new("service_outside_subnet");
 pub(super) const WRONG_INTERFACE: Code = Code::new("service_wrong_interface");

@@ -6,3 +6,5 @@ pub(super) mod neighbours;
 pub(super) mod reported_vips;
 pub(super) mod status;
 pub(crate) mod usage;
+
+pub(crate) use self::diagnosis::DrainSurvey;

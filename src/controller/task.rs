@@ -82,6 +82,7 @@ pub(crate) struct ControllerOutputs {
     /// The addresses that have left this node, but whose replies it still sends.
     pub(crate) carried: publish::Sender<BTreeSet<IpAddr>>,
     pub(crate) pool_usage: publish::Sender<usage::Usages>,
+    pub(crate) drain_survey: publish::Sender<super::report::DrainSurvey>,
     /// The leases that Services need.
     pub(crate) leases: publish::Receiver<Leases>,
     /// The other nodes, if no election reports them.
@@ -131,6 +132,7 @@ pub(crate) fn start(
         effects: effects.subscribe(),
         carried: publish::Sender::default(),
         pool_usage: publish::Sender::default(),
+        drain_survey: publish::Sender::default(),
         desired: desired.subscribe(),
         placements: placements.subscribe(),
         leases: leases.subscribe(),
@@ -423,6 +425,7 @@ impl Controller<'_> {
             peers: self.inputs.sessions.clone(),
             records: Some(Records::new(lease, services)),
             findings: self.inputs.findings.clone(),
+            drain_survey: outputs.drain_survey.clone(),
         };
         tasks.spawn("Service Event recorder", writer.clone().report(reporting.clone(), inputs));
         if services.writes_status {

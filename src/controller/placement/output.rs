@@ -160,6 +160,7 @@ impl Renderer<'_> {
         let context = self.context();
         let impairments = self.profile.map(|profile| &profile.impairments);
         output.placements.is_disconnected = impairments.is_none_or(|all| all.contains(&Impairment::Disconnected));
+        output.placements.is_drained = impairments.is_some_and(|all| all.contains(&Impairment::Drained));
         output.placements.conflicts = self.conflicts(&context);
 
         let Self { inventory, agent, is_placed, .. } = *self;

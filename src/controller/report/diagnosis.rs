@@ -3,7 +3,7 @@
 //! A finding is held back while it may be a normal step, such as pods that are starting.
 //!
 //! A node does not watch all others. If it has a *doubt* that any node announces a Service, it asks for a *survey*: one
-//! list of the member Leases.
+//! list of the member Leases. So does a node that has just been drained.
 //!
 //! [`Checker`] decides what is wrong with one Service now. The daemon and `vipcast check` both run it.
 
@@ -35,6 +35,18 @@ const SURVEY_SPACING: Duration = Duration::from_secs(1);
 /// How long a survey can dispel doubts.
 const SURVEY_LIFETIME: Duration = Duration::from_secs(300);
 
+/// Whether the findings name the Services that the drain of this node has left without a node.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum DrainSurvey {
+    #[default]
+    NotDrained,
+    /// The node has been drained since this time, and no survey has begun since.
+    Due(Instant),
+    /// The member Leases could not be listed.
+    Failed,
+    Done,
+}
+
 /// The findings about all Services.
 #[derive(Debug, Default)]
 pub(super) struct Diagnosis {
@@ -51,6 +63,7 @@ pub(super) struct Diagnosis {
     /// The result of the last survey, and when it began.
     members: Members,
     surveyed_at: Option<Instant>,
+    drain: DrainSurvey,
 }
 
 impl Diagnosis {
@@ -66,6 +79,9 @@ impl Diagnosis {
         let Observations { reconciled, pool_errors, context } = &self.observed;
         if *context != earlier.context {
             changed.extend(view.desired.verdicts.keys().cloned());
+        }
+        if context.is_drained != earlier.context.is_drained {
+            self.drain = if context.is_drained { DrainSurvey::Due(now) } else { DrainSurvey::NotDrained };
         }
         changed.extend(pool_errors.changed_keys(&earlier.pool_errors).cloned());
         for change in reconciled.remarks.changes_since(&earlier.reconciled.remarks) {
@@ -115,6 +131,12 @@ impl Diagnosis {
         }
         if let Some(finding) = checker.still_waiting() {
             entries.push(Entry { finding, due: now + ALLOCATION_DELAY });
+        } else if self.drain == DrainSurvey::Done
+            && let Some(finding) = checker.explain_drain()
+        {
+            // Further surveys show when another node has returned.
+            self.doubts.insert(service.clone(), doubted_from);
+            entries.push(Entry { finding, due: now });
         } else if checker.is_in_doubt() {
             self.doubts.insert(service.clone(), doubted_from);
             if self.surveyed_at.is_some_and(|at| doubted_from <= at) {
@@ -145,19 +167,38 @@ impl Diagnosis {
 
     /// Applies a survey that began `at` this time. The next update checks the Services that it affects.
     pub(super) fn set_members(&mut self, at: Instant, view: &View, members: Members) {
+        let is_first_of_drain = matches!(self.drain, DrainSurvey::Due(_) | DrainSurvey::Failed);
+        let affects_all = is_first_of_drain || members != self.members;
         let affected: Vec<&ObjectName> =
-            if members == self.members { self.doubts.keys().collect() } else { view.desired.verdicts.keys().collect() };
+            if affects_all { view.desired.verdicts.keys().collect() } else { self.doubts.keys().collect() };
         for service in affected {
             self.schedule.insert(service.clone(), at);
         }
         self.members = members;
         self.surveyed_at = Some(at);
+        if is_first_of_drain {
+            self.drain = DrainSurvey::Done;
+        }
+    }
+
+    /// Applies a survey that has failed. The members stay as they were.
+    pub(super) fn keep_members(&mut self, at: Instant, view: &View) {
+        let drain = self.drain;
+        self.set_members(at, view, self.members.clone());
+        if drain != self.drain {
+            self.drain = DrainSurvey::Failed;
+        }
     }
 
     /// When the member Leases have to be listed. `None` if this node has never had a lasting doubt.
     pub(super) fn next_survey(&self, view: &View) -> Option<Instant> {
         let spacing = |nodes: usize| SURVEY_SPACING * u32::try_from(nodes).unwrap_or_default();
         let interval = DELAY.max(spacing(self.observed.context.inventory.len()));
+        match self.drain {
+            DrainSurvey::Due(since) => return Some(since),
+            DrainSurvey::Failed => return self.surveyed_at.map(|at| at + interval),
+            DrainSurvey::NotDrained | DrainSurvey::Done => {}
+        }
         let Some(doubted_from) = self.doubts.next() else {
             return self.surveyed_at.map(|at| at + interval.max(SURVEY_LIFETIME));
         };
@@ -165,8 +206,8 @@ impl Diagnosis {
         Some(self.surveyed_at.map_or(turn, |at| turn.max(at + interval)))
     }
 
-    pub(super) const fn members(&self) -> &Members {
-        &self.members
+    pub(super) const fn drain_survey(&self) -> DrainSurvey {
+        self.drain
     }
 
     /// When the next finding is due.

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use futures::future::OptionFuture;
 
 use self::scheduler::{EventScheduler, Round};
-use super::diagnosis::{Context, Diagnosis, Members, Observations, Sessions, is_certain};
+use super::diagnosis::{Context, Diagnosis, DrainSurvey, Members, Observations, Sessions, is_certain};
 use crate::base::clock::{now, sleep_until, wall};
 use crate::base::findings::{Finding, Findings, Publisher, Severity};
 use crate::base::publish;
@@ -53,14 +53,17 @@ impl ServiceWriter {
         loop {
             let started_at = now();
             if diagnosis.next_survey(&watch.view).is_some_and(|at| at <= started_at) {
-                let members = inputs.survey(&mut route).await.unwrap_or_else(|| diagnosis.members().clone());
-                diagnosis.set_members(started_at, &watch.view, members);
+                match inputs.survey(&mut route).await {
+                    Some(members) => diagnosis.set_members(started_at, &watch.view, members),
+                    None => diagnosis.keep_members(started_at, &watch.view),
+                }
             }
 
             let mut changed = watch.update();
             let view = &watch.view;
             diagnosis.update(now(), view, inputs.observe(view), &mut changed);
             publisher.set(diagnosis.findings().clone());
+            inputs.drain_survey.set(diagnosis.drain_survey());
 
             let round = Round {
                 now: now(),
@@ -95,6 +98,8 @@ pub(crate) struct DiagnosisInputs {
     /// Names the member Leases.
     pub(crate) records: Option<Records>,
     pub(crate) findings: publish::Sender<Findings>,
+    /// It is published after the findings that it vouches for.
+    pub(crate) drain_survey: publish::Sender<DrainSurvey>,
 }
 
 /// Leaves the diagnosis with the verdicts alone.
@@ -110,6 +115,7 @@ impl Default for DiagnosisInputs {
             peers: publish::constant(BTreeMap::new()),
             records: None,
             findings: publish::Sender::default(),
+            drain_survey: publish::Sender::default(),
         }
     }
 }
@@ -123,6 +129,7 @@ impl DiagnosisInputs {
             sessions: sessions(&self.peers.get_and_update(), &self.nodes.get_and_update(), &view.node),
             nodes: self.nodes.get(),
             is_disconnected: view.placements.is_disconnected,
+            is_drained: view.placements.is_drained,
         };
         let reconciled = Reconciled::clone(&self.reconciled.get_and_update());
         Observations { reconciled, pool_errors: PoolErrors::clone(&self.pool_errors.get_and_update()), context }

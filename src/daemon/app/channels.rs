@@ -218,6 +218,7 @@ impl Channels {
             placements: services.placements,
             effects: services.effects,
             pool_usage: services.pool_usage.subscribe(),
+            drain_survey: services.drain_survey.subscribe(),
             findings: self.findings.subscribe(),
             data_plane: self.data_plane.subscribe(),
             condition: conditions.shown,

@@ -13,12 +13,12 @@ use socket2::{Domain, SockAddr, Socket, Type};
 use super::location;
 use super::protocol::{Command, MAX_RESPONSE_BYTES, Probe, Request, Response};
 use crate::base::clock::now;
-use crate::daemon::status::document::{NodeStatus, Role, VERSION};
+use crate::daemon::status::document::{DrainCheck, NodeStatus, Role, VERSION};
 
 /// The timeout of a request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a completed drain waits for the number of its open connections.
-const COUNT_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a completed drain waits to learn its consequences.
+const RESULT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The interval between status requests while waiting for a drain.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -117,13 +117,18 @@ pub(crate) fn drain(path: &Path, persistent: bool, timeout: Duration) -> Result<
         status = send(path, &Request::new(Command::Status))?;
     }
 
-    // The result must not omit open connections, which are counted only after the withdrawal.
-    let deadline = deadline.min(now() + COUNT_TIMEOUT);
-    while status.service_features.as_ref().is_some_and(|all| all.has_uncounted_connections) && now() < deadline {
+    let deadline = deadline.min(now() + RESULT_TIMEOUT);
+    while is_result_pending(&status) && now() < deadline {
         thread::sleep(POLL_INTERVAL);
         status = send(path, &Request::new(Command::Status))?;
     }
     Ok(status)
+}
+
+/// Open connections are counted after the withdrawal, and the other nodes' Leases are listed meanwhile.
+fn is_result_pending(status: &NodeStatus) -> bool {
+    let has_uncounted_connections = status.service_features.as_ref().is_some_and(|all| all.has_uncounted_connections);
+    has_uncounted_connections || status.drain_check == Some(DrainCheck::Pending)
 }
 
 /// What has become of a drained node's open connections. The worse outcome sorts last.
@@ -168,11 +173,17 @@ pub(crate) fn wait_for_connections(
 
 /// Why the drain has not finished. A missing successor comes first, because it causes the other conditions.
 fn drain_blocker(status: &NodeStatus) -> String {
+    let kept = status.vips.iter().filter(|vip| vip.wanted).map(|vip| vip.address.as_str());
+    let kept = kept.collect::<Vec<_>>().join(", ");
     if let Some(leadership) = &status.leadership
         && leadership.role == Role::Holder
         && leadership.fit_others.is_empty()
     {
-        return "this node holds the lease and no other node is healthy".to_owned();
+        let addresses = if kept.is_empty() { kept } else { format!(", so it keeps {kept}") };
+        return format!("this node holds the lease and no other node is healthy{addresses}");
+    }
+    if !kept.is_empty() {
+        return format!("no other node has taken over {kept}, so this node still serves that");
     }
     for vip in &status.vips {
         let mut peers = vip.announced_to.iter().map(|announced| &announced.peer).chain(&vip.withdrawing_from);

@@ -6,7 +6,10 @@ use super::{CommandError, Controllable};
 use crate::base::findings::Finding;
 use crate::base::publish;
 use crate::base::time::Instant;
+use crate::base::vip::Nodes;
+use crate::controller::report::DrainSurvey;
 use crate::daemon::checks::agreement::drain_losses;
+use crate::daemon::status::document::DrainCheck;
 use crate::daemon::status::document::{NodeStatus, Pool};
 use crate::daemon::status::failover::{Failover, RouterDetection};
 use crate::daemon::status::features::{Hooks, Priority};
@@ -97,6 +100,7 @@ impl RunningNode {
             failover: self.failover(snapshot),
             priority: Priority::new(self.config.priority, &snapshot.elections, now),
             drain_losses: drain_losses(&self.sources.candidate_settings.get(), snapshot, now),
+            drain_check: drain_check(snapshot),
             ignores_services: self.config.services.is_none() && self.config.needs_kubernetes(),
             hooks: self.hooks(),
             pool: self.pool(),
@@ -150,6 +154,19 @@ impl RunningNode {
         let settings = self.config.hooks.as_ref()?;
         let progress = self.sources.hooks.as_ref()?.get();
         Some(Hooks::new(settings, &progress))
+    }
+}
+
+/// Only a Service without an owner can lose its last node, because an owner waits for its successor.
+fn drain_check(snapshot: &Snapshot) -> Option<DrainCheck> {
+    let mut verdicts = snapshot.services.verdicts.values();
+    if !snapshot.drains.is_wanted() || verdicts.all(|verdict| verdict.nodes != Nodes::All) {
+        return None;
+    }
+    match snapshot.drain_survey {
+        DrainSurvey::NotDrained | DrainSurvey::Due(_) => Some(DrainCheck::Pending),
+        DrainSurvey::Failed => Some(DrainCheck::Failed),
+        DrainSurvey::Done => None,
     }
 }
 

@@ -88,6 +88,9 @@ pub(crate) struct NodeStatus {
     /// The differences in the other nodes' settings because of which a drain would lose addresses. Omitted if empty.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) drain_losses: Vec<String>,
+    /// Why `findings` may lack the Services that the drain has left without a node. Omitted if it has them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) drain_check: Option<DrainCheck>,
     /// The BGP peers.
     pub(crate) peers: Vec<Peer>,
     /// The attributes of the routes that the peers were sent. Omitted if empty.
@@ -125,6 +128,14 @@ pub(crate) struct NodeStatus {
     /// Egress, VLANs and conntrack flushes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) service_features: Option<ServiceFeatures>,
+}
+
+/// The state of the search for the nodes that serve a drained node's Services.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum DrainCheck {
+    Pending,
+    Failed,
 }
 
 /// The reasons on which other programs act.

@@ -11,6 +11,7 @@ use crate::base::vip::{Claim, Condition, Facts, NodeHealth, ObjectName, Owner};
 use crate::controller::DesiredServices;
 use crate::controller::dataplane::effects::Effects;
 use crate::controller::ipam::usage::Usages;
+use crate::controller::report::DrainSurvey;
 use crate::daemon::balance::setup::Balancer;
 use crate::daemon::checks::cilium::DataPlane;
 use crate::daemon::hooks::Progress;
@@ -56,6 +57,7 @@ pub(crate) struct Snapshot {
     pub(crate) reload: ReloadStatus,
     /// How heartbeats protect each lease that this node holds.
     pub(crate) failover: Summary,
+    pub(crate) drain_survey: DrainSurvey,
     pub(crate) findings: Arc<Findings>,
 }
 
@@ -111,6 +113,7 @@ pub(crate) struct Sources {
     /// The egress rules, VLANs and conntrack flushes that Services have caused on this node.
     pub(crate) effects: publish::Receiver<Effects>,
     pub(crate) pool_usage: publish::Receiver<Usages>,
+    pub(crate) drain_survey: publish::Receiver<DrainSurvey>,
     pub(crate) findings: publish::Receiver<Findings>,
     pub(crate) data_plane: publish::Receiver<DataPlane>,
     /// `None` without a hook.
@@ -138,6 +141,8 @@ impl Sources {
             drains: copy(&self.drains),
             reload: copy(&self.reload),
             failover: copy(&self.failover),
+            // This is read first, so that the findings are at least as new.
+            drain_survey: copy(&self.drain_survey),
             findings: self.findings.get(),
         }
     }
@@ -238,6 +243,7 @@ impl Snapshot {
             drains: DrainState::default(),
             reload: ReloadStatus::initial(at),
             failover: Summary::default(),
+            drain_survey: DrainSurvey::default(),
             findings: Arc::default(),
         }
     }
@@ -284,6 +290,7 @@ mod tests {
             failover: closed(),
             effects: closed(),
             pool_usage: closed(),
+            drain_survey: closed(),
             findings: closed(),
             data_plane: closed(),
             hooks: None,

@@ -21,6 +21,8 @@ pub(crate) struct Placements {
     pub(crate) write_position: Option<usize>,
     /// Whether this node has no BGP session or carrier.
     pub(crate) is_disconnected: bool,
+    /// Whether this node is drained.
+    pub(crate) is_drained: bool,
     /// Why placement does not work on this node.
     pub(crate) problem: Option<String>,
 }

@@ -13,9 +13,10 @@ use super::{ConnectionWait, ControlRequest, Operation};
 use crate::base::findings::summarize;
 use crate::base::text::{escape, escape_json};
 use crate::commands::cli::processes::{SOCKET_OFF, other_sockets};
+use crate::controller::findings::LAST_NODE_DRAINED;
 use crate::daemon::control::client::{self, Connections};
 use crate::daemon::control::protocol::{Command, Request};
-use crate::daemon::status::document::NodeStatus;
+use crate::daemon::status::document::{DrainCheck, NodeStatus};
 use crate::daemon::status::table;
 use crate::settings::options::CONTROL_SOCKET;
 
@@ -379,9 +380,26 @@ fn drain_message(status: &NodeStatus, result: &str) -> String {
             0 => String::new(),
             _ => format!("; open connections still pass through it ({count}), and --wait waits for them"),
         };
-        return format!("{} is drained{persistently}: {result}{connections}\n", status.node);
+        return format!("{} is drained{persistently}: {result}{connections}\n{}", status.node, drain_warnings(status));
     }
     format!("{} is draining{persistently}; see vipcast status for progress\n", status.node)
+}
+
+/// One line for each Service that no node serves because of the drain.
+fn drain_warnings(status: &NodeStatus) -> String {
+    let mut text = String::new();
+    for finding in status.findings.iter().filter(|finding| finding.code == LAST_NODE_DRAINED) {
+        let line = format!("warning: {} is DOWN: {}", finding.object, finding.message());
+        text.push_str(&escape(&line));
+        text.push('\n');
+    }
+    if matches!(status.drain_check, Some(DrainCheck::Pending | DrainCheck::Failed)) {
+        text.push_str(
+            "warning: the API has not shown whether other nodes serve this node's Services; run \
+             `vipcast status --cluster`\n",
+        );
+    }
+    text
 }
 
 /// `undrain` cancels only a drain that was requested. One that a cordon causes remains.
@@ -401,6 +419,7 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
+    use crate::base::findings::{Code, Finding, Kind};
     use crate::commands::cli::processes::tests::Dir;
     use crate::daemon::control::protocol::Response;
     use crate::daemon::status::document::VERSION;
@@ -464,6 +483,19 @@ mod tests {
         let notes = vec![format!("skipped {}: its process is not running", stale.display())];
         let expected = Outcome { text: line(&own) + &line(&other), notes, errors: Vec::new() };
         assert_eq!(send_to_all(&DRAIN, own, vec![other, stale]).unwrap(), expected);
+    }
+
+    #[test]
+    fn a_drain_names_the_services_that_are_down_or_says_that_it_cannot_tell() {
+        let mut status = status("drained");
+        status.drain.done = true;
+        let finding = |code| Finding::error(code, Kind::Service.named("a/web"), "no other node", "move it");
+        status.findings = vec![finding(Code::new("no_endpoints")), finding(LAST_NODE_DRAINED)];
+        let expected = "n1 is drained: idle\nwarning: Service a/web is DOWN: no other node; move it\n";
+        assert_eq!(drain_message(&status, "idle"), expected);
+
+        status.drain_check = Some(DrainCheck::Failed);
+        assert!(drain_message(&status, "idle").ends_with("run `vipcast status --cluster`\n"));
     }
 
     #[test]

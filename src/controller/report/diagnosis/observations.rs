@@ -30,6 +30,8 @@ pub(in crate::controller) struct Context {
     pub(in crate::controller) sessions: Sessions,
     /// Whether this node has no BGP session or carrier, and needs one for elected addresses.
     pub(in crate::controller) is_disconnected: bool,
+    /// Whether this node is drained.
+    pub(in crate::controller) is_drained: bool,
 }
 
 /// The BGP sessions of this node.

@@ -8,7 +8,7 @@ use super::{Checker, Sessions};
 use crate::base::findings::Finding;
 use crate::base::message::Message;
 use crate::base::vip::{Interface, Nodes};
-use crate::controller::findings::{NO_BGP_SESSION, NO_ELIGIBLE_NODE, service_error};
+use crate::controller::findings::{LAST_NODE_DRAINED, NO_BGP_SESSION, NO_ELIGIBLE_NODE, service_error};
 use crate::controller::pools::Pools;
 use crate::controller::reconcile::ServiceVerdict;
 use crate::controller::request::readiness::local_policy_reason;
@@ -79,6 +79,43 @@ impl Checker<'_> {
         Some(service_error(NO_ELIGIBLE_NODE, &verdict.name, &message))
     }
 
+    /// The finding for a Service that this drained node would advertise, if no other node does. An address with an owner
+    /// needs none, because the owner keeps it until a successor has it.
+    pub(super) fn explain_drain(&self) -> Option<Finding> {
+        let ServiceVerdict { name, nodes, request, .. } = self.verdict;
+        if *nodes != Nodes::All {
+            return None;
+        }
+        let lost = self.announced_addresses().filter(|address| self.is_last_node(*address));
+        let lost: Vec<String> = lost.map(|address| address.to_string()).collect();
+        if lost.is_empty() {
+            return None;
+        }
+        let cause = format!("node {} is drained, and no other node serves {}", self.view.node, lost.join(" or "));
+        let remedy = if request.is_local {
+            "move the Service's pods with kubectl drain, or run vipcast undrain"
+        } else {
+            "restore another node, or run vipcast undrain"
+        };
+        Some(service_error(LAST_NODE_DRAINED, name, &Message::new(cause, remedy)))
+    }
+
+    /// Whether this node can serve an address, and all others that can are drained or have no session.
+    fn is_last_node(&self, address: IpAddr) -> bool {
+        let Some(Ok(eligible)) = self.eligible_members(address) else { return false };
+        let is_own = |report: &&Report| *report.node == *self.view.node;
+        let is_out = |report: &&Report| !report.profile.is_available() || self.lacks_session(report);
+        eligible.iter().any(is_own) && eligible.iter().all(|report| is_own(report) || is_out(report))
+    }
+
+    /// Whether a member has no session over which it could advertise the Service.
+    fn lacks_session(&self, Report { profile, .. }: &Report) -> bool {
+        match profile.asn {
+            Some(_) => profile.impairments.contains(&Impairment::Disconnected),
+            None => self.verdict.pool_request.is_some() && profile.lacks_session,
+        }
+    }
+
     fn explain_address(&self, address: IpAddr) -> Option<Finding> {
         let ServiceVerdict { name, nodes, interface, .. } = self.verdict;
         self.members.running().next()?;
@@ -94,11 +131,7 @@ impl Checker<'_> {
         }
 
         let has_advertisements = self.verdict.pool_request.is_some();
-        let lacks_session = |Report { profile, .. }: &Report| match profile.asn {
-            Some(_) => profile.impairments.contains(&Impairment::Disconnected),
-            None => has_advertisements && profile.lacks_session,
-        };
-        if !eligible.into_iter().all(lacks_session) {
+        if !eligible.into_iter().all(|report| self.lacks_session(report)) {
             return None;
         }
         let cause = format!("no node that can serve {address} has a BGP session");

@@ -367,6 +367,41 @@ fn ecmp_is_down_only_if_a_recent_survey_finds_no_session() {
 }
 
 #[test]
+fn a_drained_node_reports_at_once_if_no_other_node_is_left() {
+    let up = json!({"asn": 1});
+    let lost = "error: node n1 is drained, and no other node serves 10.1.0.0";
+    for (other, expected) in [
+        (up.clone(), ""),
+        (json!({"asn": 1, "impairments": ["drained"]}), lost),
+        (json!({"asn": 1, "impairments": ["leaving"]}), lost),
+        (json!({"asn": 1, "impairments": ["disconnected"]}), lost),
+    ] {
+        let mut node = Node::new(numbered_services(1));
+        node.context.sessions = Sessions::Established;
+        node.survey(0, &[&up, &other]);
+        node.expect(0, "");
+
+        node.context.is_drained = true;
+        node.expect(1, "");
+        assert_eq!(node.diagnosis.next_survey(&node.view), Some(at(1)));
+        node.diagnosis.keep_members(at(1), &node.view);
+        node.expect(1, "");
+        assert_eq!(node.diagnosis.drain_survey(), DrainSurvey::Failed);
+        assert_eq!(node.diagnosis.next_survey(&node.view), Some(at(11)));
+
+        node.survey(11, &[&up, &other]);
+        node.expect(11, expected);
+        assert_eq!(node.diagnosis.drain_survey(), DrainSurvey::Done);
+        node.survey(21, &[&up, &up]);
+        node.expect(21, "");
+
+        node.context.is_drained = false;
+        node.survey(31, &[&up, &other]);
+        node.expect(31, "");
+    }
+}
+
+#[test]
 fn a_follower_tells_a_missing_vlan_parent_from_a_failed_creation() {
     let service = web(&[(ADDRESSES, "10.0.9.1"), ("kube-vip.io/serviceVLAN", "eth9.100")]);
     for (link, expected) in [("eth0", "eth9, the parent of its VLAN"), ("eth9", "could create the VLAN eth9.100")] {
