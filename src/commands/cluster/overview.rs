@@ -19,6 +19,7 @@ use super::nodes::NodeError;
 use super::pools::{self, Usage};
 use crate::base::findings::{Code, Finding, Kind, summarize};
 use crate::daemon::status::document::{self, NodeStatus, VERSION};
+use crate::daemon::status::table::describe_version;
 use crate::daemon::status::timestamps::Utc;
 use crate::ownership::election::candidates::LEASE;
 use crate::settings::options::LEASE_NAME;
@@ -164,6 +165,9 @@ pub(super) struct Node {
     pub(super) reason: Option<String>,
     /// The version of vipcast.
     pub(super) vipcast: Option<String>,
+    /// The version with its commit, for the table.
+    #[serde(skip)]
+    pub(super) version: Option<String>,
     /// The node's priority, unless it is the default.
     pub(super) priority: Option<u8>,
     /// The number of VIPs that it owns and announces.
@@ -303,6 +307,7 @@ fn reachable_node(row: Node, status: &NodeStatus) -> Node {
         state: status.health.state.clone(),
         reason: status.health.reason.clone(),
         vipcast: Some(status.vipcast.clone()),
+        version: Some(describe_version(status)),
         priority: status.priority.as_ref().map(|priority| priority.value),
         vips: status.vips.iter().filter(|vip| vip.is_served() && !standby_vips.contains(vip)).count(),
         peers: status.peers.iter().map(Peer::from).collect(),

@@ -1,11 +1,14 @@
 //! Renders the overview as text. Pure.
 
+use std::collections::BTreeSet;
+
 use super::overview::{Election, Node, Overview, SharedFinding, Vip, VipState};
 use super::pools::Usage;
-use crate::base::findings::summarize;
+use crate::base::findings::{Kind, Object, summarize};
 use crate::daemon::status::causes::{self, Cause};
-use crate::daemon::status::document::{Since, state_label};
-use crate::daemon::status::table::{Text, age};
+use crate::daemon::status::document::Since;
+use crate::daemon::status::table::remarks::{self, Explained};
+use crate::daemon::status::table::{Text, age, health_label};
 
 /// The number of reasons for a VIP. The JSON document has all of them.
 const MAX_SHOWN: usize = 3;
@@ -14,37 +17,28 @@ const MAX_EXACT: u128 = 99_999_999;
 /// Below this, [`age`] would print tenths of a second, but the ages here are known only in whole seconds.
 const MIN_FORMATTED_SECONDS: u32 = 10;
 
-/// The summary, followed by the tables of VIPs, nodes and pools.
+/// The tables of VIPs, nodes and pools, followed by the findings and a verdict.
 pub(crate) fn render(overview: &Overview) -> String {
     let Overview { time, findings, leases, vips, nodes, pools, warnings, .. } = overview;
+    let causes = fold_findings(findings);
+    let down_peers = nodes.iter().flat_map(|node| &node.peers).filter(|peer| !peer.is_established());
+    let explained = Explained::new(&causes, down_peers.filter_map(|peer| peer.last_error.as_ref()));
+    let reported = findings.iter().flat_map(|shared| shared.nodes.iter().map(|node| (node, &shared.finding.object)));
+    let reported = reported.collect();
+
     let mut text = Text::default();
-    let vips_up = vips.iter().filter(|vip| vip.state == VipState::Up).count();
-    let nodes_reachable = nodes.iter().filter(|node| node.reachable).count();
-    let pending = match overview.pending_services.len() {
-        0 => String::new(),
-        count => format!(" ({count} pending, because nobody serves Services)"),
-    };
-    let summary = format!(
-        "{vips_up} of {} VIPs up{pending}, {nodes_reachable} of {} instances reachable, {time}",
-        vips.len(),
-        nodes.len()
-    );
-    text.line("", &summary);
-    add_findings(&mut text, findings);
+    text.field("time", time);
     for lease in leases {
         text.field("lease", &describe_election(lease));
-    }
-    for warning in warnings {
-        text.field("warning", warning);
     }
 
     text.blank();
     text.rows(&["VIP", "FOR", "STATE", "OWNER"], vips.iter().map(vip_row));
-    text.remarks(vips.iter().flat_map(vip_remarks));
+    text.remarks(remarks::merge(vips.iter().flat_map(|vip| vip_remarks(vip, &explained))));
 
     text.blank();
     text.rows(&["NODE", "ADDRESS", "HEALTH", "VERSION", "PRIORITY", "VIPS", "BGP"], nodes.iter().map(node_row));
-    text.remarks(nodes.iter().flat_map(node_remarks));
+    text.remarks(remarks::merge(nodes.iter().flat_map(|node| node_remarks(node, &explained, &reported))));
 
     if !pools.is_empty() {
         text.blank();
@@ -52,18 +46,34 @@ pub(crate) fn render(overview: &Overview) -> String {
         let errors = pools.iter().filter_map(|pool| Some(format!("{}: {}", pool.key, pool.error.as_ref()?)));
         text.remarks(errors);
     }
+
+    text.blank();
+    for warning in warnings {
+        text.field("warning", warning);
+    }
+    text.findings(&causes, |cause| match findings.get(cause.index) {
+        Some(shared) if !shared.nodes.is_empty() => format!(" (from {})", summarize(&shared.nodes)),
+        Some(_) | None => String::new(),
+    });
+    text.verdict(&summary(overview), &causes);
     text.0
 }
 
-/// Adds each cause once, with the nodes that report it.
-fn add_findings(text: &mut Text, findings: &[SharedFinding]) {
+fn summary(Overview { vips, nodes, pending_services, .. }: &Overview) -> String {
+    let vips_up = vips.iter().filter(|vip| vip.state == VipState::Up).count();
+    let nodes_reachable = nodes.iter().filter(|node| node.reachable).count();
+    let pending = match pending_services.len() {
+        0 => String::new(),
+        count => format!(" ({count} pending, because nobody serves Services)"),
+    };
+    format!("{vips_up} of {} VIPs up{pending}, {nodes_reachable} of {} instances reachable", vips.len(), nodes.len())
+}
+
+/// The causes among the findings of all nodes.
+fn fold_findings(findings: &[SharedFinding]) -> Vec<Cause<'_>> {
     let nodes = |index: usize| findings.get(index).map(|shared| &shared.nodes);
     let share_node = |one, other| nodes(one).zip(nodes(other)).is_some_and(|(one, other)| !one.is_disjoint(other));
-    let causes = causes::of_cluster(&Vec::from_iter(findings.iter().map(|shared| &shared.finding)), share_node);
-    text.findings(&causes, |cause: &Cause<'_>| match nodes(cause.index) {
-        Some(nodes) if !nodes.is_empty() => format!(" (from {})", summarize(nodes)),
-        Some(_) | None => String::new(),
-    });
+    causes::of_cluster(&Vec::from_iter(findings.iter().map(|shared| &shared.finding)), share_node)
 }
 
 /// Formats an age such as `3 s ago` or `2 min 5 s ago`.
@@ -115,16 +125,16 @@ fn vip_row(Vip { address, control_plane, services, state, owners, standby, .. }:
 }
 
 /// The lines below the table that explain why a VIP is not up.
-fn vip_remarks(Vip { address, services, reasons, .. }: &Vip) -> Vec<String> {
+fn vip_remarks(Vip { address, services, reasons, .. }: &Vip, explained: &Explained<'_>) -> Vec<(String, String)> {
     let name = address.map_or_else(|| summarize(services), |address| address.to_string());
     let mut remarks = Vec::new();
     for reason in reasons.iter().take(MAX_SHOWN) {
         let nodes = summarize(&reason.nodes);
         let source = if nodes.is_empty() { String::new() } else { format!(" (from {nodes})") };
-        remarks.push(format!("{name}: {}{source}", reason.text));
+        remarks.push((name.clone(), explained.shorten(&reason.text) + &source));
     }
     if reasons.len() > MAX_SHOWN {
-        remarks.push(format!("{name}: use --json for more reasons"));
+        remarks.push((name, "use --json for more reasons".to_owned()));
     }
     remarks
 }
@@ -132,7 +142,7 @@ fn vip_remarks(Vip { address, services, reasons, .. }: &Vip) -> Vec<String> {
 fn node_row(node: &Node) -> Vec<String> {
     let established_sessions = node.peers.iter().filter(|peer| peer.is_established()).count();
     let name = if node.node.is_empty() { "-" } else { node.node.as_str() };
-    let health = if node.reachable { state_label(&node.state) } else { "UNREACHABLE" };
+    let health = if node.reachable { health_label(&node.state) } else { "UNREACHABLE" };
     let vips = if node.reachable { Some(node.vips) } else { None };
     let sessions =
         if node.peers.is_empty() { "-".to_owned() } else { format!("{established_sessions}/{}", node.peers.len()) };
@@ -140,7 +150,7 @@ fn node_row(node: &Node) -> Vec<String> {
         name.to_owned(),
         or_dash(node.address.as_ref()),
         health.to_owned(),
-        or_dash(node.vipcast.as_ref()),
+        or_dash(node.version.as_ref()),
         or_dash(node.priority),
         or_dash(vips),
         sessions,
@@ -148,20 +158,24 @@ fn node_row(node: &Node) -> Vec<String> {
 }
 
 /// The lines below the table that explain why a node is unhealthy or unreachable, and which sessions are down.
-fn node_remarks(node: &Node) -> Vec<String> {
-    let mut remarks = Vec::from_iter(node.reason.clone());
+/// `reported` has the objects of each node's findings.
+fn node_remarks(
+    node: &Node,
+    explained: &Explained<'_>,
+    reported: &BTreeSet<(&String, &Object)>,
+) -> Vec<(String, String)> {
+    let mut remarks = Vec::from_iter(node.reason.as_deref().map(|reason| explained.shorten(reason)));
     if let Some(report) = &node.last_report {
-        let state = state_label(&report.state);
+        let state = health_label(&report.state);
         let reason = detail_suffix(report.reason.as_deref());
         remarks.push(format!("last reported {} in its Lease: {state}{reason}", format_age(report.seconds_ago)));
     }
     for peer in node.peers.iter().filter(|peer| !peer.is_established()) {
-        let error = detail_suffix(peer.last_error.as_deref());
+        let has_finding = reported.contains(&(&node.node, &Kind::Peer.named(&peer.peer)));
+        let error = if has_finding { String::new() } else { detail_suffix(peer.last_error.as_deref()) };
         remarks.push(format!("peer {} is {}{error}", peer.peer, peer.state));
     }
-
-    let name = if node.node.is_empty() { String::new() } else { format!("{}: ", node.node) };
-    remarks.iter().map(|remark| format!("{name}{remark}")).collect()
+    remarks.into_iter().map(|remark| (node.node.clone(), remark)).collect()
 }
 
 /// `: TEXT`, or nothing.

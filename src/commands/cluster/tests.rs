@@ -147,13 +147,32 @@ fn equal_findings_are_merged_and_errors_come_first() {
     ];
     let text = render(&Overview::new(&ClusterData { responses, ..ClusterData::default() }, NOW));
     let expected = [
-        r"ERROR   thing: bad\n (from n2)",
+        r"ERROR   thing: bad\n (from n2) [test]",
         "        → fix it",
-        r"WARNING pool lan: bad\n (from n1, n2)",
+        r"WARNING pool lan: bad\n (from n1, n2) [test]",
         "        → fix it",
-        "",
+        "0 of 0 VIPs up, 2 of 2 instances reachable; 1 error, 1 warning",
     ];
-    assert_eq!(text.lines().skip(1).take(5).collect::<Vec<_>>(), expected);
+    assert_eq!(text.rsplit_once("\n\n").unwrap().1.lines().collect::<Vec<_>>(), expected);
+}
+
+#[test]
+fn the_error_of_a_peer_is_printed_once_for_all_nodes() {
+    let example = crate::daemon::status::document::tests::example();
+    let peer = &example.peers[1];
+    let error = peer.last_error.as_ref().unwrap();
+    let object = json!({"kind": "peer", "name": peer.peer});
+    let finding = json!({"severity": "error", "object": object, "code": "test", "cause": error, "remedy": "fix it"});
+    let vips = [vip("10.0.0.9", &[], true, Some(&format!("{} is Idle: {error}", peer.peer)))];
+    let health = json!({"state": "unchecked", "since": peer.since, "reason": null, "last_error": null});
+    let fields =
+        json!({"peers": [peer], "findings": [finding], "vips": vips, "fitness": health, "build": "0123456789abcdef"});
+    let responses = ["n1", "n2", "n3"].map(|node| reachable(node, fields.clone())).into();
+
+    let text = render(&Overview::new(&ClusterData { responses, ..ClusterData::default() }, NOW));
+    assert_eq!(text.matches("MD5").count(), 1, "{text}");
+    assert!(text.contains("\n  n1, n2, n3: peer 10.77.0.2:179 is Idle\n"), "{text}");
+    assert!(text.contains("  healthy  0.1.0 01234567  "), "{text}");
 }
 
 #[test]
@@ -228,9 +247,8 @@ fn the_table_explains_what_is_not_up_and_escapes_foreign_text() {
         warnings: vec!["failed to list pods: not found".to_owned()],
     };
     let overview = Overview::new(&cluster, NOW);
-    let expected = r"1 of 4 VIPs up, 1 of 2 instances reachable, 2027-01-15T08:00:00.000Z
+    let expected = r"time    2027-01-15T08:00:00.000Z
 lease   plndr-cp-lock: held by n1, renewed 1 s ago
-warning failed to list pods: not found
 
 VIP       FOR            STATE  OWNER
 10.0.0.9  control plane  up     n1
@@ -250,6 +268,9 @@ n3    10.0.0.3:2112  UNREACHABLE  -        -         -     -
 POOL         CONFIGMAP  FAMILY  USED  FREE
 cidr-global  a/pool     IPv4    3     4
 cidr-global  a/pool     IPv6    0     1.8e19
+
+warning failed to list pods: not found
+1 of 4 VIPs up, 1 of 2 instances reachable; no findings
 ";
     assert_eq!(render(&overview), expected);
     assert_eq!(overview.unready_reason().unwrap(), "3 of 4 VIPs are not up");
@@ -357,6 +378,6 @@ fn the_table_of_the_largest_state_has_bounded_lines() {
         let cluster = ClusterData { responses: vec![response], ..ClusterData::default() };
         let text = render(&Overview::new(&cluster, NOW));
         assert_eq!(text.lines().find(|line| line.len() > MAX_LINE), None, "seed {seed}");
-        assert!(text.starts_with("10001 of 10001 VIPs up"), "seed {seed}");
+        assert!(text.contains("\n10001 of 10001 VIPs up"), "seed {seed}");
     }
 }

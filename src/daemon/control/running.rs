@@ -9,8 +9,7 @@ use crate::base::time::Instant;
 use crate::base::vip::Nodes;
 use crate::controller::report::DrainSurvey;
 use crate::daemon::checks::agreement::drain_losses;
-use crate::daemon::status::document::DrainCheck;
-use crate::daemon::status::document::{NodeStatus, Pool};
+use crate::daemon::status::document::{BUILD, DrainCheck, NodeStatus, Pool, UNKNOWN_BUILD};
 use crate::daemon::status::failover::{Failover, RouterDetection};
 use crate::daemon::status::features::{Hooks, Priority};
 use crate::daemon::status::history::EventLog;
@@ -97,6 +96,7 @@ impl RunningNode {
         let now = report.moment.now;
         let (advice, findings) = snapshot.findings.iter().cloned().partition(Finding::is_advice);
         NodeStatus {
+            build: (BUILD != UNKNOWN_BUILD).then(|| BUILD.to_owned()),
             failover: self.failover(snapshot),
             priority: Priority::new(self.config.priority, &snapshot.elections, now),
             drain_losses: drain_losses(&self.sources.candidate_settings.get(), snapshot, now),

@@ -23,8 +23,9 @@ pub const VERSION: u32 = 1;
 /// The source commit, if it was provided at build time.
 pub const BUILD: &str = match option_env!("VIPCAST_COMMIT") {
     Some(commit) if !commit.is_empty() => commit,
-    Some(_) | None => "unknown",
+    Some(_) | None => UNKNOWN_BUILD,
 };
+pub(crate) const UNKNOWN_BUILD: &str = "unknown";
 
 /// The value of [`Peer::state`] for a working session.
 pub(crate) const ESTABLISHED: &str = "Established";
@@ -39,6 +40,9 @@ pub(crate) struct NodeStatus {
     pub(crate) version: u32,
     /// The program's version.
     pub(crate) vipcast: String,
+    /// The commit from which it was built. Omitted if unknown.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) build: Option<String>,
     /// This node's name.
     pub(crate) node: String,
     /// When the status was taken: RFC 3339, UTC.

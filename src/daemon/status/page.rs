@@ -21,7 +21,7 @@ use super::causes::{self, Cause};
 use super::document::{Balancer, BalancerServer, Event, NodeStatus, OtherNode, Peer, Pool, health_state, state_label};
 use super::failover::Failover;
 use super::features;
-use super::table::{age, describe_drain, describe_lease};
+use super::table::{age, describe_drain, describe_lease, describe_term, describe_version};
 use crate::base::findings::{Finding, Kind, Object};
 
 const STYLE: &str = include_str!("page.css");
@@ -124,9 +124,9 @@ fn write_findings(f: &mut Formatter<'_>, findings: &[Cause<'_>]) -> fmt::Result 
 fn write_finding_list(f: &mut Formatter<'_>, findings: &[Cause<'_>]) -> fmt::Result {
     writeln!(f, "<ul>")?;
     for entry @ Cause { severity, finding, .. } in findings {
-        let Finding { object, cause, remedy, .. } = finding;
+        let Finding { object, code, cause, remedy, .. } = finding;
         write!(f, "<li{}><em>{}</em> ", Tone::from(*severity).attribute(), severity.name())?;
-        write!(f, "<b>{}</b>", escape_html(&object.to_string()))?;
+        write!(f, "<b>{}</b> <code>{}</code>", escape_html(&object.to_string()), escape_html(code.as_str()))?;
         write!(f, "<p>{}", escape_html(cause))?;
         if let Some(effects) = entry.effects() {
             write!(f, "<p>This {}", escape_html(&effects))?;
@@ -137,7 +137,8 @@ fn write_finding_list(f: &mut Formatter<'_>, findings: &[Cause<'_>]) -> fmt::Res
 }
 
 fn write_footer(f: &mut Formatter<'_>, status: &NodeStatus) -> fmt::Result {
-    let version = escape_html(&status.vipcast);
+    let version = describe_version(status);
+    let version = escape_html(&version);
     let time = escape_html(&status.time);
     let links = r#"<a href="metrics">metrics</a>, <a href="status">JSON</a>"#;
     writeln!(f, r#"<footer><span id="version" data-live>vipcast {version} at {time}</span>; {links}</footer>"#)
@@ -239,6 +240,7 @@ fn internals(status: &NodeStatus) -> impl Iterator<Item = [Cell; 2]> {
 
     for lease in status.leadership.iter().chain(&status.other_leases) {
         let mut lines = vec![format!("{}: {}", lease.lease, describe_lease(lease, &status.node))];
+        lines.extend(describe_term(lease));
         if !lease.fit_others.is_empty() {
             lines.push(format!("healthy candidates: {}", lease.fit_others.join(", ")));
         }

@@ -1,9 +1,14 @@
-//! Renders the status as text for `vipcast status`: a header, followed by one table for each part. Pure.
+//! Renders the status as text for `vipcast status`: a header, one table for each part, the findings and a verdict. Pure.
 //!
-//! [`text`] aligns the columns and wraps the lines.
+//! The findings come last, because a terminal shows the end of a long output. [`text`] aligns the columns and wraps the
+//! lines, and [`remarks`] keeps a cause from being repeated.
 
+pub(crate) mod remarks;
 mod text;
 
+use std::collections::{BTreeMap, BTreeSet};
+
+use self::remarks::Explained;
 pub(crate) use self::text::Text;
 use super::causes;
 use super::document::{
@@ -13,7 +18,7 @@ use super::document::{
 use super::failover::Failover;
 use super::features::{self, CONTINUATION};
 use super::sent_attributes::SentAttributes;
-use crate::base::findings::summarize;
+use crate::base::findings::{Kind, summarize};
 use crate::base::text::MAX_CELL;
 
 /// The number of events shown. The JSON document has all of them.
@@ -24,16 +29,16 @@ const MAX_ATTRIBUTE_SETS: usize = 5;
 
 /// Renders the output of `vipcast status`.
 pub(crate) fn render(status: &NodeStatus) -> String {
-    let mut text = Text::default();
-    add_header(&mut text, status);
-    add_vips(&mut text, status);
+    let causes = causes::of_node(&status.findings);
+    let down_peers = status.peers.iter().filter(|peer| !peer.is_established());
+    let explained = Explained::new(&causes, down_peers.filter_map(|peer| peer.last_error.as_ref()));
 
+    let mut text = Text::default();
+    add_header(&mut text, status, &explained);
+    add_vips(&mut text, status, &explained);
     if !status.services.is_empty() {
         text.blank();
-        text.line("", "SERVICES not served by this node, or with errors");
-        for service in &status.services {
-            add_service_remarks(&mut text, service);
-        }
+        add_services(&mut text, &status.services, &explained);
     }
     if !status.balancers.is_empty() {
         text.blank();
@@ -41,22 +46,68 @@ pub(crate) fn render(status: &NodeStatus) -> String {
     }
     if !status.peers.is_empty() {
         text.blank();
-        add_peers(&mut text, &status.peers, &status.sent_attributes);
+        add_peers(&mut text, status);
     }
     text.blank();
     add_events(&mut text, &status.events);
+
+    text.blank();
+    text.findings(&causes::of_node(&status.advice), |_| String::new());
+    text.findings(&causes, |_| String::new());
+    text.verdict(&describe_service(status), &causes);
     text.0
 }
 
-fn add_vips(text: &mut Text, status: &NodeStatus) {
-    let rows = status.vips.iter().flat_map(|vip| vip_rows(vip, &status.peers));
-    text.rows(&["VIP", "BOUND", "ANNOUNCED TO", "SINCE"], rows);
+/// How many of its VIPs the node serves as their owner.
+fn describe_service(status: &NodeStatus) -> String {
+    let standby: BTreeSet<&String> = status.standby.iter().collect();
+    let owned = status.vips.iter().filter(|vip| vip.wanted && !standby.contains(&vip.address));
+    let served = owned.filter(|vip| vip.is_served()).count();
+    let state = health_label(&status.health.state);
+    format!("{} is {state}, and announces {served} of {} VIPs", status.node, status.vips.len())
+}
 
-    let remarks = status.vips.iter().filter_map(|vip| {
-        let reason = vip.why_not.as_ref()?;
-        Some(format!("{}: {reason}", vip.address))
-    });
-    text.remarks(remarks);
+/// The health of a node in a word. One without a health check has nothing wrong with it.
+pub(crate) fn health_label(state: &str) -> &str {
+    state_label(if state == health_state::UNCHECKED { health_state::HEALTHY } else { state })
+}
+
+/// The version, followed by the start of the commit if that is known.
+pub(crate) fn describe_version(status: &NodeStatus) -> String {
+    const COMMIT_DIGITS: usize = 8;
+    match &status.build {
+        Some(commit) => format!("{} {}", status.vipcast, commit.chars().take(COMMIT_DIGITS).collect::<String>()),
+        None => status.vipcast.clone(),
+    }
+}
+
+fn add_vips(text: &mut Text, status: &NodeStatus, explained: &Explained<'_>) {
+    let mut other_owners = BTreeMap::new();
+    for (owner, addresses) in &status.reason_codes.owned_by {
+        other_owners.extend(addresses.iter().map(|address| (address, owner)));
+    }
+    let standby: BTreeSet<&String> = status.standby.iter().collect();
+    let leader = status.leadership.as_ref().and_then(|leadership| leadership.holder.as_ref());
+
+    let mut rows = Vec::new();
+    let mut reasons = Vec::new();
+    for vip in &status.vips {
+        let other_owner = other_owners.get(&vip.address);
+        let owner = match (other_owner, leader) {
+            (Some(owner), _) => (*owner).clone(),
+            _ if !vip.wanted => "-".to_owned(),
+            _ if !standby.contains(&vip.address) => status.node.clone(),
+            (None, Some(leader)) if vip.services.is_empty() => format!("{leader} (standby here)"),
+            (None, _) => "other (standby here)".to_owned(),
+        };
+        rows.extend(vip_rows(vip, owner, &status.peers));
+        // The row has the reason if another node owns the VIP.
+        if let (Some(reason), None) = (&vip.why_not, other_owner) {
+            reasons.push((vip.address.clone(), explained.shorten(reason)));
+        }
+    }
+    text.rows(&["VIP", "OWNER", "BOUND", "ANNOUNCED TO", "SINCE"], rows);
+    text.remarks(remarks::merge(reasons));
 }
 
 fn add_balancers(text: &mut Text, balancers: &[Balancer]) {
@@ -74,14 +125,17 @@ fn add_balancers(text: &mut Text, balancers: &[Balancer]) {
     text.remarks(remarks);
 }
 
-fn add_service_remarks(text: &mut Text, Service { name, why_not, refused, .. }: &Service) {
-    for remark in why_not.iter().chain(refused) {
-        text.line("  ", &format!("{name}: {remark}"));
+fn add_services(text: &mut Text, services: &[Service], explained: &Explained<'_>) {
+    let mut reasons = Vec::new();
+    for Service { name, why_not, refused, .. } in services {
+        reasons.extend(why_not.iter().chain(refused).map(|reason| (name.clone(), explained.shorten(reason))));
     }
+    text.line("", "SERVICES not served by this node, or with errors");
+    text.remarks(remarks::merge(reasons));
 }
 
 /// One row per recipient. Only the first row names the VIP.
-fn vip_rows(vip: &Vip, peers: &[Peer]) -> Vec<Vec<String>> {
+fn vip_rows(vip: &Vip, owner: String, peers: &[Peer]) -> Vec<Vec<String>> {
     let mut recipients = Vec::new();
     for announced in &vip.announced_to {
         recipients.push((peer_label(&announced.peer, peers), age(&announced.since)));
@@ -90,18 +144,15 @@ fn vip_rows(vip: &Vip, peers: &[Peer]) -> Vec<Vec<String>> {
         recipients.push((peer_label(peer, peers), "being withdrawn".to_owned()));
     }
     if recipients.is_empty() {
-        let placeholder = if vip.wanted { "none" } else { "none (inactive)" };
+        let placeholder = if vip.wanted { "none" } else { "-" };
         recipients.push((placeholder.to_owned(), "-".to_owned()));
     }
 
-    let bound = yes_or_no(vip.bound);
+    let mut first_cells = [vip_label(vip), owner, yes_or_no(vip.bound).to_owned()];
     let mut rows = Vec::new();
     for (recipient, since) in recipients {
-        if rows.is_empty() {
-            rows.push(vec![vip_label(vip), bound.to_owned(), recipient, since]);
-        } else {
-            rows.push(vec![String::new(), String::new(), recipient, since]);
-        }
+        let [label, owner, bound] = std::mem::take(&mut first_cells);
+        rows.push(vec![label, owner, bound, recipient, since]);
     }
     rows
 }
@@ -170,14 +221,13 @@ pub(crate) fn age(since: &Since) -> String {
     }
 }
 
-fn add_header(text: &mut Text, status: &NodeStatus) {
+fn add_header(text: &mut Text, status: &NodeStatus, explained: &Explained<'_>) {
     let uptime = age(&status.started);
-    text.line("", &format!("vipcast {} on {}, up {uptime}, {}", status.vipcast, status.node, status.time));
-    text.findings(&causes::of_node(&status.findings), |_| String::new());
-    text.findings(&causes::of_node(&status.advice), |_| String::new());
+    let version = describe_version(status);
+    text.line("", &format!("vipcast {version} on {}, up {uptime}, {}", status.node, status.time));
 
     add_leases(text, status);
-    add_health(text, &status.health);
+    add_health(text, &status.health, explained);
     text.field("drain", &describe_drain(&status.drain));
     for (label, line) in features::describe(status) {
         text.field(label, &line);
@@ -205,6 +255,9 @@ fn add_leases(text: &mut Text, status: &NodeStatus) {
 fn add_main_lease(text: &mut Text, leadership: &Leadership, NodeStatus { node, peers, .. }: &NodeStatus) {
     let Leadership { role, last_holder, fit_others, handover, .. } = leadership;
     text.field("lease", &lease_line(leadership, node));
+    if let Some(term) = describe_term(leadership) {
+        text.field(CONTINUATION, &term);
+    }
     if let Some(last) = last_holder {
         // Routes are fenced if routers prefer those of later leaders. That concerns only BGP.
         let fence = if peers.is_empty() {
@@ -232,27 +285,33 @@ fn lease_line(leadership: &Leadership, node: &str) -> String {
 
 /// Describes who holds a lease, and for how long.
 pub(crate) fn describe_lease(leadership: &Leadership, node: &str) -> String {
-    let Leadership { role, holder, term, seconds_left, since, .. } = leadership;
-    let time_left = seconds_left.map(|left| format!(", {left:.1} s left")).unwrap_or_default();
-    let term = term.map(|term| format!(", term {term}")).unwrap_or_default();
+    let Leadership { role, holder, since, .. } = leadership;
     let holder = holder.as_deref().unwrap_or("no known node");
-    let message = match role {
-        Role::Holder => format!("held by this node, {node}{term}{time_left}"),
-        Role::Follower => format!("held by {holder}"),
-        Role::Standby => format!("held by {holder}; this node is its standby{time_left}"),
-        Role::Twin => format!("held by another process with this node's name, {node}: stop one of them"),
-    };
-    format!("{message}, for {}", age(since))
+    let age = age(since);
+    match role {
+        Role::Holder => format!("held by this node, {node}, for {age}"),
+        Role::Follower => format!("held by {holder} for {age}"),
+        Role::Standby => format!("held by {holder} for {age}; this node is its standby"),
+        Role::Twin => format!("held by another process with this node's name, {node}, for {age}: stop one of them"),
+    }
 }
 
-fn add_health(text: &mut Text, health: &HealthReport) {
+/// The term of a leader, and how long it or a standby may go on without a renewal.
+pub(crate) fn describe_term(Leadership { term, seconds_left, .. }: &Leadership) -> Option<String> {
+    let term = term.map(|term| format!("term {term}"));
+    let expiry = seconds_left.map(|left| format!("without a renewal, this node stops announcing in {left:.1} s"));
+    let parts: Vec<String> = term.into_iter().chain(expiry).collect();
+    if parts.is_empty() { None } else { Some(parts.join("; ")) }
+}
+
+fn add_health(text: &mut Text, health: &HealthReport, explained: &Explained<'_>) {
     let state = if health.state == health_state::UNCHECKED {
         "not checked".to_owned()
     } else {
         format!("{} for {}", state_label(&health.state), age(&health.since))
     };
     match &health.reason {
-        Some(reason) => text.field("health", &format!("{state}: {reason}")),
+        Some(reason) => text.field("health", &format!("{state}: {}", explained.shorten(reason))),
         None => text.field("health", &state),
     }
 
@@ -300,11 +359,12 @@ fn add_configuration(text: &mut Text, configuration: &Configuration) {
 }
 
 /// Adds one row for each peer, followed by the remarks on all of them.
-fn add_peers(text: &mut Text, peers: &[Peer], sent: &[SentAttributes]) {
+fn add_peers(text: &mut Text, NodeStatus { peers, sent_attributes, findings, .. }: &NodeStatus) {
+    let objects: BTreeSet<_> = findings.iter().map(|finding| &finding.object).collect();
     text.rows(&["PEER", "STATE", "SINCE", "HOLD", "BFD", "ROUTES", "NAME"], peers.iter().map(peer_row));
     for peer in peers {
-        add_sent_attributes(text, peer, sent);
-        add_peer_remarks(text, peer);
+        add_sent_attributes(text, peer, sent_attributes);
+        add_peer_remarks(text, peer, objects.contains(&Kind::Peer.named(&peer.peer)));
     }
 }
 
@@ -337,11 +397,11 @@ fn peer_row(peer: &Peer) -> Vec<String> {
 }
 
 /// Adds the peer details that are not in its table row.
-fn add_peer_remarks(text: &mut Text, peer: &Peer) {
+fn add_peer_remarks(text: &mut Text, peer: &Peer, has_finding: bool) {
     let mut remarks: Vec<String> = Vec::new();
     // The error of an earlier attempt no longer matters once the session is up.
     let error = if peer.is_established() { None } else { peer.last_error.as_ref() };
-    if let Some(error) = error {
+    if let Some(error) = error.filter(|_| !has_finding) {
         remarks.push(format!("last failure: {error}"));
     }
     if let Some(down) = &peer.last_down {

@@ -139,7 +139,7 @@ fn expect_leader_and_follower(n1: &Control, n2: &Control, started: Duration) -> 
     expect_field(&document, "mode", json!("lease"))?;
     expect_field(&document, "leadership", holder_leadership())?;
     expect_field(&document, "peers", json!([peer(RouterKind::Bird, &[PREFIX])]))?;
-    expect_status_table(n1, &["held by this node, n1, term ", "healthy candidates: n2", "healthy for"])?;
+    expect_status_table(n1, &["held by this node, n1, for ", "term ", "healthy candidates: n2", "healthy for"])?;
 
     let follower_fields = json!({
         "wanted": false, "bound": false, "announced_to": [], "why_not": "n1 holds the lease",

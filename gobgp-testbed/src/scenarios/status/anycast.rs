@@ -64,6 +64,8 @@ pub(super) fn status(site: &mut Site) -> Result<()> {
 
     let expected = expected_status(&state);
     let events = take_events(&mut document)?;
+    // Only a release build knows its commit.
+    document.as_object_mut().and_then(|fields| fields.remove("build"));
     ensure!(document == expected, "{document:#} instead of {expected:#}");
 
     expect_startup_events(events)?;

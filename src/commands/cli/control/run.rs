@@ -43,7 +43,10 @@ pub(in crate::commands::cli) enum Error {
         summarize(.0)
     )]
     WouldLoseAddress(Vec<String>),
-    #[error("no vipcast is running on this node: {} has no control socket", .0.display())]
+    #[error(
+        "no vipcast is running on this node: {} has no control socket; from a workstation, use `vipcast status --cluster`",
+        .0.display()
+    )]
     NoProcess(PathBuf),
     #[error("failed to encode the status: {0}")]
     Encode(#[from] serde_json::Error),

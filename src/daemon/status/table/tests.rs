@@ -1,5 +1,6 @@
 use super::text::WIDTH;
 use super::*;
+use crate::base::findings::{Code, Finding};
 use crate::daemon::status::document::tests::example;
 use crate::daemon::status::document::{Drain, LastHolder, Leadership, Mode, Role};
 
@@ -37,7 +38,7 @@ fn each_role_is_described() {
             leadership.last_holder = None;
             leadership.holder = Some("n2".to_owned());
         }),
-        "held by n2, for 6 min 39 s"
+        "held by n2 for 6 min 39 s"
     );
     assert_eq!(
         message(|leadership| {
@@ -47,7 +48,7 @@ fn each_role_is_described() {
             leadership.last_holder = None;
             leadership.holder = None;
         }),
-        "held by no known node, for 6 min 39 s"
+        "held by no known node for 6 min 39 s"
     );
     assert_eq!(
         message(|leadership| {
@@ -58,8 +59,8 @@ fn each_role_is_described() {
             leadership.last_holder = Some(LastHolder { node: "n3".to_owned(), fenced: false });
             leadership.handover = Some("offered to n3".to_owned());
         }),
-        "held by n2; this node is its standby, 5.0 s left, for 6 min 39 s previous leader: n3 (not vipcast, so its \
-         routes are not fenced) offered to n3"
+        "held by n2 for 6 min 39 s; this node is its standby without a renewal, this node stops announcing in 5.0 s \
+         previous leader: n3 (not vipcast, so its routes are not fenced) offered to n3"
     );
     assert_eq!(
         message(|leadership| {
@@ -68,7 +69,7 @@ fn each_role_is_described() {
             leadership.seconds_left = None;
             leadership.last_holder = None;
         }),
-        "held by another process with this node's name, n1: stop one of them, for 6 min 39 s"
+        "held by another process with this node's name, n1, for 6 min 39 s: stop one of them"
     );
     assert_eq!(
         message(|leadership| {
@@ -76,8 +77,31 @@ fn each_role_is_described() {
             leadership.seconds_left = Some(1.0);
             leadership.last_holder = None;
         }),
-        "held by this node, n1, term 7, 1.0 s left, for 6 min 39 s no other healthy candidate"
+        "held by this node, n1, for 6 min 39 s term 7; without a renewal, this node stops announcing in 1.0 s no other \
+         healthy candidate"
     );
+}
+
+#[test]
+fn a_follower_has_the_owner_in_the_row() {
+    let vip = Vip { address: "10.0.0.1".to_owned(), why_not: Some("assigned to n2".to_owned()), ..Vip::default() };
+    let mut status = NodeStatus { vips: vec![vip], ..example() };
+    status.reason_codes.owned_by.insert("n2".to_owned(), ["10.0.0.1".to_owned()].into());
+    let text = render(&status);
+    assert!(text.contains("\n10.0.0.1  n2     no     -             -\n\n"), "{text}");
+}
+
+#[test]
+fn a_wrong_password_is_printed_once_with_its_code_before_the_verdict() {
+    let mut status = example();
+    let error = status.peers[1].last_error.clone().unwrap();
+    let peer = Kind::Peer.named(&status.peers[1].peer);
+    status.health.reason = Some(format!("no BGP session: {error}"));
+    status.findings =
+        vec![Finding::error(Code::new("peer_unreachable"), peer, format!("no session: {error}"), "fix it")];
+    let text = render(&status).split_whitespace().collect::<Vec<_>>().join(" ");
+    assert_eq!(text.matches("password mismatch").count(), 1, "{text}");
+    assert!(text.ends_with("[peer_unreachable] → fix it n1 is healthy, and announces 1 of 2 VIPs; 1 error"), "{text}");
 }
 
 #[test]
@@ -93,7 +117,7 @@ fn other_leases_follow_with_their_names() {
     };
     status.other_leases.push(other);
     let text = render(&status);
-    assert!(text.contains("\n        kube-system/other: held by n2, for 6 min 39 s\nhealth"), "{text}");
+    assert!(text.contains("\n        kube-system/other: held by n2 for 6 min 39 s\nhealth"), "{text}");
 }
 
 #[test]
@@ -161,8 +185,8 @@ fn a_node_without_peers_or_events_has_a_table() {
     let (_, body) = text.split_once("\n\n").unwrap();
     assert_eq!(
         body,
-        "VIP         BOUND  ANNOUNCED TO   SINCE\n10.88.0.40  no     10.77.0.1:179  being withdrawn\n  \
-         10.88.0.40: this node is drained\n\nEVENTS\n"
+        "VIP         OWNER  BOUND  ANNOUNCED TO   SINCE\n10.88.0.40  -      no     10.77.0.1:179  being withdrawn\n  \
+         10.88.0.40: this node is drained\n\nEVENTS\n\nn1 is healthy, and announces 0 of 1 VIPs; no findings\n"
     );
     assert_eq!(field(&status, "lease"), "none: every node announces (anycast)");
 }

@@ -1,13 +1,13 @@
 //! Lays out terminal output: aligned columns, labelled fields and wrapped lines. Pure.
 
-use crate::base::findings::Finding;
+use crate::base::findings::{Finding, Severity};
 use crate::base::text::{MAX_CELL, MAX_MESSAGE, elide, escape};
 use crate::daemon::status::causes::Cause;
 
 /// The column at which lines wrap.
 pub(super) const WIDTH: usize = 100;
 /// The number of findings shown. The JSON document has all of them.
-const MAX_FINDINGS: usize = 20;
+pub(super) const MAX_FINDINGS: usize = 20;
 /// The width of the label column of [`Text::field`].
 const LABEL_WIDTH: usize = 8;
 /// The spacing between the columns of a table.
@@ -59,12 +59,13 @@ impl Text {
         self.wrap(indent, &format!("{indent}  "), sentence);
     }
 
-    /// Adds findings, each with a `note` after its cause, and its effects and its remedy below.
+    /// Adds findings, each with a `note` and its code after its cause, and its effects and its remedy below.
     pub(crate) fn findings(&mut self, causes: &[Cause<'_>], note: impl Fn(&Cause<'_>) -> String) {
         let hidden = causes.len().saturating_sub(MAX_FINDINGS);
         for entry in causes.iter().take(MAX_FINDINGS) {
-            let Finding { object, cause, remedy, .. } = entry.finding;
-            self.field(&entry.severity.name().to_uppercase(), &format!("{object}: {cause}{}", note(entry)));
+            let Finding { object, code, cause, remedy, .. } = entry.finding;
+            let statement = format!("{object}: {cause}{} [{}]", note(entry), code.as_str());
+            self.field(&entry.severity.name().to_uppercase(), &statement);
             if let Some(effects) = entry.effects() {
                 self.field("", &effects);
             }
@@ -75,6 +76,20 @@ impl Text {
         }
     }
 
+    /// Adds the last line: `summary`, and how many of the causes are errors and warnings.
+    pub(crate) fn verdict(&mut self, summary: &str, causes: &[Cause<'_>]) {
+        let counts = [Severity::Error, Severity::Warning].into_iter().filter_map(|severity| {
+            match causes.iter().filter(|cause| cause.severity == severity).count() {
+                0 => None,
+                1 => Some(format!("1 {}", severity.name())),
+                count => Some(format!("{count} {}s", severity.name())),
+            }
+        });
+        let counts = counts.collect::<Vec<_>>().join(", ");
+        let counts = if counts.is_empty() { "no findings" } else { &counts };
+        self.line("", &format!("{summary}; {counts}"));
+    }
+
     /// Adds indented lines below a table.
     pub(crate) fn remarks(&mut self, remarks: impl IntoIterator<Item = String>) {
         for remark in remarks {
@@ -83,7 +98,7 @@ impl Text {
     }
 
     /// Adds wrapped text after `head`, with a hanging indent.
-    pub(super) fn wrap_hanging(&mut self, head: &str, sentence: &str) {
+    pub(crate) fn wrap_hanging(&mut self, head: &str, sentence: &str) {
         self.wrap(head, &" ".repeat(head.chars().count()), sentence);
     }
 

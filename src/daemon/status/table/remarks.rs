@@ -1,0 +1,87 @@
+//! Shortens and merges the remarks below a table, so that the output has each cause once. Pure.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::text::MAX_FINDINGS;
+use crate::base::findings::{Finding, summarize};
+use crate::daemon::status::causes::Cause;
+
+/// What the output explains elsewhere.
+pub(crate) struct Explained<'a> {
+    /// The findings that are printed.
+    findings: Vec<&'a Finding>,
+    /// The errors of the peers that are down. A finding or the peer's own remark has each.
+    peer_errors: BTreeSet<String>,
+}
+
+impl<'a> Explained<'a> {
+    pub(crate) fn new<'e>(causes: &[Cause<'a>], peer_errors: impl IntoIterator<Item = &'e String>) -> Self {
+        let findings = causes.iter().take(MAX_FINDINGS).map(|cause| cause.finding).collect();
+        Self { findings, peer_errors: peer_errors.into_iter().map(|error| format!(": {error}")).collect() }
+    }
+
+    /// Removes the peers' errors from a remark. If it repeats a finding, only a reference to that remains.
+    pub(crate) fn shorten(&self, remark: &str) -> String {
+        let mut remark = remark.to_owned();
+        // An error can be the start of a longer one, which sorts after it.
+        for error in self.peer_errors.iter().rev() {
+            remark = remark.replace(error, "");
+        }
+        for finding in &self.findings {
+            let reference = format!("see {} below", finding.code.as_str());
+            let full_text = finding.message();
+            let repeated = if remark.contains(&full_text) { &full_text } else { &finding.cause };
+            if !finding.cause.is_empty() && remark.contains(repeated) {
+                return remark.replacen(repeated, &reference, 1);
+            }
+        }
+        remark
+    }
+}
+
+/// Merges the remarks, each a subject and a text, that have the same text. They keep their order.
+pub(crate) fn merge(remarks: impl IntoIterator<Item = (String, String)>) -> Vec<String> {
+    let mut by_text = BTreeMap::<String, (usize, Vec<String>)>::new();
+    for (position, (subject, text)) in remarks.into_iter().enumerate() {
+        let (_, subjects) = by_text.entry(text).or_insert((position, Vec::new()));
+        if !subject.is_empty() && subjects.last() != Some(&subject) {
+            subjects.push(subject);
+        }
+    }
+    let mut merged = Vec::from_iter(by_text);
+    merged.sort_by_key(|(_, (position, _))| *position);
+    let lines = merged.into_iter().map(|(text, (_, subjects))| match summarize(&subjects) {
+        names if names.is_empty() => text,
+        names => format!("{names}: {text}"),
+    });
+    lines.collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::findings::{Code, Kind};
+    use crate::daemon::status::causes;
+
+    #[test]
+    fn a_remark_repeats_neither_a_finding_nor_the_error_of_a_peer() {
+        let findings = [Finding::error(Code::new("no_endpoints"), Kind::Service.named("a/web"), "no pods", "add one")];
+        let errors = ["timed out".to_owned(), "timed out; wrong password".to_owned()];
+        let explained = Explained::new(&causes::of_node(&findings), &errors);
+        for (remark, expected) in [
+            ("a is Idle: timed out; wrong password; b is Idle: timed out", "a is Idle; b is Idle"),
+            ("no pods; add one", "see no_endpoints below"),
+            ("not served: no pods", "not served: see no_endpoints below"),
+            ("this node is drained", "this node is drained"),
+        ] {
+            assert_eq!(explained.shorten(remark), expected);
+        }
+    }
+
+    #[test]
+    fn equal_remarks_are_one_line() {
+        let remarks = [("n1", "z"), ("n2", "a"), ("n3", "z"), ("", "m")];
+        let merged = merge(remarks.map(|(subject, text)| (subject.to_owned(), text.to_owned())));
+        assert_eq!(merged, ["n1, n3: z", "n2: a", "m"]);
+    }
+}
