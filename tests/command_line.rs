@@ -14,7 +14,7 @@ const VALID_ENVIRONMENT: &str = "vip_arp=false port=6443 vip_nodename=n1 vip_int
                     bgp_peers=10.77.0.1:65001::false vip_address=10.88.0.40";
 
 /// Runs `[good] [VARIABLE=VALUE].. vipcast ARGUMENT..` in an otherwise empty environment. Returns the line, stderr, the
-/// first table of stdout with single spaces between its columns, and the exit code.
+/// table of checks with single spaces between its columns, and the exit code.
 fn transcript(line: &str) -> String {
     let (environment, arguments) = line.split_once("vipcast ").unwrap();
     let environment = environment.replace("good", VALID_ENVIRONMENT);
@@ -28,7 +28,7 @@ fn transcript(line: &str) -> String {
         .unwrap();
     let stdout = String::from_utf8(output.stdout).unwrap();
     let mut rows = String::new();
-    for row in stdout.lines().take_while(|row| !row.is_empty()) {
+    for row in stdout.lines().skip_while(|row| !row.starts_with("VERDICT")).take_while(|row| !row.is_empty()) {
         let columns: Vec<&str> = row.split_whitespace().collect();
         rows.push_str(&columns.join(" "));
         rows.push('\n');

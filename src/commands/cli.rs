@@ -12,13 +12,13 @@ mod invocation;
 pub(crate) mod manifest;
 mod processes;
 
-use std::io::{Write as _, stderr, stdout};
+use std::io::{IsTerminal as _, Write as _, stderr, stdout};
 use std::path::Path;
 use std::process::ExitCode;
 
 use crate::base::sandbox;
 use crate::base::text::escape;
-use crate::commands::preflight::PreflightReport;
+use crate::commands::preflight::{Layout, PreflightReport};
 use crate::daemon::reload::ConfigLoader;
 use crate::daemon::status::document::BUILD;
 use crate::daemon::{app, telemetry};
@@ -181,7 +181,7 @@ fn args_to_check(args: DaemonArgs) -> DaemonArgs {
     daemon_args
 }
 
-/// Runs `check`: prints the findings and, for a valid configuration, the outage estimates.
+/// Runs `check`: prints the outage estimates of a setup that works, the findings and the verdict.
 fn run_preflight(args: DaemonArgs, flags: CheckFlags) -> ExitCode {
     if !flags.offline && sandbox::is_outside_installed_unit() {
         report(
@@ -196,13 +196,8 @@ fn run_preflight(args: DaemonArgs, flags: CheckFlags) -> ExitCode {
         Err(errors) => return report_errors(&errors),
     };
 
-    let text = if flags.json {
-        results.json()
-    } else if flags.fix_hints {
-        results.table() + &outages + &results.hints()
-    } else {
-        results.table() + &outages
-    };
+    let layout = if stdout().is_terminal() { Layout::Wrapped } else { Layout::Lines };
+    let text = if flags.json { results.json() } else { results.text(layout, &outages, flags.fix_hints) };
     if print(&text) != ExitCode::SUCCESS {
         return ExitCode::FAILURE;
     }
@@ -221,8 +216,7 @@ fn outage_section(config: &Config) -> String {
     if config.metallb_namespace.is_some() && config.vips.is_empty() {
         return String::new();
     }
-    let outages = describe_outages(config);
-    if outages.is_empty() { outages } else { format!("\n{outages}") }
+    describe_outages(config)
 }
 
 fn report_errors(errors: &ConfigErrors) -> ExitCode {

@@ -17,6 +17,7 @@ mod service_features;
 mod store;
 mod vips;
 
+pub(crate) use self::document::Layout;
 use std::fmt;
 
 use serde::Serialize;

@@ -4,6 +4,7 @@ use serde::Serialize;
 
 use super::{Check, PreflightReport, Verdict};
 use crate::base::text::{MAX_CELL, elide, escape, escape_json};
+use crate::daemon::status::table::Text;
 
 /// The version of the JSON document.
 const VERSION: u32 = 1;
@@ -16,10 +17,52 @@ struct Document<'a> {
     checks: &'a [Check],
 }
 
+/// Who reads the text.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Layout {
+    /// A program, such as `grep`: each result is one line.
+    Lines,
+    /// A person at a terminal: long lines are wrapped.
+    Wrapped,
+}
+
 impl PreflightReport {
     /// Renders a table, with each remedy below its finding.
     #[must_use]
     pub fn table(&self) -> String {
+        self.text(Layout::Lines, "", false)
+    }
+
+    /// Renders the outage estimates, the results, the suggested commands if wanted, and last the verdict.
+    pub(crate) fn text(&self, layout: Layout, estimates: &str, has_hints: bool) -> String {
+        let mut text = match layout {
+            // The estimates assume a setup that works.
+            _ if estimates.is_empty() || self.worst_verdict() == Verdict::Wrong => String::new(),
+            Layout::Lines => format!("{estimates}\n"),
+            Layout::Wrapped => wrap_estimates(estimates),
+        };
+        text.push_str(&match layout {
+            Layout::Lines => self.rows(),
+            Layout::Wrapped => self.wrapped_rows(),
+        });
+        if has_hints {
+            text.push_str(&self.hints());
+        }
+        format!("{text}\n{}\n", self.summary())
+    }
+
+    fn wrapped_rows(&self) -> String {
+        let mut text = Text::default();
+        for Check { check, verdict, finding, remedy, .. } in &self.checks {
+            text.field(&verdict.to_string(), &format!("{check}: {finding}"));
+            if let Some(remedy) = remedy {
+                text.field("", &format!("→ {remedy}"));
+            }
+        }
+        text.0
+    }
+
+    fn rows(&self) -> String {
         let widths = self.checks.iter().map(|check| elide(&escape(&check.check), MAX_CELL).chars().count());
         let check_width = widths.fold("CHECK".len(), usize::max);
 
@@ -32,7 +75,6 @@ impl PreflightReport {
                 text.push_str(&format!("{:<8} {:<check_width$}  → {remedy}\n", "", ""));
             }
         }
-        text.push_str(&format!("\n{}\n", self.summary()));
         text
     }
 
@@ -74,6 +116,23 @@ impl PreflightReport {
     }
 }
 
+/// Wraps the last column of the table, and the paragraphs after it. A blank line follows each.
+fn wrap_estimates(estimates: &str) -> String {
+    const COLUMN_GAP: &str = "  ";
+    let mut text = Text::default();
+    let mut blocks = estimates.split("\n\n");
+    for row in blocks.next().unwrap_or_default().lines() {
+        let (columns, last) = row.rsplit_once(COLUMN_GAP).unwrap_or(("", row));
+        text.wrap_hanging(&format!("{columns}{COLUMN_GAP}"), last);
+    }
+    text.blank();
+    for paragraph in blocks {
+        text.wrap_hanging("", &paragraph.split_whitespace().collect::<Vec<_>>().join(" "));
+        text.blank();
+    }
+    text.0
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -103,10 +162,28 @@ preflight failed: errors 1, warnings 0, unknown 0; nothing was changed or starte
     }
 
     #[test]
+    fn the_verdict_is_last_and_an_error_has_no_estimates() {
+        let long = "word ".repeat(30);
+        let estimates =
+            format!("failure  max outage  recovery\nkilled        0.5 s  {}\n\n{long}\n{long}\n", long.trim());
+        let passed = PreflightReport { checks: vec![Check::pass("kernel", &long)] };
+        for layout in [Layout::Lines, Layout::Wrapped] {
+            let text = passed.text(layout, &estimates, true);
+            assert!(text.starts_with("failure  max outage  recovery\nkilled        0.5 s  word"), "{text}");
+            assert!(text.lines().last().unwrap().starts_with("preflight passed:"), "{text}");
+            assert_eq!(text.matches("word").count(), 120);
+            assert_eq!(text.lines().all(|line| line.len() <= 100), layout == Layout::Wrapped, "{text}");
+
+            let text = report().text(layout, &estimates, true);
+            assert!(!text.contains("max outage") && text.contains("\nvtysh\n\npreflight failed:"), "{text}");
+        }
+    }
+
+    #[test]
     fn foreign_text_is_escaped_in_every_form() {
         let foreign = "n1\x1b[2J\u{9b}\nforged";
         let report = PreflightReport { checks: vec![Check::fail(foreign, foreign).remedy(foreign).command(foreign)] };
-        for output in [report.table(), report.hints(), report.json()] {
+        for output in [report.table(), report.wrapped_rows(), report.hints(), report.json()] {
             assert!(!output.contains(['\x1b', '\u{9b}']) && !output.contains("\nforged"), "{output:?}");
         }
     }
