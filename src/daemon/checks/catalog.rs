@@ -172,7 +172,7 @@ const SECTIONS: &[(&str, &[Row])] = &[
             "The node has no address or port for heartbeats.",
             "Give it an address, or set `--heartbeatPort`."],
         ["initial_holdover",
-            "The node serves the VIP without a quorum, because of [`--startAsLeader`](install/without-kubernetes.md#static-pods).",
+            "The node serves the VIP without a quorum, because of [`--startAsLeader`](install/from-kube-vip.md#kube-vip-01).",
             "Start the other members."],
         ["initial_holdover_blocked",
             "A `--startAsLeader` node cannot serve the VIP without a quorum, because another member is running or its host does not respond.",

@@ -113,6 +113,12 @@ pub(super) const SCENARIOS: &[Scenario] = &[
         run: Run::Site(coexistence::other_speaker::beside_a_cni),
     },
     Scenario {
+        name: "07-beside-check",
+        description: "while the routers do not answer, the daemon does not take `vipcast check` for another speaker",
+        tags: Tags::full(),
+        run: Run::Site(coexistence::other_speaker::beside_a_check),
+    },
+    Scenario {
         name: "07-beside-predecessor",
         description: "a second vipcast leaves the first one's sessions alone, and connects as soon as that has gone",
         tags: Tags::full(),

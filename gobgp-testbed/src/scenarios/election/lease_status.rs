@@ -103,8 +103,8 @@ fn expect_handover_reported(n1: &Control, n2: &Control, started: Duration) -> Re
 fn expect_drain_timeout(leader: &Control, started: Duration) -> Result<()> {
     leader.wait(started, "/leadership/fit_others", &json!([]))?;
     let expected = CommandOutput::failure(
-        "drain timed out after 1 s: this node holds the lease and no other node is healthy; the drain continues, see \
-         vipcast status",
+        "drain timed out after 1 s: this node holds the lease and no other node is healthy, so it keeps \
+         10.88.0.40; the drain continues, see vipcast status",
     );
     let output = leader.run(&["drain", "--timeout", "1"])?;
     ensure!(output == expected, "{output:?} instead of {expected:?}");

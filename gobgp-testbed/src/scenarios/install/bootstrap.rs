@@ -1,6 +1,7 @@
 //! Scenario 56: kubeadm bootstrap. The static pod starts before the API server and RBAC exist, while kubeadm already
 //! connects through the VIP.
 
+pub(super) mod bgp_examples;
 mod certificate;
 pub(super) mod custom_paths;
 mod egress;
@@ -9,6 +10,7 @@ mod guides;
 pub(super) mod haproxy;
 pub(super) mod keepalived;
 pub(super) mod machines;
+pub(super) mod maintenance;
 pub(super) mod members;
 mod migration;
 pub(super) mod ordinary;

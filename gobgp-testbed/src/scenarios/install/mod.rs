@@ -139,6 +139,19 @@ pub(super) const SCENARIOS: &[Scenario] = &[
         run: Run::Site(bootstrap::examples::run),
     },
     Scenario {
+        name: "56-maintenance",
+        description: "the manual's drain and password change on a kubeadm cluster with BGP Services; a drain names the \
+             address that it takes down",
+        tags: Tags::full().exclusive(),
+        run: Run::Site(bootstrap::maintenance::run),
+    },
+    Scenario {
+        name: "56-bgp-examples",
+        description: "the BGP guide's examples for a password with multihop and for Node annotations, with FRR and BIRD",
+        tags: Tags::full().exclusive(),
+        run: Run::Site(bootstrap::bgp_examples::run),
+    },
+    Scenario {
         name: "56-packages",
         description: "the guides install, upgrade and uninstall the chart, the kustomize base and the Services \
              DaemonSet on a kubeadm cluster",

@@ -170,9 +170,9 @@ pub(super) fn invalid_configuration(cluster: &mut Cluster) -> Result<()> {
 fn expect_remedies(node: &Host, spec: VipcastSpec) -> Result<()> {
     let output = node.command(paths::vipcast()?).args(spec.check().switch("fix-hints").args()).output()?;
     let report = String::from_utf8(output.stdout)?;
-    for fragment in
-        ["\nvipcast manifest rbac | kubectl apply -f -\n", "max outage", "→ set --bgpPeerOptions '*;multihop'"]
-    {
+    let verdict = report.lines().last().unwrap_or_default();
+    ensure!(verdict.starts_with("preflight failed") && !report.contains("max outage"), "the report is\n{report}");
+    for fragment in ["\nvipcast manifest rbac | kubectl apply -f -\n", "→ set --bgpPeerOptions '*;multihop'"] {
         ensure!(report.contains(fragment), "without {fragment:?}:\n{report}");
     }
 

@@ -10,7 +10,7 @@ use anyhow::{Context, Result, ensure};
 use super::NODE;
 use crate::clock;
 use crate::events::event;
-use crate::expect::{NetworkChange, SessionWatch, peer_name, print_timing};
+use crate::expect::NetworkChange;
 use crate::host::Host;
 use crate::json::Lookup as _;
 use crate::lab::{NODE_AS, Net, node_address};
@@ -106,6 +106,22 @@ fn cni_session(kind: RouterKind) -> String {
         kind.address(),
         kind.asn()
     )
+}
+
+/// While the routers do not answer, the probes of `vipcast check` stay open beside the daemon's own attempts.
+pub(crate) fn beside_a_check(site: &mut Site) -> Result<()> {
+    let fixture = Fixture::new(site)?;
+    let silence = NetworkChange::input_filter(&fixture.node, "tcp sport 179 drop")?;
+    let vipcast = site.vipcast(NODE, &fixture.spec)?;
+    // Together they outlast several attempts of the daemon.
+    for _ in 0..4 {
+        inspect(&fixture.node, &fixture.spec)?;
+    }
+    silence.revert()?;
+    fixture.wait_route(PREFIX, node_address(NODE))?;
+    let log = vipcast.output();
+    ensure!(!log.contains("bgp_speaker_conflict"), "the daemon has blamed another speaker:\n{log}");
+    Ok(())
 }
 
 /// The CNI is there first, restarts, is removed, and then starts after vipcast.

@@ -202,12 +202,35 @@ fn add_services_beside_k3s_daemon_set(site: &Site, machine: &Node, probe: &Probe
         guides::expect_scrape_targets(machine, &["2112", "2113"])?;
         guides::upgrade(machine, section, SERVICES_PODS)?;
         guides::roll_back(machine, section, SERVICES_PODS, guides::DEFAULT_IMAGE)?;
+        if page == HELM {
+            keep_helm_state(machine)?;
+        }
         guides::follow(machine, UNINSTALL, section)?;
 
         machine.run("kubectl diff -f vip.yaml")?;
         probe.wait_reply(FIRST_NODE, clock::now(), TIMEOUT)?;
     }
     Ok(())
+}
+
+/// A wider range keeps an upgraded image. The way back from uninstalling also keeps the keys that were added to the pool.
+fn keep_helm_state(machine: &Node) -> Result<()> {
+    let read_state = || {
+        let template = "{.data}{.spec.template.spec.containers[0].image}";
+        let read = |object| machine.run(&format!("kubectl -n kube-system get {object} -o 'jsonpath={template}'"));
+        anyhow::Ok(read("configmap/vipcast-pool")? + &read("daemonset/vipcast-services")?)
+    };
+    guides::upgrade(machine, "Helm", SERVICES_PODS)?;
+    machine.run(r#"kubectl -n kube-system patch configmap vipcast-pool -p '{"data": {"strict": "true"}}'"#)?;
+    guides::follow(machine, HELM, "Changing a value")?;
+    let widened = read_state()?;
+    ensure!(["240", "strict", ":NEW"].iter().all(|part| widened.contains(part)), "the state is {widened}");
+
+    guides::follow(machine, UNINSTALL, "Helm")?;
+    guides::undo(machine, UNINSTALL, "Helm")?;
+    let restored = read_state()?;
+    ensure!(restored == widened, "the way back has changed {widened} to {restored}");
+    wait_for_kubernetes(machine, SERVICES_ROLLOUT)
 }
 
 /// The Service of docs/configure/services.md gets the pool's first address, and answers there. It is deleted

@@ -5,7 +5,8 @@ use anyhow::{Context, Result, bail, ensure};
 
 use super::FIRST_NODE;
 use super::machines::{CONTROL_PLANE_SIZE, blocks, init_with, probe_vip, start_machines};
-use super::members::{BALANCER_PORT, PAGE, adapt_members};
+use super::members::{BALANCER_PORT, adapt_members};
+use super::migration::PAGE;
 use crate::expect::print_timing;
 use crate::lab::{node_ipv4, node_numbers};
 use crate::parts::node::{self, Node, PREFLIGHT, Terminal};
@@ -14,7 +15,7 @@ use crate::site::Site;
 use crate::wait::{self, TIMEOUT};
 use crate::{clock, lan};
 
-const SECTION: &str = "Static pods";
+const SECTION: &str = "kube-vip 0.1";
 
 /// Prepares three nodes, runs `kubeadm init` on the first, and joins the second.
 pub(crate) fn as_documented(site: &mut Site) -> Result<()> {
