@@ -111,6 +111,20 @@ impl ControllerOutputs {
     }
 }
 
+/// Publishes the addresses of this host that no Service may have, if the process has a Lease for them.
+fn spawn_reservation(
+    tasks: &mut Tasks,
+    config: &Config,
+    kubernetes: &Kubernetes,
+    inputs: &ControllerInputs,
+    owners: publish::Receiver<Owners>,
+) {
+    let Some(lease) = own_lease(config) else { return };
+    let (links, peers, vips) = (inputs.links.clone(), inputs.sessions.clone(), inputs.vips.clone());
+    let task = reservations::publish_host(config, &lease, &kubernetes.api, owners, links, peers, vips);
+    tasks.spawn("address reservation", task);
+}
+
 /// Starts the controller if Services are enabled. `interface` is the default interface.
 pub(crate) fn start(
     tasks: &mut Tasks,
@@ -140,10 +154,8 @@ pub(crate) fn start(
         placement: None,
         owners: owners_rx,
     };
-    if let (Some(kubernetes), Some(lease)) = (kubernetes, own_lease(config)) {
-        let (links, peers, vips) = (inputs.links.clone(), inputs.sessions.clone(), inputs.vips.clone());
-        let task = reservations::publish_host(config, &lease, &kubernetes.api, owners.subscribe(), links, peers, vips);
-        tasks.spawn("address reservation", task);
+    if let Some(kubernetes) = kubernetes {
+        spawn_reservation(tasks, config, kubernetes, &inputs, owners.subscribe());
     }
     let (Some(services), Some(Kubernetes { api, notices })) = (&config.services, kubernetes.cloned()) else {
         return outputs;
