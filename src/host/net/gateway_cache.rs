@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, ErrorKind};
 use std::net::IpAddr;
+use std::time::Duration;
 
 use libc::{RTM_DELROUTE, RTM_NEWROUTE, RTNLGRP_IPV4_ROUTE, RTNLGRP_IPV6_ROUTE};
 use rtnetlink::sys::Socket;
@@ -15,6 +16,13 @@ use socket2::SockRef;
 use super::monitor::{Match, filter_accepting};
 use super::routing::{all_default_routes, links_of, routers_of};
 use super::{Error, Link, Links};
+use crate::base::clock::now;
+use crate::base::time::Instant;
+
+/// A route can also go without a trace, as with its nexthop object. A listing therefore expires after this time.
+const MIN_LIFETIME: Duration = Duration::from_secs(59);
+/// A slow listing lasts this many times as long as it took, if that is longer.
+const LIFETIME_PER_COST: u32 = 1000;
 
 /// The result of [`super::gateways`], for a caller that asks often.
 #[derive(Debug, Default)]
@@ -23,8 +31,9 @@ pub(crate) struct GatewayCache(Option<Listing>);
 #[derive(Debug)]
 struct Listing {
     routers: BTreeSet<IpAddr>,
-    /// Has a message if a default route was added or removed since.
-    notifications: Socket,
+    /// Has a message if a default route was added or removed since. `None` if the subscription has failed.
+    notifications: Option<Socket>,
+    expires_at: Instant,
     /// The links of the routes, by index. The kernel silently removes the IPv4 routes of a link that goes down or loses
     /// its address.
     links: BTreeMap<u32, Option<Link>>,
@@ -43,15 +52,18 @@ impl GatewayCache {
 impl Listing {
     /// Subscribes and then lists, so that no change is missed.
     async fn read(links: &Links) -> Result<Self, Error> {
-        let notifications = subscribe()?;
+        let notifications = subscribe().ok();
+        let started_at = now();
         let routes = all_default_routes().await?;
+        let expires_at = started_at + MIN_LIFETIME.max((now() - started_at) * LIFETIME_PER_COST);
         let indexes = routes.iter().flat_map(links_of);
         let links = indexes.map(|index| (index, links.get(&index).cloned())).collect();
-        Ok(Self { routers: routers_of(&routes), notifications, links })
+        Ok(Self { routers: routers_of(&routes), notifications, expires_at, links })
     }
 
     fn is_current(&self, links: &Links) -> bool {
-        let notification = self.notifications.recv(&mut [0_u8; 1].as_mut_slice(), 0);
+        let Some(notifications) = self.notifications.as_ref().filter(|_| now() < self.expires_at) else { return false };
+        let notification = notifications.recv(&mut [0_u8; 1].as_mut_slice(), 0);
         let is_quiet = notification.is_err_and(|error| error.kind() == ErrorKind::WouldBlock);
         is_quiet && self.links.iter().all(|(index, link)| links.get(index) == link.as_ref())
     }
