@@ -20,7 +20,7 @@ pub(super) use self::survey::Members;
 use crate::base::findings::{Finding, Findings, Severity};
 use crate::base::schedule::Schedule;
 use crate::base::time::Instant;
-use crate::base::vip::ObjectName;
+use crate::base::vip::{Nodes, ObjectName};
 use crate::controller::findings::{INVALID_REQUEST, NO_USABLE_POOL, OUTSIDE_POOL, POOL_FULL};
 use crate::controller::writer::view::View;
 
@@ -80,8 +80,12 @@ impl Diagnosis {
         if *context != earlier.context {
             changed.extend(view.desired.verdicts.keys().cloned());
         }
-        if context.is_drained != earlier.context.is_drained {
-            self.drain = if context.is_drained { DrainSurvey::Due(now) } else { DrainSurvey::NotDrained };
+        if context.is_drained && !earlier.context.is_drained {
+            let has_unelected_service = view.desired.verdicts.values().any(|verdict| verdict.nodes == Nodes::All);
+            self.drain = if has_unelected_service { DrainSurvey::Due(now) } else { DrainSurvey::Done };
+        } else if earlier.context.is_drained && !context.is_drained {
+            // Only a new doubt causes further surveys.
+            (self.drain, self.members, self.surveyed_at) = (DrainSurvey::NotDrained, Members::default(), None);
         }
         changed.extend(pool_errors.changed_keys(&earlier.pool_errors).cloned());
         for change in reconciled.remarks.changes_since(&earlier.reconciled.remarks) {
@@ -125,18 +129,20 @@ impl Diagnosis {
             entries.extend(checker.overwrite_finding().map(|finding| Entry { finding, due: now }));
         }
 
+        if self.drain == DrainSurvey::Done
+            && let Some(finding) = checker.explain_drain()
+        {
+            // Further surveys show when another node has returned.
+            self.doubts.insert(service.clone(), doubted_from);
+            entries.push(Entry { finding, due: now });
+        }
+
         // The remaining findings are less specific, so they apply only if nothing else explains the outage.
         if entries.iter().any(|entry| entry.finding.severity == Severity::Error) {
             return entries;
         }
         if let Some(finding) = checker.still_waiting() {
             entries.push(Entry { finding, due: now + ALLOCATION_DELAY });
-        } else if self.drain == DrainSurvey::Done
-            && let Some(finding) = checker.explain_drain()
-        {
-            // Further surveys show when another node has returned.
-            self.doubts.insert(service.clone(), doubted_from);
-            entries.push(Entry { finding, due: now });
         } else if checker.is_in_doubt() {
             self.doubts.insert(service.clone(), doubted_from);
             if self.surveyed_at.is_some_and(|at| doubted_from <= at) {

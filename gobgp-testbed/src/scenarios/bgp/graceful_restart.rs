@@ -93,7 +93,9 @@ pub(super) fn graceful_restart(cluster: &mut Cluster) -> Result<()> {
     drop(probes);
 
     // A drain withdraws the routes despite Graceful Restart.
-    Control::of(fixture.cluster.site.node(NODE)?).drain()?;
+    let output = Control::of(fixture.cluster.site.node(NODE)?).run(&["drain"])?;
+    let names_all = web_addresses.iter().all(|address| output.out.contains(&address.to_string()));
+    ensure!(output.code == 0 && names_all, "the drain of the only node has ended with {output:?}");
     fixture.wait_routes(&web_addresses, Routes::Absent)?;
     vipcast.terminate(TIMEOUT)?;
     for vip in &web_addresses {

@@ -19,6 +19,8 @@ use crate::ownership::placement::roster::ObservedLease;
 
 /// A member Lease of this age has no running writer, even if the clocks differ by minutes.
 const ABANDONED_AFTER: Duration = Duration::from_secs(600);
+/// A member that has not renewed for this long has probably failed. An idle one renews every 12 s.
+const SILENT_AFTER: Duration = Duration::from_secs(40);
 
 /// The nodes that run vipcast. Empty if they are unknown.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -27,9 +29,20 @@ pub(in crate::controller) struct Members(pub(super) Vec<Report>);
 impl Members {
     /// `now` is the time since 1970.
     pub(in crate::controller) fn new(leases: Vec<ObservedLease>, now: Duration) -> Self {
-        let oldest = now.saturating_sub(ABANDONED_AFTER).as_secs();
-        let renewed = leases.into_iter().filter(|lease| lease.renewed.is_none_or(|time| oldest < time.seconds()));
-        Self(renewed.map(|lease| lease.report.value).collect())
+        let mut reports = Vec::new();
+        for ObservedLease { renewed, report, .. } in leases {
+            let is_older = |age| renewed.is_some_and(|time| time.seconds() <= now.saturating_sub(age).as_secs());
+            if is_older(ABANDONED_AFTER) {
+                continue;
+            }
+            let mut report = report.value;
+            // A drain must not count on it.
+            if is_older(SILENT_AFTER) {
+                report.profile.impairments.insert(Impairment::Leaving);
+            }
+            reports.push(report);
+        }
+        Self(reports)
     }
 
     pub(in crate::controller) const fn is_empty(&self) -> bool {

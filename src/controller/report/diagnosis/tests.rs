@@ -396,6 +396,8 @@ fn a_drained_node_reports_at_once_if_no_other_node_is_left() {
         node.expect(21, "");
 
         node.context.is_drained = false;
+        node.expect(22, "");
+        assert_eq!(node.diagnosis.next_survey(&node.view), None);
         node.survey(31, &[&up, &other]);
         node.expect(31, "");
     }

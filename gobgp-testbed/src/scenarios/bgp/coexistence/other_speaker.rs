@@ -10,7 +10,7 @@ use anyhow::{Context, Result, ensure};
 use super::NODE;
 use crate::clock;
 use crate::events::event;
-use crate::expect::NetworkChange;
+use crate::expect::{NetworkChange, SessionWatch, peer_name, print_timing};
 use crate::host::Host;
 use crate::json::Lookup as _;
 use crate::lab::{NODE_AS, Net, node_address};
