@@ -171,7 +171,8 @@ fn node_remarks(
         remarks.push(format!("last reported {} in its Lease: {state}{reason}", format_age(report.seconds_ago)));
     }
     for peer in node.peers.iter().filter(|peer| !peer.is_established()) {
-        let has_finding = reported.contains(&(&node.node, &Kind::Peer.named(&peer.peer)));
+        let is_reported = reported.contains(&(&node.node, &Kind::Peer.named(&peer.peer)));
+        let has_finding = is_reported && explained.covers_peer(&peer.peer);
         let error = if has_finding { String::new() } else { detail_suffix(peer.last_error.as_deref()) };
         remarks.push(format!("peer {} is {}{error}", peer.peer, peer.state));
     }

@@ -22,7 +22,12 @@ pub(crate) struct Cause<'a> {
     affected: BTreeSet<&'a Object>,
 }
 
-impl Cause<'_> {
+impl<'a> Cause<'a> {
+    /// Its own object, and those that it affects.
+    pub(crate) fn objects(&self) -> impl Iterator<Item = &'a Object> {
+        self.affected.iter().copied().chain([&self.finding.object])
+    }
+
     /// Names what else it affects.
     pub(crate) fn effects(&self) -> Option<String> {
         if self.affected.is_empty() { None } else { Some(format!("also affects {}", summarize(&self.affected))) }

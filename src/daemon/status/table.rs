@@ -18,7 +18,7 @@ use super::document::{
 use super::failover::Failover;
 use super::features::{self, CONTINUATION};
 use super::sent_attributes::SentAttributes;
-use crate::base::findings::{Kind, summarize};
+use crate::base::findings::summarize;
 use crate::base::text::MAX_CELL;
 
 /// The number of events shown. The JSON document has all of them.
@@ -46,7 +46,7 @@ pub(crate) fn render(status: &NodeStatus) -> String {
     }
     if !status.peers.is_empty() {
         text.blank();
-        add_peers(&mut text, status);
+        add_peers(&mut text, status, &explained);
     }
     text.blank();
     add_events(&mut text, &status.events);
@@ -359,12 +359,11 @@ fn add_configuration(text: &mut Text, configuration: &Configuration) {
 }
 
 /// Adds one row for each peer, followed by the remarks on all of them.
-fn add_peers(text: &mut Text, NodeStatus { peers, sent_attributes, findings, .. }: &NodeStatus) {
-    let objects: BTreeSet<_> = findings.iter().map(|finding| &finding.object).collect();
+fn add_peers(text: &mut Text, NodeStatus { peers, sent_attributes, .. }: &NodeStatus, explained: &Explained<'_>) {
     text.rows(&["PEER", "STATE", "SINCE", "HOLD", "BFD", "ROUTES", "NAME"], peers.iter().map(peer_row));
     for peer in peers {
         add_sent_attributes(text, peer, sent_attributes);
-        add_peer_remarks(text, peer, objects.contains(&Kind::Peer.named(&peer.peer)));
+        add_peer_remarks(text, peer, explained.covers_peer(&peer.peer));
     }
 }
 

@@ -3,21 +3,32 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::text::MAX_FINDINGS;
-use crate::base::findings::{Finding, summarize};
+use crate::base::findings::{Finding, Kind, Object, summarize};
 use crate::daemon::status::causes::Cause;
 
 /// What the output explains elsewhere.
 pub(crate) struct Explained<'a> {
     /// The findings that are printed.
     findings: Vec<&'a Finding>,
+    /// The objects of those findings, and of their effects.
+    objects: BTreeSet<&'a Object>,
     /// The errors of the peers that are down. A finding or the peer's own remark has each.
     peer_errors: BTreeSet<String>,
 }
 
 impl<'a> Explained<'a> {
     pub(crate) fn new<'e>(causes: &[Cause<'a>], peer_errors: impl IntoIterator<Item = &'e String>) -> Self {
-        let findings = causes.iter().take(MAX_FINDINGS).map(|cause| cause.finding).collect();
-        Self { findings, peer_errors: peer_errors.into_iter().map(|error| format!(": {error}")).collect() }
+        let printed = causes.iter().take(MAX_FINDINGS);
+        Self {
+            findings: printed.clone().map(|cause| cause.finding).collect(),
+            objects: printed.flat_map(Cause::objects).collect(),
+            peer_errors: peer_errors.into_iter().map(|error| format!(": {error}")).collect(),
+        }
+    }
+
+    /// Whether a printed finding concerns this peer.
+    pub(crate) fn covers_peer(&self, peer: &str) -> bool {
+        self.objects.contains(&Kind::Peer.named(peer))
     }
 
     /// Removes the peers' errors from a remark. If it repeats a finding, only a reference to that remains.
@@ -75,6 +86,16 @@ mod tests {
             ("this node is drained", "this node is drained"),
         ] {
             assert_eq!(explained.shorten(remark), expected);
+        }
+    }
+
+    #[test]
+    fn a_finding_that_is_not_printed_explains_no_peer() {
+        let error = |number: usize| Finding::error(Code::new("test"), Kind::Service.named(number), "fails", "fix it");
+        for (count, is_covered) in [(MAX_FINDINGS - 1, true), (MAX_FINDINGS, false)] {
+            let peer = Finding::warning(Code::new("test"), Kind::Peer.named("a"), "fails", "fix it");
+            let findings: Vec<Finding> = (0..count).map(error).chain([peer]).collect();
+            assert_eq!(Explained::new(&causes::of_node(&findings), []).covers_peer("a"), is_covered);
         }
     }
 

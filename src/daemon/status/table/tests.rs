@@ -1,6 +1,6 @@
 use super::text::WIDTH;
 use super::*;
-use crate::base::findings::{Code, Finding};
+use crate::base::findings::{Code, Finding, Kind};
 use crate::daemon::status::document::tests::example;
 use crate::daemon::status::document::{Drain, LastHolder, Leadership, Mode, Role};
 
