@@ -17,7 +17,7 @@ use crate::base::publish;
 use crate::base::tasks::Tasks;
 use crate::base::vip::Facts;
 use crate::host::net::monitor::{Monitor, Subject};
-use crate::host::net::return_path::{Network, ReturnPath, default_routes};
+use crate::host::net::return_path::{DefaultRoute, Network, ReturnPath, default_routes};
 use crate::host::net::{Links, MarkMask};
 use crate::protocols::bgp::{PeerKey, PeerStatus};
 
@@ -67,8 +67,13 @@ async fn run(
     mask: MarkMask,
     mut stop: publish::Receiver<()>,
 ) -> io::Result<()> {
-    let mut reconciler =
-        Reconciler { mask, kernel: ReturnPath::new(mask), active: Vec::new(), problems: BTreeSet::new() };
+    let mut reconciler = Reconciler {
+        mask,
+        kernel: ReturnPath::new(mask),
+        defaults: None,
+        active: Vec::new(),
+        problems: BTreeSet::new(),
+    };
     let mut monitor = Monitor::open(Subject::ReturnPath);
     let mut vips = Vips::new(&interface);
     let mut applied_topology = None;
@@ -76,11 +81,17 @@ async fn run(
 
     loop {
         let topology = read_topology(&mut inputs, &mut vips);
-        if applied_topology.as_ref() != Some(&topology) || now() >= resync_at {
+        let has_same_uplinks = applied_topology.as_ref().is_some_and(|applied| topology.has_uplinks_of(applied));
+        if !has_same_uplinks || now() >= resync_at {
+            reconciler.defaults = None;
+            resync_at = now() + RESYNC_INTERVAL;
+        }
+        if reconciler.defaults.is_none() || applied_topology.as_ref() != Some(&topology) {
             reconciler.reconcile(&topology).await?;
             applied_topology = Some(topology);
-            let pause = if reconciler.problems.is_empty() { RESYNC_INTERVAL } else { RETRY_INTERVAL };
-            resync_at = now() + pause;
+            if !reconciler.problems.is_empty() {
+                resync_at = resync_at.min(now() + RETRY_INTERVAL);
+            }
         }
         tokio::select! {
             biased;
@@ -104,6 +115,8 @@ struct Reconciler {
     mask: MarkMask,
     /// The installed policy rules and routes.
     kernel: ReturnPath,
+    /// The default routes as last listed. Listing them visits every route, which a change of the VIPs does not need.
+    defaults: Option<Vec<DefaultRoute>>,
     /// The networks whose return path is installed.
     active: Vec<Network>,
     /// The current problems, which have been logged.
@@ -113,9 +126,14 @@ struct Reconciler {
 impl Reconciler {
     /// Plans with the current default routes, and applies the result.
     async fn reconcile(&mut self, topology: &Topology) -> io::Result<()> {
-        match default_routes().await {
+        let defaults = match self.defaults.take() {
+            Some(defaults) => Ok(defaults),
+            None => default_routes().await,
+        };
+        match defaults {
             Ok(defaults) => {
                 let (networks, missing_gateways) = topology.plan(&defaults);
+                self.defaults = Some(defaults);
                 let problems = missing_gateways.into_iter().map(Problem::NoGateway).collect();
                 self.apply(networks, topology, problems).await
             }

@@ -27,6 +27,10 @@ pub(super) struct Topology {
 }
 
 impl Topology {
+    pub(super) fn has_uplinks_of(&self, other: &Self) -> bool {
+        self.uplinks == other.uplinks
+    }
+
     pub(super) fn new(vips: &Vips, routers: &[Router], links: &Links) -> Self {
         let versions = ip_versions(vips.addresses());
         let mut uplinks = BTreeMap::new();
