@@ -99,13 +99,28 @@ impl Timer {
     }
 }
 
+/// A [`Timer`] for a task that must go on without one. It is created on first use.
+#[derive(Debug, Default)]
+pub(crate) struct LazyTimer(Option<Timer>);
+
+impl LazyTimer {
+    /// Like [`Timer::until`].
+    pub(crate) async fn until(&mut self, deadline: Option<Instant>) {
+        if self.0.is_none() && deadline.is_some() {
+            self.0 = Timer::new().ok();
+        }
+        match (&mut self.0, deadline) {
+            (Some(timer), _) => timer.until(deadline).await,
+            // Without a file descriptor, a timer that stops during suspend is the best available.
+            (None, Some(deadline)) => tokio::time::sleep(deadline.saturating_since(now())).await,
+            (None, None) => std::future::pending().await,
+        }
+    }
+}
+
 /// Sleeps until `deadline`. Loops that sleep often should reuse a [`Timer`].
 pub async fn sleep_until(deadline: Instant) {
-    match Timer::new() {
-        Ok(mut timer) => timer.until(Some(deadline)).await,
-        // Without a file descriptor, a timer that stops during suspend is the best available.
-        Err(_) => tokio::time::sleep(deadline.saturating_since(now())).await,
-    }
+    LazyTimer::default().until(Some(deadline)).await;
 }
 
 /// Runs `future` until `deadline`. Returns `None` if it has not completed by then.

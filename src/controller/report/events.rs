@@ -12,7 +12,7 @@ use futures::future::OptionFuture;
 
 use self::scheduler::{EventScheduler, Round};
 use super::diagnosis::{Context, Diagnosis, DrainSurvey, Members, Observations, Sessions, is_certain};
-use crate::base::clock::{now, sleep_until, wall};
+use crate::base::clock::{LazyTimer, now, wall};
 use crate::base::findings::{Finding, Findings, Publisher, Severity};
 use crate::base::publish;
 use crate::controller::findings::{INVALID_REQUEST, NO_USABLE_POOL, OUTSIDE_POOL, POOL_FULL};
@@ -50,6 +50,7 @@ impl ServiceWriter {
         let mut publisher = Publisher::new(&inputs.findings);
         let mut diagnosis = Diagnosis::default();
         let mut scheduler = EventScheduler::default();
+        let mut timer = LazyTimer::default();
         loop {
             let started_at = now();
             if diagnosis.next_survey(&watch.view).is_some_and(|at| at <= started_at) {
@@ -80,7 +81,7 @@ impl ServiceWriter {
             tokio::select! {
                 () = watch.changed() => {}
                 () = inputs.changed() => {}
-                Some(()) = OptionFuture::from(wake_at.map(sleep_until)) => {}
+                () = timer.until(wake_at) => {}
             }
         }
     }

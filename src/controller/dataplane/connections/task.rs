@@ -182,6 +182,20 @@ async fn wait_for_annotation(mut reconciled: Receiver<Reconciled>, records: &Sen
     }
 }
 
+/// Waits until a Service that keeps its connections differs from `seen`, which follows all other changes. Cancel safe.
+async fn keeping_service_changed(inputs: &mut Inputs, seen: &mut Arc<Reconciled>) {
+    let keeps = |verdict: &Arc<ServiceVerdict>| !limit(verdict, inputs.config.limit).is_zero();
+    while inputs.reconciled.changed().await.is_ok() {
+        let services = inputs.reconciled.get();
+        let changes = services.desired.verdicts.changes_since(&seen.desired.verdicts);
+        if changes.flat_map(|change| change.old.into_iter().chain(change.new)).any(keeps) {
+            return;
+        }
+        *seen = services;
+    }
+    std::future::pending().await
+}
+
 /// Whether a Service without an owner asks for its connections to be kept.
 pub(super) fn is_kept_under_ecmp(verdict: &ServiceVerdict) -> bool {
     verdict.nodes == Nodes::All && !limit(verdict, Duration::ZERO).is_zero()
@@ -216,7 +230,7 @@ impl Task {
                 Ok(()) = self.moves.changed() => {}
                 Ok(()) = self.records.changed() => self.read_records(),
                 // An active task looks at the Services with each tick.
-                Ok(()) = self.inputs.reconciled.changed(), if !is_active => {}
+                () = keeping_service_changed(&mut self.inputs, &mut self.services), if !is_active => {}
                 Some(count) = OptionFuture::from(self.count.as_mut()) => self.apply_count(count?),
                 () = timer.until(tick) => {
                     self.kernel.probe();

@@ -11,11 +11,12 @@ use std::time::Duration;
 
 use ipnetwork::IpNetwork;
 
-use crate::base::clock::{now, sleep_until};
+use crate::base::clock::{LazyTimer, now};
 use crate::base::findings::Findings;
 use crate::base::keyed::Set;
 use crate::base::observed::AnnouncerState;
 use crate::base::publish;
+use crate::base::time::Instant;
 use crate::base::vip::{Claim, Interface, Nodes, Owner, Role, Vip};
 use crate::controller::inputs::host::GATEWAY_POLL_INTERVAL;
 use crate::controller::reconcile::DesiredServices;
@@ -46,6 +47,7 @@ impl UnboundTask {
         let guard = Keeper::start(&self.findings);
         let ping = Keeper::start(&self.findings);
         let mut unbound = Unbound::default();
+        let mut timer = LazyTimer::default();
         loop {
             unbound.update(Inputs {
                 desired: self.desired.get_and_update(),
@@ -60,14 +62,13 @@ impl UnboundTask {
                 ping.set(unbound.ping_redirect());
             }
 
-            sleep_until(now() + UPDATE_INTERVAL).await;
+            timer.until(Some(now() + UPDATE_INTERVAL)).await;
             let result = tokio::select! {
                 result = self.desired.changed() => result,
                 result = self.announcer.changed() => result,
                 result = self.links.changed() => result,
                 Ok(()) = self.peers.changed() => Ok(()),
-                // A routing daemon can change the default route, and its own sessions.
-                () = sleep_until(now() + GATEWAY_POLL_INTERVAL), if !unbound.guarded.is_empty() => Ok(()),
+                () = timer.until(unbound.lookup.as_ref().map(|lookup| lookup.expires_at)) => Ok(()),
             };
             if result.is_err() {
                 return;
@@ -125,6 +126,16 @@ impl Inputs {
     }
 }
 
+/// The links of the loop guard, and what they were looked up for.
+struct Lookup {
+    uplinks: LoopLinks,
+    links: Arc<Links>,
+    lans: Vec<u32>,
+    peers: Vec<(PeerKey, bool)>,
+    /// A routing daemon can change the default route, and its own sessions.
+    expires_at: Instant,
+}
+
 /// The unbound addresses. An update visits only those whose inputs have changed.
 #[derive(Default)]
 struct Unbound {
@@ -136,6 +147,8 @@ struct Unbound {
     /// The guarded addresses that are answered on each interface.
     by_lan: BTreeMap<Arc<str>, BTreeSet<IpAddr>>,
     pings: Pings,
+    /// `None` while no address is guarded.
+    lookup: Option<Lookup>,
 }
 
 impl Unbound {
@@ -187,13 +200,29 @@ impl Unbound {
         }
     }
 
-    async fn loop_guard(&self, peers: &BTreeMap<PeerKey, PeerStatus>) -> Option<Ruleset> {
+    /// A change of the addresses alone needs no route lookups.
+    async fn loop_guard(&mut self, statuses: &BTreeMap<PeerKey, PeerStatus>) -> Option<Ruleset> {
+        let earlier = self.lookup.take();
         if self.guarded.is_empty() {
             return None;
         }
-        let links = &self.inputs.links;
-        let lans = self.by_lan.keys().filter_map(|name| index_of(links, name)).collect();
-        let uplinks = loop_links(links, lans, peers).await;
+        let links = self.inputs.links.clone();
+        let lans: Vec<u32> = self.by_lan.keys().filter_map(|name| index_of(&links, name)).collect();
+        let peers: Vec<_> = statuses.iter().map(|(key, peer)| (key.clone(), peer.established())).collect();
+        let is_current = |lookup: &Lookup| {
+            now() < lookup.expires_at
+                && Arc::ptr_eq(&lookup.links, &links)
+                && lookup.lans == lans
+                && lookup.peers == peers
+        };
+        let lookup = match earlier.filter(is_current) {
+            Some(lookup) => lookup,
+            None => {
+                let uplinks = loop_links(&links, lans.clone(), statuses).await;
+                Lookup { uplinks, links, lans, peers, expires_at: now() + GATEWAY_POLL_INTERVAL }
+            }
+        };
+        let uplinks = self.lookup.insert(lookup).uplinks.clone();
         Some(Ruleset::LoopGuard { addresses: self.guarded.clone(), uplinks })
     }
 
