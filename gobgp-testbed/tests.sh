@@ -72,11 +72,13 @@ run_tests_before_scenarios() {
     install_packages "$LINTERS"
     [ $# -eq 0 ] || install_packages "$PACKAGING$PLATFORM_PACKAGES"
     [ $# -eq 0 ] || quiet "linking on an Arm workstation" check_arm_workstation
-    build_tier "$@"
+    build_tests "$@"
+    seed_lint_directory
+    start_spare_job "lints" lint "$@"
+    build_prerequisites "$@"
     unlock
 
-    # Its build comes before the lints, which would keep Cargo's lock for minutes. Its whole output is shown on failure,
-    # because each line may be a cell of the outage table that has changed.
+    # Its whole output is shown on failure, because each line may be a cell of the outage table that has changed.
     failure_lines=+1 start_spare_job "simulation" simulate all "0..$seeds"
     quiet "unit tests" run_unit_tests
     if [ $# -gt 0 ]; then
@@ -85,18 +87,16 @@ run_tests_before_scenarios() {
         quiet "the Debian package under systemd" check_under_systemd
         unlock
     fi
-    start_spare_job "lints" lint "$@"
     quiet "the demo" "$testbed" demo
 }
 
-# build_tier [--all]: builds the tests and every program that they run.
-build_tier() {
+# build_tests [--all]
+build_tests() {
     select_kubernetes "$@"
     # The compilers have long phases on one core, so Go and Rust are built side by side.
     start_job "Go programs" build_go_programs "$@"
     build_testbed --bins --tests
     wait_for_jobs
-    build_prerequisites "$@"
 }
 
 build_go_programs() {
@@ -158,10 +158,12 @@ run_unit_tests() {
 
 run_lint() {
     [ $# -eq 0 ] || [ "$*" = --all ] || die "lint accepts only --all, got '$*'"
-    lock
     require_rust
     require_go
     install_packages "$LINTERS"
+    seed_lint_directory
+    target=$target/lint
+    export CARGO_TARGET_DIR=$target
     check_formatting
     quiet "clippy" check_lints
     quiet "the pure core" "$cargo" check --locked --package vipcast --lib --no-default-features
@@ -176,6 +178,19 @@ run_lint() {
         check_dependencies
     fi
     print_summary
+}
+
+# Cargo locks a target directory, so the lints have their own, and run beside the other builds. It starts with the
+# dependencies that are built already, of which the lints need the macros and the build scripts.
+seed_lint_directory() {
+    local seed=$target/lint.seed/debug
+    [ ! -d "$target/lint" ] && [ -d "$target/debug/deps" ] || return 0
+    rm -rf "$target/lint.seed"
+    mkdir -p "$seed/deps"
+    cp -a "$target"/debug/{.fingerprint,build} "$seed"
+    find "$target/debug/deps" -maxdepth 1 -type f ! -name '*vipcast*' ! -name '*testbed*' \
+        \( -name 'lib*' -o -name '*.d' \) -exec cp -al -t "$seed/deps" {} +
+    mv "$target/lint.seed" "$target/lint"
 }
 
 check_formatting() {
