@@ -11,6 +11,7 @@ use crate::cluster::Cluster;
 use crate::expect::STATUS_PORT;
 use crate::host::Host;
 use crate::lab::{NODE_AS, Net};
+use crate::parts::router::BGP_PORT;
 use crate::parts::scripted::{Listener, Session, wire};
 use crate::process::Process;
 
@@ -21,8 +22,6 @@ const CASES: [(u32, u8); 2] = [(100, 200), (2000, 4)];
 /// The number of the peers' host on the data network.
 const PEER_HOST: u8 = 201;
 const PEER_AS: u16 = 65001;
-const BGP_PORT: u16 = 179;
-const CAPABILITIES_PARAMETER: u8 = 2;
 /// With this hold time, the peers need not send keepalives.
 const NO_HOLD_TIME: u16 = 0;
 const SCRAPES: u32 = 10;
@@ -67,7 +66,7 @@ const fn peer_address(number: u8) -> Ipv4Addr {
 
 fn accept(listener: &Listener, number: u8) -> Result<Session> {
     let mut session = listener.accept(START_LIMIT)?;
-    let capabilities = wire::parameter(CAPABILITIES_PARAMETER, &wire::capabilities(PEER_AS.into()));
+    let capabilities = wire::parameter(wire::CAPABILITIES_PARAMETER, &wire::capabilities(PEER_AS.into()));
     session.establish(&wire::open(PEER_AS, NO_HOLD_TIME, peer_address(number), &capabilities))?;
     Ok(session)
 }

@@ -106,7 +106,10 @@ pub fn open_raw(version: u8, asn: u16, hold: u16, id: Ipv4Addr, rest: &[u8]) -> 
     message(OPEN, &[&fixed, rest].concat())
 }
 
-/// An optional parameter. Type 2 holds capabilities.
+/// The type of the optional parameter that holds capabilities (RFC 5492 §4).
+pub(crate) const CAPABILITIES_PARAMETER: u8 = 2;
+
+/// An optional parameter.
 #[must_use]
 pub fn parameter(kind: u8, value: &[u8]) -> Vec<u8> {
     [&[kind, len8(value.len())], value].concat()

@@ -2,6 +2,8 @@
 //!
 //! NOTIFICATION codes are in [`super::errors`], and those of path attributes in [`super::update`].
 
+pub(crate) use crate::parts::scripted::wire::CAPABILITIES_PARAMETER;
+
 // The layout of messages (RFC 4271 §4, RFC 2918 §3).
 pub(super) const MARKER_LENGTH: usize = 16;
 pub(crate) const TYPE_OFFSET: usize = 18;
@@ -26,8 +28,6 @@ pub(crate) const MIN_HOLD_TIME: u16 = 3;
 /// A prefix in an UPDATE that claims 33 bits, one more than IPv4 has.
 pub(crate) const INVALID_IPV4_PREFIX: &[u8] = &[33];
 
-/// The type of the optional parameter that holds capabilities (RFC 5492 §4).
-pub(crate) const CAPABILITIES_PARAMETER: u8 = 2;
 /// As both the length of the parameter list and its first type, selects two-octet lengths (RFC 9072 §2).
 pub(crate) const EXTENDED_FORMAT: u8 = 255;
 
