@@ -38,9 +38,10 @@ const SURVEY_LIFETIME: Duration = Duration::from_secs(300);
 /// Whether the findings name the Services that the drain of this node has left without a node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum DrainSurvey {
+    /// The node is not drained, or each Service has an owner.
     #[default]
-    NotDrained,
-    /// The node has been drained since this time, and no survey has begun since.
+    NotNeeded,
+    /// A survey has been needed since this time, and none has begun since.
     Due(Instant),
     /// The member Leases could not be listed.
     Failed,
@@ -80,12 +81,14 @@ impl Diagnosis {
         if *context != earlier.context {
             changed.extend(view.desired.verdicts.keys().cloned());
         }
-        if context.is_drained && !earlier.context.is_drained {
-            let has_unelected_service = view.desired.verdicts.values().any(|verdict| verdict.nodes == Nodes::All);
-            self.drain = if has_unelected_service { DrainSurvey::Due(now) } else { DrainSurvey::Done };
+        if context.is_drained && self.drain == DrainSurvey::NotNeeded {
+            let mut verdicts = changed.iter().filter_map(|service| view.desired.verdicts.get(service));
+            if verdicts.any(|verdict| verdict.nodes == Nodes::All) {
+                self.drain = DrainSurvey::Due(now);
+            }
         } else if earlier.context.is_drained && !context.is_drained {
             // Only a new doubt causes further surveys.
-            (self.drain, self.members, self.surveyed_at) = (DrainSurvey::NotDrained, Members::default(), None);
+            (self.drain, self.members, self.surveyed_at) = (DrainSurvey::NotNeeded, Members::default(), None);
         }
         changed.extend(pool_errors.changed_keys(&earlier.pool_errors).cloned());
         for change in reconciled.remarks.changes_since(&earlier.reconciled.remarks) {
@@ -203,7 +206,7 @@ impl Diagnosis {
         match self.drain {
             DrainSurvey::Due(since) => return Some(since),
             DrainSurvey::Failed => return self.surveyed_at.map(|at| at + interval),
-            DrainSurvey::NotDrained | DrainSurvey::Done => {}
+            DrainSurvey::NotNeeded | DrainSurvey::Done => {}
         }
         let Some(doubted_from) = self.doubts.next() else {
             return self.surveyed_at.map(|at| at + interval.max(SURVEY_LIFETIME));

@@ -164,7 +164,7 @@ fn drain_check(snapshot: &Snapshot) -> Option<DrainCheck> {
         return None;
     }
     match snapshot.drain_survey {
-        DrainSurvey::NotDrained | DrainSurvey::Due(_) => Some(DrainCheck::Pending),
+        DrainSurvey::NotNeeded | DrainSurvey::Due(_) => Some(DrainCheck::Pending),
         DrainSurvey::Failed => Some(DrainCheck::Failed),
         DrainSurvey::Done => None,
     }

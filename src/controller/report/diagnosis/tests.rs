@@ -403,6 +403,22 @@ fn a_drained_node_reports_at_once_if_no_other_node_is_left() {
     }
 }
 
+/// A persistent drain takes effect before the Services are listed.
+#[test]
+fn a_drained_node_reports_a_service_that_appears_later() {
+    let mut node = Node::new(numbered_services(0));
+    node.context.sessions = Sessions::Established;
+    node.context.is_drained = true;
+    node.expect(0, "");
+    assert_eq!(node.diagnosis.next_survey(&node.view), None);
+
+    node.reconciled = numbered_services(1);
+    node.expect(1, "");
+    assert_eq!(node.diagnosis.next_survey(&node.view), Some(at(1)));
+    node.survey(1, &[&json!({"asn": 1, "impairments": ["drained"]})]);
+    node.expect(1, "error: node n1 is drained, and no other node serves 10.1.0.0");
+}
+
 #[test]
 fn a_follower_tells_a_missing_vlan_parent_from_a_failed_creation() {
     let service = web(&[(ADDRESSES, "10.0.9.1"), ("kube-vip.io/serviceVLAN", "eth9.100")]);
