@@ -24,6 +24,7 @@ use std::net::IpAddr;
 use batch::Batch;
 use netlink_packet_netfilter::NetfilterMessage;
 use rtnetlink::packet_core::{NetlinkMessage, NetlinkPayload};
+use rustix::buffer::spare_capacity;
 use rustix::net::{RecvFlags, recv};
 use socket2::{Domain, Protocol, Socket, Type};
 
@@ -134,14 +135,13 @@ impl Firewall {
     /// Returns the first error. The kernel processes a batch during `send`, and replies only to messages that it
     /// rejects.
     fn drain_replies(&self) -> io::Result<()> {
-        let mut buffer = vec![0; REPLY_BUFFER];
+        // Usually there is no reply, and the pages of the buffer stay untouched.
+        let mut reply = Vec::with_capacity(REPLY_BUFFER);
         let mut result = Ok(());
         loop {
-            match recv(&self.socket, &mut buffer[..], RecvFlags::DONTWAIT).map_err(io::Error::from) {
-                Ok((length, _)) => {
-                    let reply = buffer.get(..length).unwrap_or_default();
-                    result = result.and(parse_reply(reply));
-                }
+            reply.clear();
+            match recv(&self.socket, spare_capacity(&mut reply), RecvFlags::DONTWAIT).map_err(io::Error::from) {
+                Ok(_) => result = result.and(parse_reply(&reply)),
                 Err(error) if error.kind() == ErrorKind::WouldBlock => return result,
                 // Some replies were dropped. The queued ones must not be mistaken for replies to the next batch.
                 Err(error) if error.raw_os_error() == Some(libc::ENOBUFS) => {
