@@ -51,9 +51,9 @@ impl Page {
 }
 
 /// Routes request paths to responses.
-pub trait Pages: Send + Sync + 'static {
+pub(crate) trait Pages: Send + Sync + 'static {
     /// The response for `path`, or `None` for 404.
-    fn page(&self, path: &str) -> Option<Page>;
+    fn page(&self, path: &str) -> impl Future<Output = Option<Page>> + Send;
 }
 
 /// The liveness endpoint of kube-vip's manifests (`health_check_port`): `/healthz` and `/livez` return 200 while the
@@ -62,16 +62,20 @@ pub trait Pages: Send + Sync + 'static {
 pub struct Alive;
 
 impl Pages for Alive {
-    fn page(&self, path: &str) -> Option<Page> {
-        match path {
-            "/healthz" | "/livez" => Some(Page::new(TEXT, "OK\n")),
-            _ => None,
-        }
+    async fn page(&self, path: &str) -> Option<Page> {
+        liveness_page(path)
+    }
+}
+
+pub(crate) fn liveness_page(path: &str) -> Option<Page> {
+    match path {
+        "/healthz" | "/livez" => Some(Page::new(TEXT, "OK\n")),
+        _ => None,
     }
 }
 
 /// Serves `pages` on `address` and never returns. `option` names the setting in bind errors.
-pub async fn serve(address: SocketAddr, option: &str, pages: Arc<impl Pages>) {
+pub(crate) async fn serve(address: SocketAddr, option: &str, pages: Arc<impl Pages>) {
     let purpose = format!("HTTP ({option})");
     let listener = listen::bind_with_retry(address, &purpose, TcpListener::bind).await;
     accept(listener, pages).await;
@@ -105,17 +109,17 @@ async fn serve_connection(stream: TcpStream, pages: Arc<impl Pages>) -> hyper::R
     let mut server = http1::Builder::new();
     server.keep_alive(false).timer(TokioTimer::new()).header_read_timeout(CONNECTION_TIMEOUT).max_buf_size(BUFFER_SIZE);
     let service = service_fn(|request: Request<Incoming>| {
-        let response = respond(&request, &*pages);
-        async move { Ok::<_, Infallible>(response) }
+        let pages = pages.clone();
+        async move { Ok::<_, Infallible>(respond(request.method(), request.uri().path(), &*pages).await) }
     });
     server.serve_connection(TokioIo::new(stream), service).await
 }
 
-fn respond<B>(request: &Request<B>, pages: &impl Pages) -> Response<Full<Bytes>> {
-    let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
+async fn respond(method: &Method, path: &str, pages: &impl Pages) -> Response<Full<Bytes>> {
+    let is_read = matches!(*method, Method::GET | Method::HEAD);
     let page = if is_read {
         let not_found = || Page { status: StatusCode::NOT_FOUND, ..Page::new(TEXT, "404 page not found\n") };
-        pages.page(request.uri().path()).unwrap_or_else(not_found)
+        pages.page(path).await.unwrap_or_else(not_found)
     } else {
         Page { status: StatusCode::METHOD_NOT_ALLOWED, ..Page::new(TEXT, "405 method not allowed; use GET or HEAD\n") }
     };
@@ -161,14 +165,15 @@ mod tests {
         assert_eq!(probe(address).await, "HTTP/1.1 200 OK");
     }
 
-    #[test]
-    fn only_get_and_head_are_allowed() {
-        let code = |method: Method, path: &str| {
-            let request = Request::builder().method(method).uri(path).body(()).unwrap();
-            respond(&request, &Alive).status().as_u16()
-        };
-        let requests =
-            [(Method::GET, "/healthz"), (Method::HEAD, "/livez"), (Method::POST, "/healthz"), (Method::GET, "/")];
-        assert_eq!(requests.map(|(method, path)| code(method, path)), [200, 200, 405, 404]);
+    #[tokio::test]
+    async fn only_get_and_head_are_allowed() {
+        for (method, path, code) in [
+            (Method::GET, "/healthz", 200),
+            (Method::HEAD, "/livez", 200),
+            (Method::POST, "/healthz", 405),
+            (Method::GET, "/", 404),
+        ] {
+            assert_eq!(respond(&method, path, &Alive).await.status(), code, "{method} {path}");
+        }
     }
 }

@@ -3,16 +3,17 @@
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::io::Write as _;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use http::StatusCode;
+use tokio::sync::{mpsc, oneshot};
 
 use crate::base::clock::now;
 use crate::base::text::{escape, escape_json};
 use crate::base::time::Instant;
 use crate::daemon::control::{ControlServer, Controllable};
-use crate::daemon::http::{self as web, Alive, Page, Pages, TEXT};
+use crate::daemon::http::{self as web, Page, Pages, TEXT, liveness_page};
 use crate::daemon::shutdown::SignalStream;
 use crate::daemon::status::{page, table};
 use crate::settings::Config;
@@ -34,10 +35,10 @@ pub(crate) fn serve_endpoints<N: Controllable>(
 ) -> impl Future<Output = Infallible> + Send + use<N> {
     let address = config.http;
     let path = config.control_socket.clone();
-    let pages = Arc::new(PageCache::new(node.clone()));
     async move {
         let http_server = async {
             if let Some(address) = address {
+                let pages = Arc::new(Renderer::start(node.clone()));
                 web::serve(address, "--prometheusHTTPServer", pages).await;
             }
         };
@@ -73,43 +74,49 @@ async fn print_on_sigusr1<N: Controllable>(node: Arc<N>) {
     }
 }
 
-/// The HTTP handler and its page cache.
-#[derive(Debug)]
-struct PageCache<N> {
-    node: Arc<N>,
-    /// Each page and the time at which it was rendered, by path.
-    rendered: Mutex<BTreeMap<&'static str, (Instant, Page)>>,
+/// The HTTP handler, whose thread renders one page at a time. Dropping it ends the thread.
+///
+/// Rendering thousands of addresses is slow, and must not stall other tasks. glibc keeps the memory that a thread has
+/// freed for that thread, so a pool would need that of the largest page once for each of its threads.
+struct Renderer(mpsc::Sender<PageRequest>);
+
+struct PageRequest {
+    path: &'static str,
+    render: Render,
+    received_at: Instant,
+    reply: oneshot::Sender<Page>,
 }
 
-impl<N: Controllable> PageCache<N> {
-    fn new(node: Arc<N>) -> Self {
-        Self { node, rendered: Mutex::default() }
-    }
-
-    /// Holds the lock while rendering, so that concurrent requests do not each render the page.
-    fn cached_or_render(&self, path: &'static str, render: Render) -> Page {
-        let now = now();
-        let mut rendered = self.rendered.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some((rendered_at, page)) = rendered.get(path)
-            && now < *rendered_at + CACHE_TTL
-        {
-            return page.clone();
-        }
-
-        let page = render(&*self.node);
-        rendered.insert(path, (now, page.clone()));
-        page
+impl Renderer {
+    fn start(node: Arc<impl Controllable>) -> Self {
+        // Further requests wait in their connections, and end with them.
+        let (sender, requests) = mpsc::channel(1);
+        tokio::task::spawn_blocking(move || render_pages(&*node, requests));
+        Self(sender)
     }
 }
 
-impl<N: Controllable> Pages for PageCache<N> {
-    fn page(&self, path: &str) -> Option<Page> {
-        let Some((path, render)) = PAGES.iter().find(|(page_path, _)| *page_path == path) else {
+impl Pages for Renderer {
+    async fn page(&self, path: &str) -> Option<Page> {
+        let Some((path, render)) = PAGES.into_iter().find(|(page_path, _)| *page_path == path) else {
             // The liveness endpoints do not depend on the status.
-            return Alive.page(path);
+            return liveness_page(path);
         };
-        // Rendering thousands of addresses is slow and must not stall other tasks.
-        Some(tokio::task::block_in_place(|| self.cached_or_render(path, *render)))
+        let (reply, page) = oneshot::channel();
+        self.0.send(PageRequest { path, render, received_at: now(), reply }).await.ok()?;
+        page.await.ok()
+    }
+}
+
+fn render_pages(node: &dyn Controllable, mut requests: mpsc::Receiver<PageRequest>) {
+    // Each page and the time at which it expires, by path.
+    let mut cache = BTreeMap::<&str, (Instant, Page)>::new();
+    while let Some(PageRequest { path, render, received_at, reply }) = requests.blocking_recv() {
+        // This comes first, so that the new page can use the memory of the old ones.
+        cache.retain(|_, (expires_at, _)| received_at < *expires_at);
+        let (_, page) = cache.entry(path).or_insert_with(|| (now() + CACHE_TTL, render(node)));
+        // The client may have gone.
+        let _ = reply.send(page.clone());
     }
 }
 
@@ -131,5 +138,71 @@ fn render_readiness(node: &dyn Controllable) -> Page {
     match node.unready_reason() {
         None => Page::new(TEXT, "OK\n"),
         Some(reason) => Page { status: StatusCode::SERVICE_UNAVAILABLE, ..Page::new(TEXT, escape(&reason) + "\n") },
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Barrier;
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    use futures::FutureExt as _;
+
+    use super::*;
+    use crate::daemon::control::CommandError;
+    use crate::daemon::status::document::NodeStatus;
+
+    /// A node whose metrics are the number of earlier scrapes.
+    struct Counter {
+        scrapes: AtomicUsize,
+        /// Each scrape waits here.
+        barrier: Barrier,
+    }
+
+    impl Controllable for Counter {
+        fn status(&self) -> NodeStatus {
+            NodeStatus::default()
+        }
+
+        fn metrics(&self) -> String {
+            self.barrier.wait();
+            self.scrapes.fetch_add(1, Ordering::Relaxed).to_string()
+        }
+
+        fn drain(&self, _: bool) -> Result<(), CommandError> {
+            Ok(())
+        }
+
+        fn undrain(&self) -> Result<(), CommandError> {
+            Ok(())
+        }
+    }
+
+    #[tokio::test]
+    async fn requests_share_a_page_until_it_expires() {
+        let renderer = Renderer::start(Arc::new(Counter { scrapes: 0.into(), barrier: Barrier::new(1) }));
+        let scrape = async |received_at| {
+            let (reply, page) = oneshot::channel();
+            let request = PageRequest { path: "/metrics", render: render_metrics, received_at, reply };
+            renderer.0.send(request).await.unwrap();
+            page.await.unwrap().body
+        };
+        let start = now();
+        assert_eq!(scrape(start).await, "0");
+        assert_eq!(scrape(start + CACHE_TTL / 2).await, "0");
+        assert_eq!(scrape(now() + CACHE_TTL).await, "1");
+    }
+
+    #[tokio::test]
+    async fn a_slow_scrape_delays_no_liveness_probe_and_its_client_may_leave() {
+        let node = Arc::new(Counter { scrapes: 0.into(), barrier: Barrier::new(2) });
+        let renderer = Renderer::start(node.clone());
+        let scrape = renderer.page("/metrics").now_or_never();
+        let probe = renderer.page("/healthz").now_or_never();
+        node.barrier.wait();
+
+        assert_eq!(scrape, None);
+        assert_eq!(probe, Some(Some(Page::new(TEXT, "OK\n"))));
+        assert_eq!(renderer.page("/status").await.unwrap().kind, "application/json");
     }
 }

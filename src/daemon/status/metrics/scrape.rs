@@ -52,13 +52,14 @@ impl Scrape {
             // Writing to a string cannot fail.
             let _ = writeln!(text, "{name}{labels} {value}");
         }
+        text.shrink_to_fit();
         self.0.borrow_mut().insert(name.to_owned(), text);
     }
 
     /// The metrics in the order of their names, and then those that are recorded in the global registry.
     pub(super) fn finish(self) -> String {
-        let mut text: String = self.0.into_inner().into_values().collect();
-        if let Err(error) = TextEncoder::new().encode_utf8(&prometheus::gather(), &mut text) {
+        let mut registered = String::new();
+        if let Err(error) = TextEncoder::new().encode_utf8(&prometheus::gather(), &mut registered) {
             tracing::error!(
                 purpose = "registry",
                 reason = %error,
@@ -66,7 +67,10 @@ impl Scrape {
                 "failed to encode a metric; please report this bug"
             );
         }
-        text
+        let mut parts: Vec<String> = self.0.into_inner().into_values().collect();
+        parts.push(registered);
+        // This allocates once. A growing string would leave its earlier copies in the heap.
+        parts.concat()
     }
 }
 
