@@ -9,7 +9,7 @@ shellcheck      shellcheck
 "
 
 run_test() {
-    local tier=() repeat=() names=()
+    local tier=() counts=() names=()
     if [ "$*" = --quick ]; then
         run_quick_test
         return
@@ -20,9 +20,9 @@ run_test() {
             --all) tier=(--all) ;;
             # proptest reads the variable. Without it, each test keeps its own number of cases.
             --full) export PROPTEST_CASES=${PROPTEST_CASES:-20000} ;;
-            --repeat)
-                [[ ${2:-} =~ ^[1-9][0-9]*$ ]] || die "test: --repeat takes a number of at least 1, got '${2:-}'"
-                repeat=(--repeat "$2")
+            --repeat | --workers)
+                [[ ${2:-} =~ ^[1-9][0-9]*$ ]] || die "test: $1 takes a number of at least 1, got '${2:-}'"
+                counts+=("$1" "$2")
                 shift
                 ;;
             --area)
@@ -42,13 +42,13 @@ run_test() {
         build_testbed
         build_prerequisites "${tier[@]}" "${names[@]}"
         unlock
-        verbose "scenarios" "$testbed" test "${tier[@]}" "${repeat[@]}" "${names[@]}"
+        verbose "scenarios" "$testbed" test "${tier[@]}" "${counts[@]}" "${names[@]}"
         print_summary
         return
     fi
 
     run_tests_before_scenarios "${tier[@]}"
-    verbose "scenarios" run_logged_scenarios "${tier[@]}" "${repeat[@]}"
+    verbose "scenarios" run_logged_scenarios "${tier[@]}" "${counts[@]}"
     wait_for_jobs
     # The lints ran in another process, so their warning is in their log.
     unchecked=$(sed -n '/^==> NOT CHECKED/ { s/^==> //; N; p; q }' "$(log_file "job lints")")
