@@ -108,10 +108,22 @@ impl Installation {
     /// If the wait times out.
     pub fn wait_crds_served(&self) -> Result<()> {
         for name in self.crd_names()? {
-            // A CRD is named `<resource>.<group>`.
-            let resource = name.trim_end_matches(".metallb.io");
-            let version = if resource == "bgppeers" { BGP_PEER_API_VERSION } else { API_VERSION };
+            let (version, resource) = version_and_resource(&name);
             wait::until(&name, TIMEOUT, || self.api.list(&format!("/apis/{version}/{resource}")))?;
+        }
+        Ok(())
+    }
+
+    /// MetalLB's speaker exits if its own API server does not list a CRD yet, and no kubelet restarts it here.
+    fn wait_crds_discoverable(&self, api: &Api) -> Result<()> {
+        for name in self.crd_names()? {
+            let (version, resource) = version_and_resource(&name);
+            wait::until(&format!("the discovery of {name}"), TIMEOUT, || {
+                let (_, discovery) = api.request("GET", &format!("/apis/{version}"), None)?;
+                let mut listed = discovery.get("resources").and_then(Value::as_array).into_iter().flatten();
+                ensure!(listed.any(|entry| entry["name"] == resource), "the server has {discovery}");
+                Ok(())
+            })?;
         }
         Ok(())
     }
@@ -211,7 +223,10 @@ impl Installation {
     /// # Errors
     /// If the program is missing.
     pub fn start_speakers(&self, cluster: &Cluster) -> Result<Vec<Process>> {
-        node_numbers().try_for_each(|number| self.create_speaker_pod(number))?;
+        for number in node_numbers() {
+            self.create_speaker_pod(number)?;
+            self.wait_crds_discoverable(&cluster.api(number)?)?;
+        }
         node_numbers().map(|number| spawn_speaker(cluster, number, &self.speaker_args)).collect()
     }
 
@@ -257,4 +272,11 @@ impl Drop for Installation {
             println!("    cleanup failed: {error:#}");
         }
     }
+}
+
+/// A CRD is named `<resource>.<group>`.
+fn version_and_resource(crd_name: &str) -> (&'static str, &str) {
+    let resource = crd_name.trim_end_matches(".metallb.io");
+    let version = if resource == "bgppeers" { BGP_PEER_API_VERSION } else { API_VERSION };
+    (version, resource)
 }
