@@ -108,6 +108,8 @@ async fn accept(listener: TcpListener, pages: Arc<impl Pages>) {
 async fn serve_connection(stream: TcpStream, pages: Arc<impl Pages>) -> hyper::Result<()> {
     let mut server = http1::Builder::new();
     server.keep_alive(false).timer(TokioTimer::new()).header_read_timeout(CONNECTION_TIMEOUT).max_buf_size(BUFFER_SIZE);
+    // A client such as netcat closes its side after the request, while the page is still being rendered.
+    server.half_close(true);
     let service = service_fn(|request: Request<Incoming>| {
         let pages = pages.clone();
         async move { Ok::<_, Infallible>(respond(request.method(), request.uri().path(), &*pages).await) }
@@ -163,6 +165,18 @@ mod tests {
             idle.push(TcpStream::connect(address).await.unwrap());
         }
         assert_eq!(probe(address).await, "HTTP/1.1 200 OK");
+    }
+
+    #[tokio::test]
+    async fn a_client_that_has_closed_its_side_gets_the_page() {
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
+        let mut stream = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        stream.write_all(b"GET /healthz HTTP/1.1\r\nHost: node\r\n\r\n").await.unwrap();
+        stream.shutdown().await.unwrap();
+        tokio::spawn(accept(listener, Arc::new(Alive)));
+        let mut response = String::new();
+        stream.read_to_string(&mut response).await.unwrap();
+        assert_eq!(response.lines().next(), Some("HTTP/1.1 200 OK"));
     }
 
     #[tokio::test]
