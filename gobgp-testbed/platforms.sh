@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# Checks on platforms that the host is not: an Arm workstation that builds the image, and a server that systemd has booted.
+# Checks on platforms that the host is not: workstations that build the image, and a server that systemd has booted.
 # Sourced by gobgp-testbed/run after release.sh.
 
 readonly PLATFORM_PACKAGES="
@@ -95,6 +95,36 @@ LINKER
 # Prints the script of the Containerfile's first RUN instruction.
 containerfile_setup() {
     awk 'sub(/^RUN /, "") { is_inside = 1 } is_inside && !/^ *#/ { print; if (!/\\$/) exit }' "$repo/Containerfile"
+}
+
+# ---- a workstation with Docker ---------------------------------------------------------------------------------------
+
+# Runs the manual's Docker commands. The compiler shares its directory with `image`.
+run_docker() {
+    require_no_arguments docker "$@"
+    require_root
+    require_rust
+    install_packages
+    quiet "fetching Debian's Docker" provide_docker
+    quiet "fetching the crates" "$cargo" fetch --locked
+    mkdir -p "$target"
+    quiet "the manual's Docker commands (7 to 30 minutes on two cores)" \
+        unshare --net --mount-proc --pid --kill-child \
+        bash "$repo/gobgp-testbed/src/parts/docker.sh" "$repo" "$TESTBED_CACHE/docker/root" "$target"
+}
+
+# The packages are only unpacked. Installing them would remove another Docker, and change the host's firewall.
+provide_docker() {
+    local directory=$TESTBED_CACHE/docker suite packages=(docker.io docker-registry)
+    suite=$(sed -n 's/^VERSION_CODENAME=//p' /etc/os-release)
+    # Later releases of Debian split the client off.
+    [ "$suite" = bookworm ] || packages+=(docker-cli docker-buildx)
+    ! up_to_date "$directory/root" "$suite ${packages[*]}" || return 0
+    rm -rf "$directory"
+    mkdir -p "$directory"
+    (cd "$directory" && apt-get update && apt-get download "${packages[@]}")
+    find "$directory" -maxdepth 1 -name '*.deb' -exec dpkg-deb --extract {} "$directory/root" \; -delete
+    mark_built "$directory/root" "$suite ${packages[*]}"
 }
 
 # ---- a server with systemd -----------------------------------------------------------------------------------------
