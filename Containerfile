@@ -1,5 +1,5 @@
 # A scratch image with one static binary, available as /vipcast and /kube-vip:
-#   docker build -f Containerfile --platform linux/amd64 -t docker.io/library/vipcast:0.1.0 .
+#   DOCKER_BUILDKIT=1 docker build -f Containerfile --platform linux/amd64 -t docker.io/library/vipcast:0.1.0 .
 # podman takes the same arguments. See docs/install/image.md.
 # Add `--target kube-vip` for the image whose tag is VERSION-kube-vip.
 # `gobgp-testbed/run image` builds it with the host toolchain.

@@ -86,6 +86,7 @@ run_tests_before_scenarios() {
         quiet "release packaging" check_packaging
         quiet "the Debian package under systemd" check_under_systemd
         unlock
+        start_spare_job "Docker commands" docker
     fi
     quiet "the demo" "$testbed" demo
 }
