@@ -43,7 +43,7 @@ isolate() {
 }
 
 # `docker build` has no volumes, so this runc gives each step of the build the host's toolchain, as `run image` does.
-# The steps get the lowest CPU weight, because scenarios may be running.
+# The steps get a top-level control group with the lowest CPU weight, because scenarios may be running.
 wrap_runc() {
     local volume volumes=(/usr:/usr /etc/alternatives:/etc/alternatives "$target:/src/target") sysroot
     # Under sudo, the toolchain is the user's.
@@ -58,7 +58,8 @@ wrap_runc() {
 #!/bin/bash
 for argument; do
     [[ \$argument == */buildkit/executor/* && -f \$argument/config.json ]] || continue
-    config=\$(jq --slurpfile volumes /run/volumes.json '.mounts += \$volumes | .linux.resources.cpu.shares = 2' \$argument/config.json)
+    config=\$(jq --slurpfile volumes /run/volumes.json '.mounts += \$volumes
+        | .linux.cgroupsPath = "/vipcast-build" | .linux.resources.cpu.shares = 2' \$argument/config.json)
     echo "\$config" >\$argument/config.json
 done
 exec $(type -P runc) "\$@"
