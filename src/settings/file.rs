@@ -37,7 +37,7 @@ use crate::base::message::Message;
 use crate::base::vip::Vip;
 pub use place::Place;
 use place::Source;
-pub(super) use reference::rows;
+pub(super) use reference::{key_of, rows};
 pub use schema::schema;
 use selection::{NODE_SELECTOR_KEY, NODES_KEY, OverrideFilter, Selection};
 use tree::{Node, Position, SyntaxError, Value};

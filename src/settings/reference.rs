@@ -42,7 +42,7 @@ pub fn reference() -> String {
 
 fn group_section(group: Group) -> Section {
     let specs = OPTIONS.iter().copied().filter(|spec| spec.group == group && spec.is_shown());
-    let columns = ["flag", "variable", "default", "description"];
+    let columns = ["flag", "variable", "file key", "default", "description"];
     Section::new(format!("## {}", group.title()), &columns, specs.map(option_row))
 }
 
@@ -58,9 +58,10 @@ pub fn compatibility() -> String {
     replace_tables(include_str!("../../docs/compatibility.md"), &sections)
 }
 
-/// The options of kube-vip that vipcast supports. `docs/configuration.md` has their purpose.
+/// The supported options of kube-vip about which there is more to say than `docs/configuration.md` does.
 fn supported_section() -> Section {
     let specs = OPTIONS.iter().copied().filter(|spec| spec.is_supported() && !spec.is_extension());
+    let specs = specs.filter(|spec| !spec.differs.is_empty() || !spec.local.is_empty());
     let rows = specs.map(|spec| format!("| {} | {} |\n", names_and_versions(spec), spec.differs));
     Section::new("## Supported options".to_owned(), &["flag", "variable", "kube-vip", "in vipcast"], rows)
 }
@@ -123,7 +124,8 @@ fn key_row(key: &Key) -> String {
 fn option_row(spec: &Spec) -> String {
     let flags = if spec.is_flag { format_as_code(&global_flags(spec, &placeholder(spec))) } else { String::new() };
     let default = if spec.default.is_empty() { String::new() } else { format_as_code(&[spec.default]) };
-    format!("| {flags} | {} | {default} | {} |\n", format_as_code(spec.variables), spec.help)
+    let variables = format_as_code(spec.variables);
+    format!("| {flags} | {variables} | {} | {default} | {} |\n", file::key_of(spec), spec.help)
 }
 
 /// What follows the flag on the command line.

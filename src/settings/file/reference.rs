@@ -1,43 +1,65 @@
-//! The reference table of configuration file keys.
+//! The keys of the configuration file, as `docs/configuration.md` lists them.
 
 use super::layout::ROOT;
 use super::selection::{NODE_SELECTOR_KEY, NODES_KEY};
 use super::value_type::{Field, Target, ValueType};
+use crate::settings::options::Spec;
 
-/// The rows of the table in `docs/configuration.md`.
+/// The table rows of the keys that set no option. The others stand in their option's row.
 pub(in crate::settings) fn rows() -> impl Iterator<Item = String> {
-    let mut rows = Vec::new();
-    add_rows(&ROOT, "", &mut rows);
-    rows.into_iter()
+    all_fields().into_iter().filter_map(|(path, field)| {
+        let description = match field.target {
+            Target::Option(_) => return None,
+            Target::Setting(name) if path.starts_with("vips[]") => format!("`{name}` of `--vipOptions`"),
+            Target::Setting(name) => format!("`{name}` of `--bgpPeerOptions`"),
+            Target::Custom => field.help.to_owned(),
+        };
+        Some(format!("| `{path}` | {} | {description} |\n", type_name(&field.value_type)))
+    })
 }
 
-/// Adds a row for each key of a mapping and for the keys below it. `prefix` is the path of the mapping.
-fn add_rows(value_type: &ValueType, prefix: &str, rows: &mut Vec<String>) {
+/// The table cell with an option's key, and its type unless that is text or a boolean. Empty if it has no key.
+pub(in crate::settings) fn key_of(option: &Spec) -> String {
+    let sets_option = |field: &Field| matches!(field.target, Target::Option(spec) if spec.flag == option.flag);
+    let Some((path, field)) = all_fields().into_iter().find(|(_, field)| sets_option(field)) else {
+        return String::new();
+    };
+    if matches!(field.value_type, ValueType::Switch | ValueType::Text | ValueType::Secret) {
+        return format!("`{path}`");
+    }
+    format!("`{path}` ({})", type_name(&field.value_type))
+}
+
+/// Every key, with its path.
+fn all_fields() -> Vec<(String, Field)> {
+    let mut fields = Vec::new();
+    add_fields(&ROOT, "", &mut fields);
+    fields
+}
+
+/// Adds each key of a mapping and the keys below it. `prefix` is the path of the mapping.
+fn add_fields(value_type: &ValueType, prefix: &str, fields: &mut Vec<(String, Field)>) {
     for field in value_type.fields() {
         let key = format!("{prefix}{}", field.key);
-        rows.push(format_row(&key, &field));
+        fields.push((key.clone(), field));
         match field.value_type {
             // An override's other keys are already listed.
             ValueType::Patches(nested_type) => {
                 for field in nested_type.fields().filter(|field| matches!(field.key, NODES_KEY | NODE_SELECTOR_KEY)) {
-                    rows.push(format_row(&format!("{key}[].{}", field.key), &field));
+                    fields.push((format!("{key}[].{}", field.key), field));
                 }
             }
             ValueType::List { item_type: nested_type, .. } => {
                 // Of the two forms of an item, only the mapping has keys.
                 let nested_type = if let ValueType::TextOr(mapping) = nested_type { mapping } else { nested_type };
-                add_rows(nested_type, &format!("{key}[]."), rows);
+                add_fields(nested_type, &format!("{key}[]."), fields);
             }
             // These keys are listed under the peers.
             ValueType::Keys(_) if field.key == "peerDefaults" => {}
             // Of the other types, only a mapping has fields, so the recursion ends at a scalar.
-            nested_type => add_rows(&nested_type, &format!("{key}."), rows),
+            nested_type => add_fields(&nested_type, &format!("{key}."), fields),
         }
     }
-}
-
-fn format_row(path: &str, field: &Field) -> String {
-    format!("| `{path}` | {} | {} |\n", type_name(&field.value_type), description(field, path))
 }
 
 fn type_name(value_type: &ValueType) -> String {
@@ -52,20 +74,5 @@ fn type_name(value_type: &ValueType) -> String {
         ValueType::List { .. } | ValueType::Patches(_) => "list".to_owned(),
         ValueType::TextOr(_) => "text, or a mapping".to_owned(),
         ValueType::Keys(_) | ValueType::Labels => "mapping".to_owned(),
-    }
-}
-
-/// The key's description, or the name of its equivalent option.
-fn description(field: &Field, path: &str) -> String {
-    if !field.help.is_empty() {
-        return field.help.to_owned();
-    }
-    match field.target {
-        Target::Option(spec) if spec.is_flag => format!("`--{}`", spec.flag),
-        // An option without a flag is named after its variable.
-        Target::Option(spec) => format!("`{}`", spec.flag),
-        Target::Setting(name) if path.starts_with("vips[]") => format!("`{name}` of `--vipOptions`"),
-        Target::Setting(name) => format!("`{name}` of `--bgpPeerOptions`"),
-        Target::Custom => String::new(),
     }
 }
