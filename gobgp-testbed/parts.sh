@@ -323,7 +323,8 @@ wrap_current_routers() {
 build_machine() {
     local stamp directory=$TESTBED_CACHE/machine
     [ "$(uname -m)" = x86_64 ] || return 0
-    install_packages "qemu-system-x86 qemu-system-x86_64"
+    install_packages "qemu-system-x86 qemu-system-x86_64
+iw /usr/sbin/iw"
     stamp=$(declare -f build_initramfs | cat - "$repo/gobgp-testbed/machine/init" | sha256sum)
     ! up_to_date "$bin/machine.initrd" "$stamp" || return 0
     rm -rf "$directory"
@@ -353,7 +354,8 @@ build_initramfs() (
     local part modules=lib/modules/$release
     # A module that is missing is built into the kernel.
     for part in modules.{order,builtin} kernel/{crypto,lib} kernel/drivers/{virtio,net} \
-        kernel/fs/{9p,fscache,netfs} kernel/net/{802,8021q,9p,bridge,core,ipv4,ipv6,llc,netfilter,sched,tls}; do
+        kernel/fs/{9p,fscache,netfs} kernel/net/{802,8021q,9p,bridge,core,ipv4,ipv6,llc,netfilter,sched,tls} \
+        kernel/net/{mac80211,rfkill,wireless}; do
         [ ! -e "$modules/$part" ] || cp -r --parents "$modules/$part" root
     done
     busybox depmod -b root "$release"

@@ -34,7 +34,12 @@ pub(crate) fn with_slow_timers(spec: VipcastSpec) -> VipcastSpec {
 /// # Errors
 /// If qemu or the kernel is missing, the script takes too long, or the guest's kernel locks up or crashes.
 pub fn run(host: &Host, script: &str) -> Result<Process> {
-    let machine = start(host, script)?;
+    run_with_parameters(host, "", script)
+}
+
+/// Like [`run`], with further parameters on the kernel's command line.
+pub(crate) fn run_with_parameters(host: &Host, parameters: &str, script: &str) -> Result<Process> {
+    let machine = start(host, parameters, script)?;
     wait::until("the machine to power off", TIMEOUT, || {
         // A panic also ends the process, so the console is read after its state.
         let status = machine.exited()?;
@@ -53,7 +58,7 @@ fn kernel_failure(console: &str) -> Option<String> {
     Some(report.join("\n"))
 }
 
-fn start(host: &Host, script: &str) -> Result<Process> {
+fn start(host: &Host, parameters: &str, script: &str) -> Result<Process> {
     let file = host.file("machine.sh");
     fs::write(&file, script)?;
     let program = paths::debian("/usr/bin/qemu-system-x86_64", "qemu-system-x86")?;
@@ -68,7 +73,7 @@ fn start(host: &Host, script: &str) -> Result<Process> {
         command.args(["-virtfs", "local,path=/,mount_tag=host,security_model=passthrough,readonly=on,multidevs=remap"]);
         command.args(["-netdev", "user,id=net", "-device", "virtio-net-pci,netdev=net,romfile="]);
         command.arg("-kernel").arg(kernel).arg("-initrd").arg(initrd);
-        command.args(["-append", &format!("console=ttyS0 quiet panic=-1 script={}", file.display())]);
+        command.args(["-append", &format!("console=ttyS0 quiet panic=-1 {parameters} script={}", file.display())]);
     })
 }
 

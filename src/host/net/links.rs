@@ -405,16 +405,16 @@ async fn list() -> Result<Links, Error> {
     Ok(links)
 }
 
-/// Applies a notification. AF_BRIDGE messages are ignored: a port that leaves a bridge is still a link of the host.
+/// Applies a notification.
 fn apply_notification(links: &mut Links, message: &RouteNetlinkMessage) {
     match message {
-        RouteNetlinkMessage::NewLink(link) if is_link_message(link) => {
+        RouteNetlinkMessage::NewLink(link) if describes_link(link) => {
             let Some((index, link)) = parse_link(link) else { return };
             // A link message carries no addresses, so the link keeps those that it had.
             let addresses = links.remove(&index).map(|before| before.addresses).unwrap_or_default();
             links.insert(index, Link { addresses, ..link });
         }
-        RouteNetlinkMessage::DelLink(link) if is_link_message(link) => {
+        RouteNetlinkMessage::DelLink(link) if describes_link(link) => {
             links.remove(&link.header.index);
         }
         RouteNetlinkMessage::NewAddress(address) => {
@@ -450,8 +450,14 @@ fn is_tracked(links: &Links, message: &AddressMessage) -> bool {
     address_of(message).is_some_and(|address| link.has(address))
 }
 
-fn is_link_message(message: &LinkMessage) -> bool {
-    message.header.interface_family == AddressFamily::Unspec
+/// Whether the message has the whole state of its link. Two other kinds share its type and its multicast group:
+///
+/// - An AF_BRIDGE message describes a port. A port that leaves a bridge is still a link of the host.
+/// - A wireless event, such as the end of a scan, has only the link's name. The kernel queues it, so even its flags can
+///   be outdated.
+fn describes_link(message: &LinkMessage) -> bool {
+    let is_wireless_event = message.attributes.iter().any(|attribute| matches!(attribute, LinkAttribute::Wireless(_)));
+    message.header.interface_family == AddressFamily::Unspec && !is_wireless_event
 }
 
 #[cfg(test)]

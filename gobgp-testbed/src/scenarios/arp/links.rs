@@ -1,4 +1,4 @@
-//! VIPs on recreated interfaces, bridges, VLANs and bonds.
+//! VIPs on recreated interfaces, bridges, VLANs, bonds and Wi-Fi.
 
 use std::time::Duration;
 
@@ -12,6 +12,7 @@ use crate::lab::{Net, management_address, node_ipv4};
 use crate::outcome::timing;
 use crate::parts::probe::Probe;
 use crate::parts::{apiserver, machine};
+use crate::site::Site;
 use crate::support::arp::PING_INTERVAL;
 use crate::wait::{self, TIMEOUT};
 use crate::{clock, lan, paths};
@@ -180,6 +181,61 @@ pub(super) fn vlan_on_bond(cluster: &mut Cluster) -> Result<()> {
         "no link is left",
         "vipcast ended with 0",
         "nobody answers",
+    ];
+    machine::expect_output(&machine, &expected)
+}
+
+/// Joins two simulated radios to an ad hoc network. vipcast announces the VIP on `wlan0`, and the client has `wlan1` in
+/// the namespace `lan`.
+///
+/// `report WHEN` gives the client's entry for the VIP a wrong MAC address, and prints the one that it has after the next
+/// gratuitous ARP. The client sends nothing, so only an announcement corrects the entry.
+const WIFI_SCRIPT: &str = r#"
+set -e
+join() { $1 iw $2 set type ibss; $1 ip link set $2 up; $1 iw $2 ibss join lan 2412 fixed-freq 02:00:00:00:00:ff; }
+entry() { ip -n lan neighbour show 192.168.50.75 dev wlan1 | awk '{ print $3 }'; }
+report() {
+    wrong=02:00:00:00:00:ee
+    ip -n lan neighbour replace 192.168.50.75 dev wlan1 lladdr $wrong nud stale
+    for _ in $(seq 60); do [ "$(entry)" = $wrong ] || break; sleep 1; done
+    echo "seen: $1: $(entry)"
+}
+ip link set lo up
+ip netns add lan
+iw phy phy1 set netns name lan
+ip link set wlan0 address 02:00:00:00:00:01
+join '' wlan0
+join 'ip netns exec lan' wlan1
+ip address add 192.168.50.11/24 dev wlan0
+ip -n lan address add 192.168.50.1/24 dev wlan1
+export control_socket=/run/vipcast.sock
+$PROGRAM $ARGS &
+until ip netns exec lan ping -qc 1 -W 1 192.168.50.75 >/dev/null; do kill -0 $!; done
+report 'at the start'
+
+ip monitor link >/run/notifications &
+iw wlan0 scan freq 2412 >/dev/null
+# `ip` prints the wireless event as a link without an MTU.
+until grep -v mtu /run/notifications | grep -q wlan0; do sleep 0.1; done
+report 'after a scan'
+
+ip link set wlan0 down
+ip link set wlan0 address 02:00:00:00:00:02
+join '' wlan0
+report 'with a new MAC address'
+"#;
+
+/// The end of a Wi-Fi scan is a link notification without the MAC address. The VIP must still be announced after it.
+pub(super) fn wifi_scan(site: &mut Site) -> Result<()> {
+    let spec = site.spec(1, &[]).without("bgp").switch("arp").flag("interface", "wlan0");
+    let args = spec.flag("address", "192.168.50.75").args().join(" ");
+    let script = WIFI_SCRIPT.replace("$ARGS", &args).replace("$PROGRAM", &paths::vipcast()?.display().to_string());
+    let machine = machine::run_with_parameters(site.node(1)?, "modules=mac80211_hwsim", &script)?;
+
+    let expected = [
+        "at the start: 02:00:00:00:00:01",
+        "after a scan: 02:00:00:00:00:01",
+        "with a new MAC address: 02:00:00:00:00:02",
     ];
     machine::expect_output(&machine, &expected)
 }

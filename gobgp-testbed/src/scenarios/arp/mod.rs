@@ -152,6 +152,12 @@ pub(super) const SCENARIOS: &[Scenario] = &[
         run: Run::Cluster(links::vlan_on_bond),
     },
     Scenario {
+        name: "71-lan-wifi-scan",
+        description: "a VIP on simulated Wi-Fi (Debian kernel) is announced after a scan, and with a new MAC address",
+        tags: Tags::full().needs_machine(),
+        run: Run::Site(links::wifi_scan),
+    },
+    Scenario {
         name: "71-lan-drained",
         description: "draining the leader loses no ping; `check` on each node reports the VIP's owner",
         tags: Tags::full(),

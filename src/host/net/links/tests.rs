@@ -1,5 +1,5 @@
 use rtnetlink::packet_route::address::{AddressAttribute, AddressHeaderFlags, AddressMessage, AddressScope};
-use rtnetlink::packet_route::link::{InfoKind, LinkAttribute, LinkFlags, LinkInfo, LinkMessage};
+use rtnetlink::packet_route::link::{InfoKind, LinkAttribute, LinkFlags, LinkInfo, LinkMessage, WirelessEvent};
 use rtnetlink::packet_route::{AddressFamily, RouteNetlinkMessage};
 
 use super::*;
@@ -38,6 +38,50 @@ fn bridge_port_messages_do_not_change_the_link() {
     assert_eq!(after(DelLink(message(Bridge, true))), Some(true));
     assert_eq!(after(NewLink(message(Unspec, false))), Some(false));
     assert_eq!(after(DelLink(message(Unspec, true))), None);
+}
+
+#[test]
+fn wireless_events_do_not_change_the_link() {
+    // The length and the command of a `struct iw_event`, without data.
+    let event = |command: u16| [&16_u16.to_ne_bytes()[..], &command.to_ne_bytes(), &[0; 12]].concat();
+    let (scan_results, new_access_point) = (0x8b19, 0x8b15);
+
+    let mut complete = message(AddressFamily::Unspec, true);
+    complete.attributes.extend([
+        LinkAttribute::Address(vec![2, 0, 0, 0, 0, 7]),
+        LinkAttribute::PropList(vec![Prop::AltIfName("wlp2s0".to_owned())]),
+        LinkAttribute::Controller(1),
+    ]);
+    let known = Links::from([parse_link(&complete).unwrap()]);
+    for event in [
+        WirelessEvent::Other(event(scan_results)),
+        WirelessEvent::Other(event(new_access_point)),
+        WirelessEvent::AssociateResponse(vec![1, 1, 0x82]),
+    ] {
+        // A late event has outdated flags, and can follow the removal of its link.
+        let mut partial = message(AddressFamily::Unspec, false);
+        partial.attributes.push(LinkAttribute::Wireless(event));
+        for before in [known.clone(), Links::new()] {
+            let mut links = before.clone();
+            apply_notification(&mut links, &RouteNetlinkMessage::NewLink(partial.clone()));
+            assert_eq!(links, before);
+        }
+    }
+}
+
+#[test]
+fn a_link_message_replaces_the_mac_address() {
+    let mut links = Links::new();
+    let mut after = |mac: Option<[u8; 6]>| {
+        let mut message = message(AddressFamily::Unspec, true);
+        message.attributes.extend(mac.map(|mac| LinkAttribute::Address(mac.to_vec())));
+        apply_notification(&mut links, &RouteNetlinkMessage::NewLink(message));
+        links[&7].mac
+    };
+    assert_eq!(after(Some([2, 0, 0, 0, 0, 1])), Some(Mac([2, 0, 0, 0, 0, 1])));
+    assert_eq!(after(Some([2, 0, 0, 0, 0, 2])), Some(Mac([2, 0, 0, 0, 0, 2])));
+    // A tun link has none.
+    assert_eq!(after(None), None);
 }
 
 #[test]
