@@ -1,8 +1,8 @@
 //! TCP-MD5 signature keys (RFC 2385).
 
-use std::io;
 use std::net::IpAddr;
 use std::os::fd::AsFd;
+use std::{fs, io};
 
 use secrecy::{ExposeSecret, SecretString};
 
@@ -34,12 +34,26 @@ unsafe impl Plain for TcpMd5Sig {}
 ///
 /// # Errors
 /// Returns `InvalidInput` if the key is empty or longer than [`MAX_KEY_LENGTH`] bytes, otherwise the OS error.
+/// That is `EOPNOTSUPP` in FIPS mode.
 pub fn set_md5_key(socket: &impl AsFd, peer: IpAddr, key: &SecretString) -> io::Result<()> {
     let secret = key.expose_secret().as_bytes();
     match secret.len() {
-        1..=MAX_KEY_LENGTH => put_md5_key(socket, peer, secret),
+        1..=MAX_KEY_LENGTH => put_md5_key(socket, peer, secret).map_err(unsupported_if_fips),
         _ => Err(io::Error::from(io::ErrorKind::InvalidInput)),
     }
+}
+
+/// In FIPS mode, recent kernels report that TCP-MD5 is unsupported. Older ones fail to allocate the hash function, and
+/// report a lack of memory.
+fn unsupported_if_fips(error: io::Error) -> io::Error {
+    if error.raw_os_error() == Some(libc::ENOMEM) && is_fips_mode() {
+        return io::Error::from_raw_os_error(libc::EOPNOTSUPP);
+    }
+    error
+}
+
+fn is_fips_mode() -> bool {
+    fs::read_to_string("/proc/sys/crypto/fips_enabled").is_ok_and(|value| value.trim() == "1")
 }
 
 /// Removes the TCP-MD5 key for `peer`. Connections that were already accepted keep theirs.

@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use super::settings::PeerKey;
 
-/// An error of the speaker; the text fits after "failed to start the BGP speaker: " or "failed to reach the peer: ".
+/// An error of the speaker. The text fits after "failed to start the BGP speaker: ", but not after "failed to ".
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// A hold time BGP cannot express.
@@ -18,10 +18,7 @@ pub enum Error {
     #[error("the password of peer {0} has {1} bytes; TCP-MD5 requires 1 to 80")]
     PasswordLength(PeerKey, usize),
     /// The kernel rejected the TCP-MD5 key.
-    #[error(
-        "the kernel rejected the TCP-MD5 key for peer {0} ({1}), so the session stays down; use a kernel with \
-         CONFIG_TCP_MD5SIG"
-    )]
+    #[error("the kernel rejected the TCP-MD5 key for peer {} ({}), so the session stays down; {}", .0, .1, md5_remedy(.1))]
     Md5Refused(PeerKey, io::Error),
     /// The kernel rejected the minimum TTL option.
     #[error(
@@ -98,4 +95,80 @@ pub enum Error {
     /// The listening sockets could not be registered with the runtime.
     #[error("accept connections: {0}")]
     Accept(io::Error),
+}
+
+impl Error {
+    /// The text on its own. Some errors name the step that has failed, and the others are sentences already.
+    pub(crate) fn sentence(&self) -> String {
+        match self {
+            Self::Socket { .. }
+            | Self::Watchdog(_)
+            | Self::Bfd(_)
+            | Self::Timer(..)
+            | Self::Listen { .. }
+            | Self::Accept(_) => format!("failed to {self}"),
+            Self::HoldTime(_)
+            | Self::Duplicate(_)
+            | Self::PasswordLength(..)
+            | Self::Md5Refused(..)
+            | Self::TtlRefused(..)
+            | Self::SourceIsVip(..)
+            | Self::NoSource(..)
+            | Self::AwaitedUnnumbered(_)
+            | Self::SameHost(..)
+            | Self::SameHostBfd(..)
+            | Self::PortInUse(_)
+            | Self::PortDenied(_)
+            | Self::Ending => self.to_string(),
+        }
+    }
+}
+
+fn md5_remedy(error: &io::Error) -> &'static str {
+    match error.raw_os_error() {
+        Some(libc::EOPNOTSUPP) => {
+            "FIPS mode forbids MD5, so remove the password here and on the router, or boot without fips=1"
+        }
+        // The keys of a socket count against this limit.
+        Some(libc::ENOMEM) => "free memory, or raise the sysctl net.core.optmem_max",
+        _ => "use Linux 4.13 or later with CONFIG_TCP_MD5SIG",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn peer() -> PeerKey {
+        SocketAddr::from(([192, 0, 2, 1], 179)).into()
+    }
+
+    #[test]
+    fn the_advice_for_a_rejected_key_depends_on_the_cause() {
+        let causes = [
+            (libc::EOPNOTSUPP, "fips=1"),
+            (libc::ENOMEM, "net.core.optmem_max"),
+            (libc::ENOPROTOOPT, "CONFIG_TCP_MD5SIG"),
+        ];
+        for (errno, expected) in causes {
+            let text = Error::Md5Refused(peer(), io::Error::from_raw_os_error(errno)).to_string();
+            let named: Vec<&str> = causes.iter().map(|(_, name)| *name).filter(|name| text.contains(name)).collect();
+            assert_eq!(named, [expected]);
+        }
+    }
+
+    #[test]
+    fn only_a_step_follows_failed_to() {
+        let denied = || io::Error::from(io::ErrorKind::PermissionDenied);
+        for (error, start) in [
+            (Error::Socket { peer: peer(), step: "open a socket", source: denied() }, "failed to open a socket"),
+            (Error::Bfd(denied()), "failed to start the BFD thread"),
+            (Error::Md5Refused(peer(), denied()), "the kernel rejected the TCP-MD5 key"),
+            (Error::TtlRefused(peer(), denied()), "the kernel rejected ttl-security"),
+            (Error::NoSource(peer(), [192, 0, 2, 9].into()), "no source address"),
+            (Error::PortInUse(([0, 0, 0, 0], 179).into()), "cannot listen"),
+        ] {
+            assert!(error.sentence().starts_with(start), "{}", error.sentence());
+        }
+    }
 }

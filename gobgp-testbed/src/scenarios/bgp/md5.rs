@@ -8,7 +8,9 @@ use anyhow::{Context, Result, ensure};
 use crate::events::field;
 use crate::expect::{NetworkChange, SessionWatch, expect_not_logged, wait_equal};
 use crate::lab::{node_address, node_address6};
+use crate::parts::machine;
 use crate::parts::router::{BGP_PORT, Neighbor, Router, RouterConfig, RouterKind};
+use crate::paths;
 use crate::process::Process;
 use crate::site::Site;
 use crate::wait::{self, TIMEOUT};
@@ -190,4 +192,36 @@ fn diagnosis(line: &str) -> Option<String> {
     let reason = field(line, "reason")?;
     let (_, diagnosis) = reason.split_once("; MD5: ")?;
     Some(diagnosis.to_owned())
+}
+
+/// Prints what `check` and the daemon's finding say about a peer with a password. The key is rejected before any packet
+/// is sent, so the peer's address needs no router.
+const FIPS_SCRIPT: &str = r#"
+ip link set lo up
+ip link add lan up type veth peer name router
+ip link set router up
+ip address add 192.168.50.11/24 dev lan
+export control_socket=/run/vipcast.sock
+$PROGRAM $CHECK_ARGS --json >/run/check.json
+$PROGRAM $ARGS >/dev/null 2>&1 &
+until $PROGRAM status --json >/run/status.json; grep -q 'no session: the kernel' /run/status.json; do sleep 1; done
+echo "seen: check: $(grep -o '[^"]*the kernel rejected[^"]*' /run/check.json)"
+echo "seen: remedy: $(grep -A 1 'no session: the kernel' /run/status.json | grep -o '"remedy": *"[^"]*' | cut -d '"' -f 4)"
+"#;
+
+/// A kernel in FIPS mode has TCP-MD5 built in, but refuses the key.
+pub(super) fn fips(site: &mut Site) -> Result<()> {
+    let spec = site.spec(1, &[]).md5_peer([192, 168, 50, 1].into(), 65001, PASSWORD);
+    let script = FIPS_SCRIPT.replace("$ARGS", &spec.args().join(" "));
+    let script = script.replace("$CHECK_ARGS", &spec.check().args().join(" "));
+    let script = script.replace("$PROGRAM", &paths::vipcast()?.display().to_string());
+    let machine = machine::run_with_parameters(site.node(1)?, "fips=1", &script)?;
+
+    let expected = [
+        "check: the kernel rejected the TCP-MD5 key for peer 192.168.50.1:179 (Operation not supported (os error 95)), \
+         so the session stays down; FIPS mode forbids MD5, so remove the password here and on the router, or boot \
+         without fips=1",
+        "remedy: remove the password here and on the router, or make the kernel accept TCP-MD5",
+    ];
+    machine::expect_output(&machine, &expected)
 }

@@ -50,6 +50,12 @@ pub(super) const SCENARIOS: &[Scenario] = &[
         run: Run::Site(md5::closed_port),
     },
     Scenario {
+        name: "07-md5-fips",
+        description: "with fips=1 (Debian kernel), `check` and the finding explain why a password is refused",
+        tags: Tags::full().needs_machine(),
+        run: Run::Site(md5::fips),
+    },
+    Scenario {
         name: "07-families",
         description: "both VIPs over IPv6 sessions, then over IPv4 sessions, each with a next hop of its own family",
         tags: Tags::gate(),

@@ -299,7 +299,7 @@ impl Supervisor {
         let flags = with_passwords(self.flags.clone(), &self.passwords.get());
         if let Err(error) = self.apply(flags).await {
             // Nothing was applied, so the error concerns every declaration.
-            let problem = Message::plain(format!("failed to {error}"));
+            let problem = Message::plain(error.sentence());
             let problems = self.declared.iter().map(|peer| (peer.name.clone(), problem.clone())).collect();
             self.publish_problems(problems);
         }
@@ -362,7 +362,7 @@ impl Supervisor {
                 Ok(peer) => prepared.push(peer),
                 // A declared peer affects only itself. The next change tries it again.
                 Err(error) if settings.is_declared() => {
-                    after.reject(settings, &format!("failed to {error}"));
+                    after.reject(settings, &error.sentence());
                 }
                 Err(error) => return Err(error),
             }
