@@ -128,13 +128,11 @@ options! { BGP_ROWS:
 
         MPBGP_IPV4 = value("mpbgpIPv4", &["mpbgp_ipv4"], "IPV4", "next hop for IPv4 routes in fixed mode")
             .kube_vip_since("v0.8.10")
-            .differs("also available as a flag")
             .kube_vip_keys(&["mpbgpIPv4", "bgpConfig.mpbgpIPv4"])
             .reloads(reload::bgp);
 
         MPBGP_IPV6 = value("mpbgpIPv6", &["mpbgp_ipv6"], "IPV6", "next hop for IPv6 routes in fixed mode")
             .kube_vip_since("v0.8.10")
-            .differs("also available as a flag")
             .kube_vip_keys(&["mpbgpIPv6", "bgpConfig.mpbgpIPv6"])
             .reloads(reload::bgp);
 
@@ -162,7 +160,6 @@ options! { BGP_ROWS:
         )
         .alias(&["sourceip"])
         .kube_vip_since("v0.3.8")
-        .differs("`bgp_source_ip` (v0.3.8 to v0.4.1) still works")
         .file_key("bgp.sourceAddress")
         .kube_vip_keys(&["bgpConfig.sourceIP"])
         .tolerates(Tolerated::Values(&["0.0.0.0", "::"]))
@@ -176,7 +173,6 @@ options! { BGP_ROWS:
         )
         .alias(&["sourceif"])
         .kube_vip_since("v0.3.8")
-        .differs("`bgp_source_if` (v0.3.8 to v0.4.1) still works")
         .file_key("bgp.sourceInterface")
         .kube_vip_keys(&["bgpConfig.sourceIF"])
         .reloads(reload::bgp);
@@ -209,7 +205,6 @@ options! { BGP_ROWS:
         )
         .default("10")
         .kube_vip_since("v0.7.0")
-        .differs("0, or a value not below the hold time, is replaced by the default")
         .number(0..=65535, "a number of seconds")
         .file_key("bgp.keepaliveSeconds")
         .kube_vip_keys(&["bgpConfig.keepaliveInterval"])

@@ -17,7 +17,6 @@ options! { CONTROL_PLANE_ROWS:
 
         VIP = list("vip", &["vip_address"], "IP", "legacy name of --address, used if that is not set")
             .kube_vip_since("v0.1.1")
-            .differs("does not require --vipSubnet")
             .kube_vip_keys(&["vip"])
             .reloads(reload::vips);
 

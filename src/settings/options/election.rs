@@ -164,7 +164,6 @@ options! { ELECTION_ROWS:
         )
         .default("kubernetes")
         .kube_vip_since("v0.6.4")
-        .differs("`members` is specific to vipcast")
         .file_key("election.type")
         .file_type(ValueType::Keyword(&["kubernetes", "etcd", "members"]))
         .kube_vip_keys(&["leaderElectionType"])
@@ -178,7 +177,6 @@ options! { ELECTION_ROWS:
              --auto-compaction-retention=1h",
         )
         .kube_vip_since("v0.6.4")
-        .differs("vipcast stores the lease under its own key and also respects kube-vip's election keys")
         .file_key("election.etcdEndpoints")
         .kube_vip_keys(&["etcd.endpoints"])
         .restart_with(reload::ELECTION);

@@ -23,7 +23,6 @@ options! { METAL_ROWS:
         )
         .alias(&["packetKey"])
         .kube_vip_between("v0.1.7", "v0.8.10")
-        .differs("also available as a variable")
         .file_key("provider.metal.key")
         .kube_vip_keys(&["packetAPIKey", "metalAPIKey"])
         .restart_with(reload::PROVIDERS);
@@ -45,7 +44,6 @@ options! { METAL_ROWS:
             "fallback API token, from the variable that Equinix Metal's own tools use",
         )
         .kube_vip_between("v0.1.7", "v0.8.10")
-        .differs("also available as a flag")
         .restart_with(reload::PROVIDERS);
 
         METAL_PROJECT = value(

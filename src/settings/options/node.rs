@@ -25,7 +25,6 @@ options! { NODE_ROWS:
         .alias(&["kubeConfig"])
         .default("/etc/kubernetes/admin.conf")
         .kube_vip_since("v0.7.0")
-        .differs("`--kubeConfig` (v0.1.6 to v0.7.2) is the same")
         .file_key("node.kubeconfig")
         .kube_vip_keys(&["k8sConfigFile"])
         .restart_if(|old, new| old.kubeconfig != new.kubeconfig);
@@ -83,7 +82,6 @@ options! { NODE_ROWS:
         )
         .default("0")
         .kube_vip_since("v0.8.10")
-        .differs("does not prevent shutdown on SIGTERM, as it does in kube-vip")
         .number(1024..=65535, "0 (disabled) or an unprivileged port")
         .kube_vip_keys(&["healthCheckPort"])
         .restart_if(|old, new| old.health_port != new.health_port);

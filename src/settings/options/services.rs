@@ -219,7 +219,6 @@ options! { SERVICE_ROWS:
             "with --bgp: also bind Service addresses on the node, instead of relying on kube-proxy alone",
         )
         .kube_vip_since("v1.2.2")
-        .differs("kube-vip v1.2.1 lacks the option, and binds none")
         .file_key("services.bindInBGP")
         .kube_vip_keys(&["bgpAttachIPToInterface"])
         .restart_with(reload::SERVICES);
@@ -301,7 +300,6 @@ options! { SERVICE_ROWS:
             "remove kube-vip's nftables egress tables at startup",
         )
         .no_global_flag()
-        .differs("vipcast's own rules are always removed")
         .file_key("services.egress.removeKubeVipTables")
         .kube_vip_keys(&["egressClean"])
         .restart_if(|old, new| old.egress.removes_kube_vip_tables != new.egress.removes_kube_vip_tables);
@@ -325,7 +323,6 @@ options! { SERVICE_ROWS:
             "instance name in the kube-vip tables that egress_clean removes",
         )
         .kube_vip_since("v1.2.2")
-        .differs("each vipcast process has tables of its own")
         .file_key("services.egress.kubeVipInstance")
         .kube_vip_keys(&["instanceName"])
         .restart_if(|old, new| old.egress.kube_vip_instance != new.egress.kube_vip_instance);
