@@ -4,8 +4,8 @@
 #   vipAddress=10.88.0.40 vipInterface=lo sh k3s.sh --localAS 65000 --bgppeers 10.77.0.1:65001 --bgpHoldTimer 9
 #   vipAddress=192.168.0.75 vipInterface=ens192 sh k3s.sh
 #
-# Their etcd needs 5 to 10 s to elect a leader, which the default lease does not outlast. The pods therefore get the
-# timers for slow disks, unless you set a lease timer or turn heartbeats off.
+# The default lease does not outlast an election in their etcd. The pods therefore get the timers for slow disks, unless
+# you set a lease timer or turn heartbeats off. See docs/install/control-plane.md#failover-on-k3s-and-rke2.
 set -eu
 : "${vipAddress:?set it to the VIP}" "${vipInterface:?set it to the LAN interface, or to lo for BGP}"
 mode=--arp
