@@ -124,10 +124,10 @@ options! { ANNOUNCE_ROWS:
         TABLE_CLEAN = switch(
             "cleanRoutingTable",
             &["vip_cleanroutingtable"],
-            "remove every other route of this protocol from the table",
+            "remove stale routes of this protocol from the table",
         )
         .kube_vip_since("v0.7.1")
-        .differs("runs continuously, and never removes the route of an active VIP")
+        .differs("spares the routes of a running vipcast, and also removes those of one that dies later")
         .file_key("table.clean")
         .kube_vip_keys(&["cleanRoutingTable"])
         .restart_with(reload::MODES);
