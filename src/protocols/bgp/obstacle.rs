@@ -125,7 +125,10 @@ impl Obstacle {
             Self::OtherSpeaker => CONFLICT_REMEDY,
             Self::BfdDown => "enable BFD for this node on the router, and allow UDP port 3784 (multihop: 4784)",
             Self::NotDiscovered => "check the link, and enable IPv6 router advertisements on the router's interface",
-            Self::Socket => "check that this node has the peer's source address, interface and VRF",
+            Self::Socket => {
+                "check that this node has the peer's source address (--sourceIP, the Node annotation src-ip, or \
+                 sourceAddress in a BGPPeer), interface and VRF"
+            }
             Self::Unreachable => "check the peer's address, this node's route to it, and that the router is up",
             Self::Lost => "check the link to the router, and the router's log",
             Self::Stalled => "check the router's load, and the MTU of the path to it",

@@ -58,9 +58,9 @@ impl Target {
         self.bind_device(&socket)?;
 
         if let Some(source) = self.source_address(is_vip)? {
-            socket
-                .bind(&SocketAddr::new(source, 0).into())
-                .map_err(|error| self.socket_error("bind to the source address", error))?;
+            let result = socket.bind(&SocketAddr::new(source, 0).into());
+            let result = result.map_err(|error| io::Error::new(error.kind(), format!("{source}: {error}")));
+            result.map_err(|error| self.socket_error("bind to the source address", error))?;
         }
 
         match socket.connect(&self.remote()?) {

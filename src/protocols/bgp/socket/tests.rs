@@ -31,3 +31,14 @@ fn only_a_peer_off_our_networks_with_ttl_1_is_out_of_reach() {
     assert!(!out_of_reach("198.51.100.1", 50));
     assert!(!out_of_reach("127.0.0.1", 1));
 }
+
+#[tokio::test]
+async fn a_source_address_of_another_host_is_named() {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let source = LocalEnd::Address([192, 0, 2, 12].into());
+    let target =
+        Target { peer: listener.local_addr().unwrap(), password: None, ttl: 1, lowest_ttl: None, source, vrf: None };
+    let error = target.connect(&|_| false).unwrap_err();
+    assert!(error.to_string().contains(": 192.0.2.12: "), "{error}");
+    assert!(crate::protocols::bgp::Obstacle::of_setup(&error).remedy(false).contains("src-ip"));
+}
