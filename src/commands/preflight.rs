@@ -11,6 +11,7 @@ mod lan;
 mod metal;
 mod metallb;
 mod peers;
+mod placeholder;
 mod pool;
 mod priority_and_hooks;
 mod service_features;
@@ -144,7 +145,7 @@ impl PreflightReport {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(WORKER_THREADS).enable_all().build();
         match runtime {
             Ok(runtime) => {
-                checks.extend(runtime.block_on(run_all_checks(config)));
+                runtime.block_on(run_all_checks(config, &mut checks));
                 // A hung DNS query must not block exit.
                 runtime.shutdown_background();
             }
@@ -180,15 +181,19 @@ fn setting_check(verdict: Verdict, Finding { subject, text }: &Finding) -> Check
     Check::new(subject.clone(), verdict, text.clone())
 }
 
-async fn run_all_checks(config: &Config) -> Vec<Check> {
+async fn run_all_checks(config: &Config, checks: &mut Vec<Check>) {
     let links = match LinkWatch::new().await {
         Ok((_, links)) => links.get(),
-        Err(error) => return vec![Check::fail("this host", format!("failed to {error}"))],
+        Err(error) => {
+            checks.push(Check::fail("this host", format!("failed to {error}")));
+            return;
+        }
     };
     // The addresses, ports and sessions of a running instance are no conflict.
     let running = host::running_instance(config);
     let running = running.as_ref();
-    let mut checks = host::run_checks(config, &links, running);
+    checks.extend(host::run_checks(config, &links, running));
+    let end_of_host_checks = checks.len();
     checks.extend(vips::run_checks(config, &links, running).await);
     // The LAN check needs the state of the lease, but the API results are listed last.
     let api = api::run_checks(config, running).await;
@@ -196,7 +201,10 @@ async fn run_all_checks(config: &Config) -> Vec<Check> {
     checks.extend(metal::run_checks(config).await);
     checks.extend(peers::run_checks(config, running).await);
     checks.extend(api.checks);
-    checks
+    if let Some(path) = &config.control_socket {
+        let daemon = host::check_daemon(path, running, checks);
+        checks.insert(end_of_host_checks, daemon);
+    }
 }
 
 #[cfg(test)]

@@ -34,6 +34,7 @@ use image::Image;
 use options::Options;
 use rbac::Scope;
 use requirements::Requirements;
+pub(in crate::commands) use secrets::{SECRET_DIRECTORY, password_file_name};
 
 use crate::settings::options::{
     ADDRESS, CONTROL_PLANE, LOCAL_PEER, MPBGP_IPV4, MPBGP_IPV6, ROUTER_ID, SOURCE_IP, Spec,

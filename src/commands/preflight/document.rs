@@ -2,12 +2,14 @@
 
 use serde::Serialize;
 
+use super::host::CONTROL_SOCKET_CHECK;
 use super::{Check, PreflightReport, Verdict};
 use crate::base::text::{MAX_CELL, elide, escape, escape_json};
 use crate::daemon::status::table::Text;
 
 /// The version of the JSON document.
 const VERSION: u32 = 1;
+const ESTIMATES_TITLE: &str = "OUTAGE ESTIMATES";
 
 /// The document of `vipcast check --json`.
 #[derive(Serialize)]
@@ -33,28 +35,28 @@ impl PreflightReport {
         self.text(Layout::Lines, "", false)
     }
 
-    /// Renders the outage estimates, the results, the suggested commands if wanted, and last the verdict.
+    /// Renders the results, the suggested commands if wanted, the outage estimates, and last the verdict.
     pub(crate) fn text(&self, layout: Layout, estimates: &str, has_hints: bool) -> String {
         let mut text = match layout {
-            // The estimates assume a setup that works.
-            _ if estimates.is_empty() || self.worst_verdict() == Verdict::Wrong => String::new(),
-            Layout::Lines => format!("{estimates}\n"),
-            Layout::Wrapped => wrap_estimates(estimates),
-        };
-        text.push_str(&match layout {
             Layout::Lines => self.rows(),
             Layout::Wrapped => self.wrapped_rows(),
-        });
+        };
         if has_hints {
             text.push_str(&self.hints());
         }
-        format!("{text}\n{}\n", self.summary())
+        let estimates = match layout {
+            // The estimates assume a setup that works.
+            _ if estimates.is_empty() || self.worst_verdict() == Verdict::Wrong => String::new(),
+            Layout::Lines => format!("{ESTIMATES_TITLE}\n{estimates}\n"),
+            Layout::Wrapped => format!("{ESTIMATES_TITLE}\n{}", wrap_estimates(estimates)),
+        };
+        format!("{text}\n{estimates}{}\n", self.summary())
     }
 
     fn wrapped_rows(&self) -> String {
         let mut text = Text::default();
         for Check { check, verdict, finding, remedy, .. } in &self.checks {
-            text.field(&verdict.to_string(), &format!("{check}: {finding}"));
+            text.field(&verdict.to_string(), &format!("{}: {finding}", label(check)));
             if let Some(remedy) = remedy {
                 text.field("", &format!("→ {remedy}"));
             }
@@ -63,12 +65,12 @@ impl PreflightReport {
     }
 
     fn rows(&self) -> String {
-        let widths = self.checks.iter().map(|check| elide(&escape(&check.check), MAX_CELL).chars().count());
+        let widths = self.checks.iter().map(|check| elide(&escape(label(&check.check)), MAX_CELL).chars().count());
         let check_width = widths.fold("CHECK".len(), usize::max);
 
         let mut text = format!("{:<8} {:<check_width$}  FINDING\n", "VERDICT", "CHECK");
         for Check { check, verdict, finding, remedy, .. } in &self.checks {
-            let check = elide(&escape(check), MAX_CELL).into_owned();
+            let check = elide(&escape(label(check)), MAX_CELL).into_owned();
             let finding = escape(finding);
             text.push_str(&format!("{verdict:<8} {check:<check_width$}  {finding}\n"));
             if let Some(remedy) = remedy.as_deref().map(escape) {
@@ -114,6 +116,11 @@ impl PreflightReport {
     fn count(&self, verdict: Verdict) -> usize {
         self.checks.iter().filter(|check| check.verdict == verdict).count()
     }
+}
+
+/// The name of a check in the text.
+fn label(check: &str) -> &str {
+    if check == CONTROL_SOCKET_CHECK { "daemon" } else { check }
 }
 
 /// Wraps the last column of the table, and the paragraphs after it. A blank line follows each.
@@ -169,7 +176,9 @@ preflight failed: errors 1, warnings 0, unknown 0; nothing was changed or starte
         let passed = PreflightReport { checks: vec![Check::pass("kernel", &long)] };
         for layout in [Layout::Lines, Layout::Wrapped] {
             let text = passed.text(layout, &estimates, true);
-            assert!(text.starts_with("failure  max outage  recovery\nkilled        0.5 s  word"), "{text}");
+            let (checks, table) = text.split_once("\n\nOUTAGE ESTIMATES\n").unwrap();
+            assert!(checks.contains("kernel"), "{text}");
+            assert!(table.starts_with("failure  max outage  recovery\nkilled        0.5 s  word"), "{text}");
             assert!(text.lines().last().unwrap().starts_with("preflight passed:"), "{text}");
             assert_eq!(text.matches("word").count(), 120);
             assert_eq!(text.lines().all(|line| line.len() <= 100), layout == Layout::Wrapped, "{text}");
@@ -177,6 +186,13 @@ preflight failed: errors 1, warnings 0, unknown 0; nothing was changed or starte
             let text = report().text(layout, &estimates, true);
             assert!(!text.contains("max outage") && text.contains("\nvtysh\n\npreflight failed:"), "{text}");
         }
+    }
+
+    #[test]
+    fn the_row_of_the_daemon_keeps_its_name_in_json() {
+        let report = PreflightReport { checks: vec![Check::pass(CONTROL_SOCKET_CHECK, "runs")] };
+        assert!(report.rows().contains(" daemon  runs") && report.wrapped_rows().contains(" daemon: runs"));
+        assert!(report.json().contains(r#""check": "control socket""#));
     }
 
     #[test]

@@ -6,16 +6,20 @@ use std::os::unix::net::UnixStream;
 use std::path::Path;
 
 use super::{Check, Verdict};
+use crate::base::findings::{Finding, summarize};
 use crate::controller::dataplane::connections;
 use crate::daemon::checks::host::{self, read_proc_status};
 use crate::daemon::checks::network;
 use crate::daemon::control::protocol::{Command, Request};
 use crate::daemon::control::{client, location};
+use crate::daemon::status::causes;
 use crate::daemon::status::document::NodeStatus;
 use crate::host::net::Links;
 use crate::settings::Config;
 
 const ROOT_UID: u32 = 0;
+/// The name of the daemon's check in the JSON document.
+pub(super) const CONTROL_SOCKET_CHECK: &str = "control socket";
 
 pub(super) fn run_checks(config: &Config, links: &Links, running: Option<&NodeStatus>) -> Vec<Check> {
     let status = read_proc_status();
@@ -38,7 +42,6 @@ pub(super) fn run_checks(config: &Config, links: &Links, running: Option<&NodeSt
     for balancer in config.balancers.iter().filter(|balancer| !balancer.at_vips) {
         checks.push(check_balancer_port(balancer.port, running));
     }
-    checks.extend(config.control_socket.as_deref().map(|path| check_control_socket(path, running)));
     checks
 }
 
@@ -47,9 +50,10 @@ pub(super) fn running_instance(config: &Config) -> Option<NodeStatus> {
     client::send(config.control_socket.as_deref()?, &Request::new(Command::Status)).ok()
 }
 
-/// A running daemon knows what only lasting observation shows, so its findings count too.
-fn check_control_socket(path: &Path, running: Option<&NodeStatus>) -> Check {
-    let name = "control socket";
+/// A running daemon knows what only lasting observation shows, so its findings count too. A cause that is among
+/// the other `checks` is not repeated.
+pub(super) fn check_daemon(path: &Path, running: Option<&NodeStatus>, checks: &[Check]) -> Check {
+    let name = CONTROL_SOCKET_CHECK;
     let shown = path.display();
     let Some(status) = running else {
         if UnixStream::connect(location::find(path)).is_err() {
@@ -58,11 +62,22 @@ fn check_control_socket(path: &Path, running: Option<&NodeStatus>) -> Check {
         return Check::warning(name, format!("the process at {shown} does not respond"))
             .remedy("check whether vipcast is hung or stopped");
     };
-    match status.headline() {
-        None => Check::pass(name, format!("vipcast is running ({shown}), and has no findings")),
-        Some((_, headline)) => Check::warning(name, format!("vipcast is running ({shown}), and reports {headline}"))
-            .remedy("run `vipcast status` for its findings and their remedies"),
+    let causes: Vec<&Finding> = causes::of_node(&status.findings).iter().map(|cause| cause.finding).collect();
+    if causes.is_empty() {
+        return Check::pass(name, format!("vipcast is running ({shown}), and has no findings"));
     }
+
+    let is_listed = |finding: &Finding| {
+        let object = finding.object.to_string();
+        checks.iter().any(|check| check.check == object && check.finding.starts_with(&finding.cause))
+    };
+    let report = match causes.iter().find(|finding| !is_listed(finding)) {
+        Some(first) if causes.len() == 1 => format!("{}: {}", first.object, first.cause),
+        Some(first) => format!("{}: {} (and {} more)", first.object, first.cause, causes.len() - 1),
+        None => format!("{}, as this check does", summarize(causes.iter().map(|finding| &finding.object))),
+    };
+    Check::warning(name, format!("vipcast is running ({shown}), and reports {report}"))
+        .remedy("run `vipcast status` for its findings and their remedies")
 }
 
 /// Whether the effective user is root.
@@ -128,6 +143,24 @@ fn listen_error(port: u16) -> Option<io::Error> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::base::findings::{Code, Kind};
+
+    #[test]
+    fn the_daemon_is_quoted_only_for_what_no_other_check_reports() {
+        let finding = |cause| Finding::error(Code::new("test"), Kind::Service.named("a/web"), cause, "fix it");
+        let checks = [Check::from_finding(finding("the pool is full"))];
+        for (causes, expected) in [
+            (&["the pool is full"][..], "Service a/web, as this check does"),
+            (&["no pods"], "Service a/web: no pods"),
+            (&["the pool is full", "no pods"], "Service a/web: no pods (and 1 more)"),
+        ] {
+            let status =
+                NodeStatus { findings: causes.iter().copied().map(finding).collect(), ..NodeStatus::default() };
+            let check = check_daemon(Path::new("s"), Some(&status), &checks);
+            assert_eq!(check.finding, format!("vipcast is running (s), and reports {expected}"));
+            assert_eq!(check.verdict, Verdict::Warning);
+        }
+    }
 
     #[test]
     fn the_effective_user_follows_the_real_one() {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use tokio::time::sleep;
 
-use super::{Check, Verdict};
+use super::{Check, Verdict, placeholder};
 use crate::announcer::backends;
 use crate::announcer::bgp::speaker;
 use crate::base::clock::now;
@@ -50,7 +50,7 @@ pub(super) async fn run_checks(config: &Config, running: Option<&NodeStatus>) ->
         if established.contains(&&peer.name()) {
             return existing_session(subject, "vipcast");
         }
-        probe(subject, peer, &speaker, depth).await
+        probe(subject, &placeholder::resolve(peer), &speaker, depth).await
     });
     let results = join_all(peers).await;
     checks.extend(downgrade_unreachable(results));
@@ -214,6 +214,7 @@ fn describe_probe(subject: String, peer: &PeerSettings, outcome: Result<Reach, E
         Ok(Reach::OutOfReach) => Check::fail(subject, "is not directly connected, and multihop is off (TTL 1)")
             .remedy(remedy(Obstacle::OutOfReach)),
         Ok(Reach::Refused) => Check::fail(subject, "connection refused").remedy(remedy(Obstacle::Refused)),
+        Ok(Reach::TimedOut) if placeholder::is_used_by(peer) => placeholder::unanswered(subject),
         Ok(Reach::TimedOut) => {
             let finding = format!("connection timed out after {} s", CONNECT_TIMEOUT.as_secs());
             Check::fail(subject, finding).remedy(remedy(Obstacle::TimedOut))

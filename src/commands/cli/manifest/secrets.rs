@@ -19,7 +19,7 @@ use crate::settings::options::{
 use crate::settings::{ConfigErrors, with_password_file, without_passwords};
 
 /// The directory of the secret files, on the node and in the container.
-pub(super) const SECRET_DIRECTORY: &str = "/etc/kubernetes/vipcast";
+pub(in crate::commands) const SECRET_DIRECTORY: &str = "/etc/kubernetes/vipcast";
 /// The name of the Secret and of its volume.
 pub(super) const OBJECT_NAME: &str = "vipcast";
 /// The password file of a `--peerAddress` peer that only the configuration file names.
@@ -134,7 +134,7 @@ impl Secrets {
 
     /// Registers a password file for `peer`, and returns its path.
     fn add_password_file(&mut self, peer: &str) -> String {
-        let file = format!("bgp-{}", file_name(peer));
+        let file = password_file_name(peer);
         let path = format!("{SECRET_DIRECTORY}/{file}");
         self.files.insert(file, format!("the password of {peer}"));
         path
@@ -302,8 +302,9 @@ fn reject_url_credentials(options: &Options<'_>) -> Result<(), ConfigErrors> {
     Ok(())
 }
 
-/// Converts a peer's name to a valid file name and Secret key.
-fn file_name(peer: &str) -> String {
+/// The name of a peer's password file, which is also a valid Secret key.
+pub(in crate::commands) fn password_file_name(peer: &str) -> String {
     let host = peer.trim_start_matches("unnumbered:").replace(['[', ']'], "");
-    host.replace(|c: char| !c.is_ascii_alphanumeric() && !matches!(c, '.' | '-' | '_'), "-")
+    let host = host.replace(|c: char| !c.is_ascii_alphanumeric() && !matches!(c, '.' | '-' | '_'), "-");
+    format!("bgp-{host}")
 }
