@@ -13,7 +13,7 @@ pub(crate) mod manifest;
 mod processes;
 
 use std::io::{IsTerminal as _, Write as _, stderr, stdout};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use crate::base::sandbox;
@@ -22,6 +22,7 @@ use crate::commands::preflight::{Layout, PreflightReport};
 use crate::daemon::reload::ConfigLoader;
 use crate::daemon::status::document::BUILD;
 use crate::daemon::{app, telemetry};
+use crate::settings::options::{METAL_KEY_FILE, PROVIDER_CONFIG};
 use crate::settings::{Checked, Config, ConfigErrors, Diagnostic, Finding, RuntimeInputs, describe_outages, schema};
 
 use args::{Action, CheckFlags, DaemonArgs, Flags};
@@ -164,8 +165,9 @@ fn run_daemon(args: DaemonArgs) -> Result<ExitCode, ConfigErrors> {
 
     // Each reload builds the configuration again from the same flags and variables.
     let file = invocation.raw.file_path().map(Path::to_path_buf);
+    let token_files = [&METAL_KEY_FILE, &PROVIDER_CONFIG].map(|spec| PathBuf::from(invocation.raw.get(spec).text));
     let loader = ConfigLoader::new(move |inputs| invocation.read(inputs));
-    let code = app::run(config, loader.with_file(file));
+    let code = app::run(config, loader.with_file(file).with_token_files(token_files.into()));
     telemetry::flush();
     Ok(code)
 }

@@ -19,6 +19,7 @@ use std::sync::Arc;
 use crate::base::tasks::{self, Tasks};
 use crate::base::vip::Facts;
 use crate::base::{memory, publish};
+use crate::daemon::checks::mounts::{MountTable, MountedFiles};
 use crate::daemon::control::endpoints::serve_endpoints;
 use crate::daemon::control::starting::WaitingNode;
 use crate::daemon::http::{self, Alive};
@@ -100,9 +101,12 @@ async fn run_daemon(config: Config, loader: ConfigLoader) -> Result<(), Error> {
     tasks.spawn("Node watch", node_watch);
 
     let startup = async {
-        let (config, reported) = wait_for_providers(config, &loader, vips.subscribe(), &nodes, &mut tasks).await;
+        let mounts = MountTable::read();
+        let (config, reported) =
+            wait_for_providers(config, &loader, &mounts, vips.subscribe(), &nodes, &mut tasks).await?;
+        let mounted = MountedFiles::find(&mounts, &config, &loader);
         let inputs = ReloadInputs { loader, reported, reload_signal };
-        start_components(config, inputs, vips, &nodes, &mut tasks).await
+        start_components(config, inputs, mounted, vips, &nodes, &mut tasks).await
     };
     // Providers may never respond, so a signal must be able to interrupt startup.
     let mut daemon = tokio::select! {
@@ -155,23 +159,26 @@ async fn run_daemon(config: Config, loader: ConfigLoader) -> Result<(), Error> {
 async fn wait_for_providers(
     config: Config,
     loader: &ConfigLoader,
+    mounts: &MountTable,
     vips: publish::Receiver<Vec<IpAddr>>,
     nodes: &NodeWatch,
     tasks: &mut Tasks,
-) -> (Config, publish::Receiver<Reported>) {
+) -> Result<(Config, publish::Receiver<Reported>), Error> {
     let (providers, mut reported) = provider::watch(&config, vips, nodes);
     let needs_providers = config.is_learned();
     if !needs_providers {
-        return (config, reported);
+        return Ok((config, reported));
     }
     tasks.spawn("configuration providers", providers);
     let (wait_reason, wait_reason_rx) = publish::channel(String::new());
     let endpoints = serve_endpoints(&config, Arc::new(WaitingNode::new(&config, wait_reason_rx)));
+    let mounted = MountedFiles::find(mounts, &config, loader);
     let config = tokio::select! {
+        error = mounted.rejection_at_start(wait_reason.subscribe()) => return Err(error.into()),
         config = startup::wait_for_config(loader, &mut reported, &wait_reason) => config,
         never = endpoints => match never {},
     };
-    (config, reported)
+    Ok((config, reported))
 }
 
 /// Fault injection for test builds: once armed, exits as soon as this node is the leader.

@@ -10,6 +10,7 @@ mod detection;
 mod health;
 pub(crate) mod host;
 mod lasting;
+pub(crate) mod mounts;
 pub(crate) mod network;
 pub(crate) mod permissions;
 mod redundancy;
@@ -25,6 +26,7 @@ use tokio::time::sleep;
 
 use self::agreement::AgreementCheck;
 use self::detection::DetectionCheck;
+use self::mounts::MountedFiles;
 use self::redundancy::RedundancyCheck;
 use crate::base::clock::now;
 use crate::base::findings::{Finding, Findings, Publisher, Severity};
@@ -65,13 +67,14 @@ pub(crate) struct Checks {
 }
 
 impl Checks {
-    pub(crate) fn start(self, tasks: &mut Tasks, api: Option<Endpoints>) {
+    pub(crate) fn start(self, tasks: &mut Tasks, api: Option<Endpoints>, mounted: MountedFiles) {
         Publisher::new(&self.list).set(host::check_process(&self.config.get()).collect());
         tasks.spawn("API server checks", self.clone().follow_api_server(api.clone()));
         if let Some(api) = api.clone() {
             tasks.spawn("Cilium checks", cilium::follow(self.clone(), api.clone()));
             tasks.spawn("permission checks", self.clone().follow_permissions(api));
         }
+        tasks.spawn("mounted file checks", mounted.follow(self.clone(), api.clone()));
         tasks.spawn("host checks", self.clone().follow_host());
         tasks.spawn("state checks", self.follow_state(api));
     }

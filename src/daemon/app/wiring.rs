@@ -17,6 +17,7 @@ use crate::base::publish;
 use crate::base::tasks::Tasks;
 use crate::base::vip::Facts;
 use crate::controller;
+use crate::daemon::checks::mounts::MountedFiles;
 use crate::daemon::control::endpoints::serve_endpoints;
 use crate::daemon::control::running::RunningNode;
 use crate::daemon::reload::{ReloadInputs, ReloadTargets, Reloader, passwords};
@@ -40,6 +41,7 @@ use crate::settings::Config;
 pub(super) async fn start_components(
     config: Config,
     reload_inputs: ReloadInputs,
+    mounted: MountedFiles,
     vips: publish::Sender<Vec<IpAddr>>,
     nodes: &NodeWatch,
     tasks: &mut Tasks,
@@ -95,7 +97,7 @@ pub(super) async fn start_components(
     };
     let sources = channels.for_status(controller, &elections, conditions, others);
     let checks = channels.for_checks(targets.current.subscribe(), interface, sources.clone());
-    checks.start(tasks, api.map(|kubernetes| kubernetes.api.clone()));
+    checks.start(tasks, api.map(|kubernetes| kubernetes.api.clone()), mounted);
     serve_status(tasks, &config, sources, kubernetes, speaker.clone(), drain_control, netlink_failures);
 
     let graceful_restart = GracefulRestart::of(&config);

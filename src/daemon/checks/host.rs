@@ -114,7 +114,7 @@ pub(crate) fn unreadable_credentials(error: &impl Display) -> Finding {
 pub(crate) fn check_certificate(config: &Config, validity: &Validity) -> Option<Finding> {
     let object = Kind::Setting.named("credentials");
     let cause = describe_certificate(config, validity);
-    let renew = "renew the certificate; vipcast reloads it automatically";
+    let renew = "renew the certificate; vipcast reloads it, but a pod sees only a renewal in place";
     let command = kubeconfig_in_use(config).ends_with("admin.conf").then(|| RENEW_COMMAND.to_owned());
     match *validity {
         Validity::Over { .. } => Some(Finding { command, ..Finding::error(CREDENTIALS_INVALID, object, cause, renew) }),

@@ -20,17 +20,17 @@ use crate::settings::{Config, Diagnostic, LeaseConfig, advise_on_med};
 
 const CONFIG_WARNING: Code = Code::new("config_warning");
 const CONFIG_REJECTED: Code = Code::new("config_rejected");
-const PROVIDER_FAILING: Code = Code::new("provider_failing");
+pub(super) const PROVIDER_FAILING: Code = Code::new("provider_failing");
 const RESTART_NEEDED: Code = Code::new("restart_needed");
 const NODE_STARTING: Code = Code::new("node_starting");
-const SESSION_DOWN: Code = Code::new("session_down");
-const PEER_UNREACHABLE: Code = Code::new("peer_unreachable");
+pub(super) const SESSION_DOWN: Code = Code::new("session_down");
+pub(super) const PEER_UNREACHABLE: Code = Code::new("peer_unreachable");
 const ROUTE_NOT_SENT: Code = Code::new("route_not_sent");
 pub(super) const BIND_FAILED: Code = Code::new("bind_failed");
 pub(super) const ADDRESS_PROBLEM: Code = Code::new("address_problem");
 pub(super) const ELASTIC_IP_FAILED: Code = Code::new("elastic_ip_failed");
 const LEASE_VACANT: Code = Code::new("lease_vacant");
-const LEASE_FAILING: Code = Code::new("lease_failing");
+pub(super) const LEASE_FAILING: Code = Code::new("lease_failing");
 const LEASE_DURATION: Code = Code::new("lease_duration");
 const LEASE_LAPSED: Code = Code::new("lease_lapsed");
 const DUPLICATE_NODE: Code = Code::new("duplicate_node");
@@ -39,7 +39,7 @@ const INITIAL_HOLDOVER_BLOCKED: Code = Code::new("initial_holdover_blocked");
 const MED_NOT_COMPARED: Code = Code::new("med_not_compared");
 const BALANCER_PORT: Code = Code::new("balancer_port");
 const BACKEND_DOWN: Code = Code::new("backend_down");
-const HOOK_FAILING: Code = Code::new("hook_failing");
+pub(super) const HOOK_FAILING: Code = Code::new("hook_failing");
 
 /// The remedy for a peer that does not answer, while another one does.
 pub(crate) const OTHER_RACK: &str = "ignore this if the router serves another rack";

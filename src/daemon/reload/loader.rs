@@ -9,7 +9,9 @@ use crate::settings::{Checked, ConfigErrors, RuntimeInputs};
 pub(crate) struct ConfigLoader {
     read: Box<Read>,
     /// The configuration file to watch, if any.
-    pub(super) file: Option<PathBuf>,
+    pub(crate) file: Option<PathBuf>,
+    /// The files from which the provider's token is read. The configuration has only their content.
+    pub(crate) token_files: Vec<PathBuf>,
 }
 
 type Read = dyn Fn(&RuntimeInputs) -> Result<Checked, ConfigErrors> + Send + Sync;
@@ -17,12 +19,16 @@ type Read = dyn Fn(&RuntimeInputs) -> Result<Checked, ConfigErrors> + Send + Syn
 impl ConfigLoader {
     /// Wraps `read`, which reads files and may block.
     pub(crate) fn new(read: impl Fn(&RuntimeInputs) -> Result<Checked, ConfigErrors> + Send + Sync + 'static) -> Self {
-        Self { read: Box::new(read), file: None }
+        Self { read: Box::new(read), file: None, token_files: Vec::new() }
     }
 
     /// Sets the configuration file whose changes trigger a reload.
     pub(crate) fn with_file(self, file: Option<PathBuf>) -> Self {
         Self { file, ..self }
+    }
+
+    pub(crate) fn with_token_files(self, token_files: Vec<PathBuf>) -> Self {
+        Self { token_files, ..self }
     }
 
     /// Builds the configuration from the current inputs.

@@ -1,0 +1,207 @@
+//! Reports files that a container mounts singly and that have been replaced on the node.
+//!
+//! Such a mount keeps the previous file, and only a new container gets the new one. The process therefore ends once a
+//! server rejects the previous content. Only a replacement after the start counts, so each causes at most one restart.
+
+mod files;
+mod table;
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use tokio::task::spawn_blocking;
+use tokio::time::{sleep, timeout};
+
+use self::files::Purpose;
+use self::table::Mount;
+pub(crate) use self::table::MountTable;
+use super::Checks;
+use super::lasting::Lasting;
+use super::permissions::REQUEST_TIMEOUT;
+use crate::base::clock::now;
+use crate::base::findings::{Code, Finding, Kind, Publisher};
+use crate::base::publish;
+use crate::daemon::reload::ConfigLoader;
+use crate::integrations::kube::{CallError, Endpoint, Endpoints, locate};
+use crate::settings::{Config, LeaseConfig, LeaseStoreKind};
+
+const FILE_REPLACED: Code = Code::new("file_replaced");
+
+/// How often the mounts are read, if the configuration names one.
+const INTERVAL: Duration = Duration::from_secs(2);
+/// A router drops a wrong password silently. One that is down looks the same until its neighbour entry has expired.
+const PASSWORD_DELAY: Duration = Duration::from_secs(60);
+
+/// The files in use that have a mount of their own.
+pub(crate) struct MountedFiles(Vec<MountedFile>);
+
+struct MountedFile {
+    path: PathBuf,
+    purpose: Purpose,
+    mount: Mount,
+}
+
+impl MountedFiles {
+    /// `at_start` has the mounts with which the process has started. Blocks.
+    pub(crate) fn find(at_start: &MountTable, config: &Config, loader: &ConfigLoader) -> Self {
+        let kubeconfig = locate(&config.kubeconfig).map_or_else(|| config.kubeconfig.clone(), |found| found.path);
+        let files = files::list(config, loader, &kubeconfig).into_iter();
+        let mounted =
+            files.filter_map(|(path, purpose)| Some(MountedFile { mount: at_start.find(&path)?, path, purpose }));
+        Self(mounted.collect())
+    }
+
+    /// Waits for one interval, and returns the files that have been replaced. Never returns if there are no files.
+    async fn next_replaced(&self) -> Vec<&MountedFile> {
+        if self.0.is_empty() {
+            return std::future::pending().await;
+        }
+        sleep(INTERVAL).await;
+        // The task is cancelled only when the process exits.
+        let Ok(table) = spawn_blocking(MountTable::read).await else { return Vec::new() };
+        self.0.iter().filter(|file| table.has_replaced(&file.mount)).collect()
+    }
+
+    /// Returns once the reason for which the start waits is the rejection of a replaced file.
+    pub(crate) async fn rejection_at_start(&self, wait_reason: publish::Receiver<String>) -> io::Error {
+        loop {
+            let replaced = self.next_replaced().await;
+            let reason = wait_reason.get();
+            if let Some(file) = replaced.into_iter().find(|file| file.purpose.is_rejection(&reason)) {
+                return file.exit_error(&reason);
+            }
+        }
+    }
+
+    /// Publishes the findings. Fails once a server rejects a replaced file, which shuts the daemon down.
+    pub(super) async fn follow(self, checks: Checks, api: Option<Endpoints>) -> io::Result<()> {
+        let mut publisher = Publisher::new(&checks.list);
+        let mut password_failures = Lasting::new(PASSWORD_DELAY);
+        loop {
+            let replaced = self.next_replaced().await;
+            publisher.set(replaced.iter().map(|file| file.finding()).collect());
+            // A restart would end this drain, and a drained node serves nothing.
+            if checks.sources.drains.get().manual.is_some_and(|drain| !drain.persistent) {
+                continue;
+            }
+
+            let mut rejected = Vec::new();
+            for file in replaced {
+                let rejection = file.rejection(&checks, api.as_ref()).await;
+                rejected.extend(rejection.map(|reason| (file, reason)));
+            }
+            let has_lasted = password_failures.sample(now(), rejected.iter().map(|(file, _)| &file.path));
+            for (file, reason) in rejected {
+                if file.purpose != Purpose::BgpPassword || has_lasted.contains(&file.path) {
+                    return Err(file.exit_error(&reason));
+                }
+            }
+        }
+    }
+}
+
+impl MountedFile {
+    fn finding(&self) -> Finding {
+        let cause = "the node's file has been replaced or removed, but this container still has the previous one";
+        let remedy = "restart the pod, one node at a time; edit the file in place to avoid this";
+        Finding::warning(FILE_REPLACED, Kind::Setting.named(self.path.display()), cause, remedy)
+    }
+
+    fn exit_error(&self, reason: &str) -> io::Error {
+        io::Error::other(format!(
+            "{} has been replaced on the node, and the previous file does not work ({reason}); exiting so that a new \
+             container mounts the current one",
+            self.path.display()
+        ))
+    }
+
+    /// The error that shows that the content does not work.
+    async fn rejection(&self, checks: &Checks, api: Option<&Endpoints>) -> Option<String> {
+        if self.purpose != Purpose::Api {
+            let findings = checks.sources.findings.get();
+            let finding = findings.iter().find(|finding| self.purpose.is_rejected_in(finding))?;
+            return Some(finding.cause.clone());
+        }
+        let endpoints = api?.list();
+        if endpoints.is_empty() {
+            return unreadable_kubeconfig(&self.path).await;
+        }
+        api_rejection(&endpoints, own_lease(&checks.config.get())).await
+    }
+}
+
+/// The kubelet creates an empty file for a hostPath of the type `FileOrCreate`.
+async fn unreadable_kubeconfig(path: &Path) -> Option<String> {
+    let path = path.to_owned();
+    let is_unreadable = spawn_blocking(move || locate(&path).is_none()).await.ok()?;
+    is_unreadable.then(|| "it is not a valid kubeconfig".to_owned())
+}
+
+/// A Lease in Kubernetes without which this process cannot work.
+fn own_lease(config: &Config) -> Option<&LeaseConfig> {
+    let services_lease = config.services.as_ref().and_then(|services| services.lease.as_ref());
+    config.election.as_ref().or(services_lease).filter(|_| config.lease_store == LeaseStoreKind::Kubernetes)
+}
+
+/// An API server's rejection of the credentials, unless another server accepts them. A denial counts only for `lease`.
+async fn api_rejection(endpoints: &[Endpoint], lease: Option<&LeaseConfig>) -> Option<String> {
+    let path = match lease {
+        Some(lease) => format!("/apis/coordination.k8s.io/v1/namespaces/{}/leases/{}", lease.namespace, lease.name),
+        None => "/version".to_owned(),
+    };
+    let mut rejection = None;
+    for endpoint in endpoints {
+        let request = http::Request::get(&path).body(Vec::new()).ok()?;
+        let Ok(result) = timeout(REQUEST_TIMEOUT, endpoint.client.request_text(request)).await else { continue };
+        match result.map_err(CallError::from) {
+            Ok(_) | Err(CallError::Answer(_)) => return None,
+            Err(CallError::Denied(_)) if lease.is_none() => return None,
+            Err(CallError::Denied(error) | CallError::Failed(error)) => {
+                rejection = rejection.or(Purpose::Api.is_rejection(&error).then_some(error));
+            }
+        }
+    }
+    rejection
+}
+
+#[cfg(test)]
+mod tests {
+    use std::convert::Infallible;
+
+    use kube::client::Body;
+
+    use super::*;
+    use crate::settings::tests::config;
+
+    /// A server that answers every request with this status.
+    fn server(code: u16) -> Endpoint {
+        let service = tower::service_fn(move |_: http::Request<Body>| async move {
+            let reason = if code == 404 { "NotFound" } else { "" };
+            let status = serde_json::json!({"status": "Failure", "code": code, "reason": reason, "message": ""});
+            let body = Body::from(status.to_string().into_bytes());
+            Ok::<_, Infallible>(http::Response::builder().status(code).body(body).unwrap())
+        });
+        Endpoint { name: code.to_string(), client: kube::Client::new(service, "default"), another: false }
+    }
+
+    #[tokio::test]
+    async fn credentials_fail_only_if_a_server_rejects_them_and_none_accepts_them() {
+        let config = config(&[("leaderElection", "true")], &[]);
+        let lease = own_lease(&config);
+        for (codes, lease, expected) in [
+            (vec![401], lease, true),
+            (vec![503, 401, 500], lease, true),
+            (vec![403], lease, true),
+            (vec![401], None, true),
+            (vec![403], None, false),
+            (vec![500, 503, 429], lease, false),
+            // The first server has a wrong clock.
+            (vec![401, 200], lease, false),
+            (vec![401, 404], lease, false),
+        ] {
+            let servers = Vec::from_iter(codes.iter().copied().map(server));
+            assert_eq!(api_rejection(&servers, lease).await.is_some(), expected, "{codes:?} {lease:?}");
+        }
+    }
+}
