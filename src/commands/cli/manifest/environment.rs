@@ -141,9 +141,9 @@ impl Environment {
 }
 
 /// The kubelet replaces `$(NAME)` by a variable and `$$` by `$`. Passwords, tokens, hooks and commands must reach the
-/// process as typed. Other values may rely on that expansion.
+/// process as typed. Other values may rely on that expansion. Any other `$` stays, because it may belong to a template.
 fn protect_from_expansion(kind: Kind, text: &str) -> String {
-    let escape = |text: &str| text.replace('$', "$$");
+    let escape = |text: &str| Vec::from_iter(text.split("$$").map(|part| part.replace("$(", "$$("))).join("$$$$");
     match kind {
         Kind::Secret => escape(text),
         Kind::SecretList => map_passwords(text, escape),

@@ -93,7 +93,7 @@ pub(super) fn check_paths(options: &Options<'_>) -> Result<(), ConfigErrors> {
 
 /// Why a pod cannot mount the path. The generator may run elsewhere, so its working directory cannot complete one.
 pub(super) fn unmountable_reason(path: &Path) -> Option<String> {
-    if path.is_relative() && !path.as_os_str().is_empty() {
+    if path.is_relative() && !path.as_os_str().is_empty() && !starts_with_placeholder(&path.to_string_lossy()) {
         return Some(format!("{path:?} is relative, so the pod cannot mount it; give the absolute path on the node"));
     }
     // The API server and the kubelet reject such a hostPath.
@@ -101,4 +101,13 @@ pub(super) fn unmountable_reason(path: &Path) -> Option<String> {
         return Some(format!("{path:?} contains \"..\", so the pod cannot mount it; write the path without that"));
     }
     None
+}
+
+/// Whether a template may complete the path, as it does with `${DIR}`, `{{ dir }}`, `<dir>`, `__dir__` or `KUBE_DIR`.
+fn starts_with_placeholder(path: &str) -> bool {
+    let first = path.split('/').next().unwrap_or(path);
+    let has_delimiter = first.starts_with(|c: char| c.is_ascii_punctuation() && !matches!(c, '.' | '~'));
+    let is_constant = first.starts_with(|c: char| c.is_ascii_uppercase())
+        && first.chars().all(|c| c.is_ascii_uppercase() || c.is_ascii_digit() || matches!(c, '_' | '-'));
+    has_delimiter || is_constant
 }

@@ -909,8 +909,26 @@ fn the_kubelet_does_not_expand_passwords_tokens_hooks_or_commands() {
         let name = spec.variables[0];
         let line = ["manifest", "pod", "--passwordInManifest", "--config-file=/etc/vipcast/absent.yaml"];
         let yaml = generated(&line, &[(name, "a$$b$(vip_nodename)$c$")]).unwrap().yaml;
-        assert!(yaml.contains("a$$$$b$$(vip_nodename)$$c$$"), "{name}: {yaml}");
+        assert!(yaml.contains("a$$$$b$$(vip_nodename)$c$"), "{name}: {yaml}");
         assert!(chart.contains(&format!("{name:?}")), "the chart does not escape {name}");
+    }
+}
+
+#[test]
+fn only_what_the_kubelet_changes_is_escaped() {
+    for (typed, written) in [
+        ("${SECRET}", "${SECRET}"),
+        ("$SECRET", "$SECRET"),
+        ("${A}-${B}$", "${A}-${B}$"),
+        ("${{ secrets.BGP }}", "${{ secrets.BGP }}"),
+        ("Pa$$w0rd", "Pa$$$$w0rd"),
+        ("a$(port)", "a$$(port)"),
+        ("$$(port)", "$$$$(port)"),
+        ("$$$(port)", "$$$$$$(port)"),
+        ("$$$a", "$$$$$a"),
+    ] {
+        let variables = written_variables(&["--peerPass", typed]);
+        assert!(variables.contains(&json!({"name": "bgp_peerpass", "value": written})), "{typed}: {variables:?}");
     }
 }
 
@@ -918,14 +936,15 @@ fn the_kubelet_does_not_expand_passwords_tokens_hooks_or_commands() {
 fn only_the_passwords_of_a_peer_list_are_escaped() {
     for (typed, written) in [
         ("10.0.0.1:1:Pa$$w0rd", "10.0.0.1:1:Pa$$$$w0rd"),
-        ("10.0.0.1:1:$:true, [fd00::1]:2:$(A)],", "10.0.0.1:1:$$:true, [fd00::1]:2:$$(A)],"),
-        ("10.0.0.1:1:a$\n10.0.0.1:1:a$\n", "10.0.0.1:1:a$$\n10.0.0.1:1:a$$\n"),
+        ("10.0.0.1:1:$:true, [fd00::1]:2:$(A)],", "10.0.0.1:1:$:true, [fd00::1]:2:$$(A)],"),
+        ("10.0.0.1:1:a$$\n10.0.0.1:1:a$$\n", "10.0.0.1:1:a$$$$\n10.0.0.1:1:a$$$$\n"),
         (
             "unnumbered:$(LINK):$(AS):$$,unnumbered:$(LINK):$(AS)",
             "unnumbered:$(LINK):$(AS):$$$$,unnumbered:$(LINK):$(AS)",
         ),
         ("$(ROUTER):$(AS):$$:$(MULTIHOP)", "$(ROUTER):$(AS):$$$$:$(MULTIHOP)"),
-        ("10.0.0.1:1:$/mpbgp_ipv4=$(IP)", "10.0.0.1:1:$$/mpbgp_ipv4=$(IP)"),
+        ("10.0.0.1:1:$$/mpbgp_ipv4=$(IP)", "10.0.0.1:1:$$$$/mpbgp_ipv4=$(IP)"),
+        ("10.0.0.1:1:${SECRET}:true", "10.0.0.1:1:${SECRET}:true"),
     ] {
         let variables = written_variables(&["--bgppeers", typed]);
         assert!(variables.contains(&json!({"name": "bgp_peers", "value": written})), "{typed}: {variables:?}");
@@ -962,6 +981,23 @@ fn a_path_that_a_pod_cannot_mount_is_refused() {
                     "{line}: {errors:?}"
                 );
             }
+        }
+    }
+}
+
+#[test]
+fn a_path_may_start_with_a_placeholder() {
+    let generate = |flag: &str, path: &str| {
+        let option = format!("--{flag}={path}");
+        generated(&["manifest", "pod", "--config-file=/etc/vipcast/absent.yaml", &option], &[])
+    };
+    for spec in OPTIONS.iter().filter(|spec| spec.value == "PATH") {
+        for start in ["${DIR}", "$DIR", "{{ dir }}", "<%= dir %>", "%DIR%", "@DIR@", "__dir__", "((dir))", "K8S_DIR"] {
+            let yaml = generate(spec.flag, &format!("{start}/a.conf")).unwrap().yaml;
+            assert!(yaml.lines().any(|line| line.contains(" path: ") && line.contains(start)), "{}: {yaml}", spec.flag);
+        }
+        for path in ["config.yaml", "Config", "CA.PEM", "./${FILE}", "pki/${FILE}", "${DIR}/../a"] {
+            assert!(generate(spec.flag, path).is_err(), "--{} {path}", spec.flag);
         }
     }
 }
