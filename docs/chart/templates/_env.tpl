@@ -19,9 +19,38 @@ A reference to an earlier entry with `valueFrom` stays, because only that can pu
 {{- toYaml $entries }}
 {{- end }}
 
-{{/* Doubles each dollar sign. Takes a list of the text and the references to keep. */}}
+{{/*
+"true" if `extraEnv` replaces one of the chart's variables, which is then omitted, because server-side apply refuses a
+duplicate. The chart's value stays if an entry has referred to it by then. Takes a list of the root context and the name.
+*/}}
+{{- define "vipcast.isReplaced" -}}
+{{- $isUsed := false }}
+{{- $isReplaced := false }}
+{{- range (first .).Values.extraEnv }}
+{{- $isUsed = or $isUsed (contains (printf "$(%s)" (last $)) (toString .value)) }}
+{{- $isReplaced = or $isReplaced (and (eq .name (last $)) (not $isUsed)) }}
+{{- end }}
+{{- if $isReplaced }}
+{{- /* A client-side upgrade that removes one of two entries deletes both, so an installed duplicate stays. */}}
+{{- $installed := 0 }}
+{{- with lookup "apps/v1" "DaemonSet" (first .).Release.Namespace (include "vipcast.daemonSet" (first .)) }}
+{{- range (first .spec.template.spec.containers).env }}
+{{- if eq .name (last $) }}
+{{- $installed = add1 $installed }}
+{{- end }}
+{{- end }}
+{{- end }}
+{{- if lt $installed 2 }}true{{ end }}
+{{- end }}
+{{- end }}
+
+{{/* Escapes $$ and $(, but no other dollar sign, which may belong to a template. Takes a list of the text and the references to keep. */}}
 {{- define "vipcast.escape" -}}
-{{- $text := first . | replace "$" "$$" }}
+{{- $parts := list }}
+{{- range splitList "$$" (first .) }}
+{{- $parts = append $parts (replace "$(" "$$(" .) }}
+{{- end }}
+{{- $text := join "$$$$" $parts }}
 {{- range last . }}
 {{- $text = replace (print "$" .) . $text }}
 {{- end }}

@@ -28,15 +28,19 @@ spec:
       - args:
         - manager
         env:
+        {{- if not (include "vipcast.isReplaced" (list . "vip_nodename")) }}
         - name: vip_nodename
           valueFrom:
             fieldRef:
               fieldPath: spec.nodeName
+        {{- end }}
+        {{- if not (include "vipcast.isReplaced" (list . "config_file")) }}
         - name: config_file
           value: /etc/vipcast/config.yaml
-        {{- with .Values.staticPodVIP }}
+        {{- end }}
+        {{- if and .Values.staticPodVIP (not (include "vipcast.isReplaced" (list . "address"))) }}
         - name: address
-          value: {{ . | quote }}
+          value: {{ .Values.staticPodVIP | quote }}
         {{- end }}
         {{- $extraEnv := dict }}
         {{- range .Values.extraEnv }}

@@ -63,6 +63,7 @@ pub(super) fn check(host: &Host, base: &[Value]) -> Result<()> {
     check_services_only(host, &chart)?;
     check_container(host, &chart)?;
     check_escaping(host, &chart)?;
+    check_replaced_variables(host, &chart)?;
     check_restarts(host, &chart)?;
     check_flow_schema(host, &chart)?;
     check_affinity(host, &chart)?;
@@ -224,15 +225,16 @@ fn check_container(host: &Host, chart: &Path) -> Result<()> {
 /// Passwords and hooks in `extraEnv` are escaped for the kubelet. Other values, and references to a Secret, are not.
 fn check_escaping(host: &Host, chart: &Path) -> Result<()> {
     for (name, typed, expected) in [
-        ("bgp_peerpass", "Pa$$w0rd$", "Pa$$$$w0rd$$"),
+        ("bgp_peerpass", "Pa$$w0rd$", "Pa$$$$w0rd$"),
+        ("bgp_peerpass", "${SECRET}$SECRET", "${SECRET}$SECRET"),
         ("gain_hook_body", "$(vip_nodename) $(SECRET)", "$$(vip_nodename) $(SECRET)"),
         (
             "bgp_peers",
             "10.0.0.1:1:$(SECRET), [fd00::1]:2:$(A)]:true,",
             "10.0.0.1:1:$(SECRET), [fd00::1]:2:$$(A)]:true,",
         ),
-        ("bgp_peers", "$(ROUTER):1:$\nunnumbered:$(LINK):$(AS)\n", "$(ROUTER):1:$$\nunnumbered:$(LINK):$(AS)\n"),
-        ("bgp_peers", "unnumbered:eth0::$/mpbgp_ipv4=$(IP)", "unnumbered:eth0::$$/mpbgp_ipv4=$(IP)"),
+        ("bgp_peers", "$(ROUTER):1:$$\nunnumbered:$(LINK):$(AS)\n", "$(ROUTER):1:$$$$\nunnumbered:$(LINK):$(AS)\n"),
+        ("bgp_peers", "unnumbered:eth0::$$/mpbgp_ipv4=$(IP)", "unnumbered:eth0::$$$$/mpbgp_ipv4=$(IP)"),
         ("vip_leasename", "$(vip_nodename)$$", "$(vip_nodename)$$"),
     ] {
         let secret = "extraEnv[0].name=SECRET,extraEnv[0].valueFrom.secretKeyRef.key=a";
@@ -241,6 +243,26 @@ fn check_escaping(host: &Host, chart: &Path) -> Result<()> {
         let last = variables.as_array().and_then(|variables| variables.last());
         ensure!(last == Some(&json!({"name": name, "value": expected})), "{typed:?} is written as {last:?}");
     }
+    Ok(())
+}
+
+/// An entry of `extraEnv` replaces the chart's own, unless it refers to that. Server-side apply refuses a duplicate.
+fn check_replaced_variables(host: &Host, chart: &Path) -> Result<()> {
+    let variables = |values: &str| -> Result<Vec<Value>> {
+        let objects = render(host, chart, &format!("staticPodVIP=192.0.2.75{values}"))?;
+        Ok(find_kind(&objects, "DaemonSet")?.items_at(&format!("{CONTAINER}/env")).to_vec())
+    };
+    let own = variables("")?;
+    for replaced in &own {
+        let name = replaced.text_at("/name");
+        let mut expected = own.clone();
+        expected.retain(|variable| variable != replaced);
+        expected.push(json!({"name": name, "value": "other"}));
+        let actual = variables(&format!(",extraEnv[0].name={name},extraEnv[0].value=other"))?;
+        ensure!(actual == expected, "with {name} in extraEnv, the variables are {actual:?}");
+    }
+    let extended = variables(",extraEnv[0].name=vip_nodename,extraEnv[0].value=$(vip_nodename).example")?;
+    ensure!(extended.starts_with(&own), "the reference has no value in {extended:?}");
     Ok(())
 }
 

@@ -8,6 +8,7 @@ use serde_json::Value;
 use super::chart;
 use crate::cluster::Cluster;
 use crate::http_status::{CONFLICT, CREATED, OK, UNPROCESSABLE_CONTENT};
+use crate::json::Lookup as _;
 use crate::parts::api::Api;
 use crate::paths;
 use crate::support::manifests::{collection, documents, first_document, golden, make_account, name};
@@ -64,6 +65,33 @@ pub(crate) fn packages(cluster: &mut Cluster) -> Result<()> {
         }
         println!("    figure: {} objects of {program}", objects.len());
     }
+    upgrade_duplicate_variable(cluster)
+}
+
+/// An upgrade of a release that has a variable twice keeps the entry of `extraEnv`.
+fn upgrade_duplicate_variable(cluster: &Cluster) -> Result<()> {
+    let kubeconfig = cluster.admin_kubeconfig(1)?.display().to_string();
+    let helm = |args: &[&str]| {
+        let target = ["--kubeconfig", &kubeconfig, "--namespace", "kube-system"];
+        cluster.site.node(1)?.exec(paths::kubernetes("helm")?, &[args, &target].concat())
+    };
+    let chart = chart::docs("chart").display().to_string();
+    let install = |earlier: &str| {
+        let node_name = "extraEnv[1].name=vip_nodename,extraEnv[1].value=other";
+        let values = format!("servicesOnly=true,extraEnv[0].name=EARLIER,extraEnv[0].value={earlier},{node_name}");
+        helm(&["upgrade", "--install", "duplicate", &chart, "--set", &values])
+    };
+
+    // The reference keeps the chart's own entry.
+    install("$(vip_nodename)")?;
+    install("plain")?;
+    let path = "/apis/apps/v1/namespaces/kube-system/daemonsets/vipcast-services";
+    let (_, daemon_set) = cluster.api(1)?.request("GET", path, None)?;
+    helm(&["uninstall", "duplicate"])?;
+
+    let variables = daemon_set.items_at("/spec/template/spec/containers/0/env");
+    let last = variables.iter().rfind(|variable| variable.text_at("/name") == "vip_nodename");
+    ensure!(last.is_some_and(|variable| variable.text_at("/value") == "other"), "the variables are {variables:?}");
     Ok(())
 }
 
