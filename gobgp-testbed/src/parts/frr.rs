@@ -43,7 +43,12 @@ pub(super) fn start(host: &Host, conf: &RouterConfig) -> Result<Vec<Process>> {
 
     std::fs::write(dir.join("zebra.conf"), config::zebra(conf))?;
     std::fs::write(dir.join("bfdd.conf"), config::bfdd(conf))?;
-    std::fs::write(dir.join("bgpd.conf"), config::bgpd(conf))?;
+    // bgpd does not know static routes, so they go to staticd.
+    let text = config::bgpd(conf);
+    let (static_routes, bgpd): (Vec<&str>, Vec<&str>) =
+        text.split_inclusive('\n').partition(|line| line.starts_with("ip route "));
+    std::fs::write(dir.join("bgpd.conf"), bgpd.concat())?;
+    std::fs::write(dir.join("staticd.conf"), static_routes.concat())?;
 
     let mut processes = Vec::new();
     if conf.generation == Generation::Current {
@@ -52,6 +57,9 @@ pub(super) fn start(host: &Host, conf: &RouterConfig) -> Result<Vec<Process>> {
     }
     // A bgpd that cannot connect to zebra retries only after 10 s.
     processes.push(start_daemon(host, conf, "zebra", "zebra.sock")?);
+    if !static_routes.is_empty() {
+        processes.push(start_daemon(host, conf, "staticd", "staticd.vty")?);
+    }
     if conf.uses_bfd() {
         processes.push(start_daemon(host, conf, "bfdd", "bfdd.vty")?);
     }

@@ -66,12 +66,9 @@ const SOURCE_ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 111);
 
 /// Follows the guide for a node whose own address already has a session: vipcast peers from a second address.
 pub(super) fn beside_calico(cluster: &mut Cluster) -> Result<()> {
-    // The guide adds the address with `ip`, and then generates a manifest.
-    let shell_blocks = blocks(PAGE, "Calico, Cilium", "sh")?;
-    let block = shell_blocks.first().context("the section has no commands")?;
-    let commands = block.replace("ens192", Net::Data.device());
-    let (add_address, manifest) =
-        commands.split_once("&&\n    vipcast ").context("the section has no vipcast command")?;
+    let add_address = blocks(PAGE, "Calico, Cilium", "sh")?.concat().replace("ens192", Net::Data.device());
+    let install = blocks("docs/configure/bgp.md", "Control-plane VIP", "sh")?.concat();
+    let manifest = install.strip_prefix("vipcast ").context("the section has no vipcast command")?;
     let node = cluster.site.node(1)?.clone();
 
     // The lab runs as root, so a shell function stands in for `sudo`.
@@ -96,7 +93,8 @@ pub(super) fn beside_calico(cluster: &mut Cluster) -> Result<()> {
     gobgpd.wait_established(node_address(1), TIMEOUT)?;
 
     // The documented pod advertises from the second address, and BIRD's session stays up.
-    let args = leading_arguments(manifest);
+    let mut args = leading_arguments(manifest);
+    args.extend(["--sourceIP".to_owned(), SOURCE_ADDRESS.to_string()]);
     let (yaml, _stderr) = run(&node, &args.iter().map(String::as_str).collect::<Vec<_>>())?;
     let pod = first_document(&yaml)?;
     let _pod = kubelet(cluster, 1)?.start(&pod)?;

@@ -1,17 +1,21 @@
 //! The examples of docs/configure/bgp.md for a password with multihop and for Node annotations, on a kubeadm node. The
 //! routers have the configurations of docs/configure/routers.md, with the examples' lines.
 
+use std::rc::Rc;
+
 use anyhow::{Context, Result, bail, ensure};
 
 use super::FIRST_NODE;
-use super::machines::{blocks, start_machines};
-use super::maintenance::{EXAMPLE_ROUTER, OPERATIONS, typing};
+use super::machines::{PING_INTERVAL, blocks, start_machines};
+use super::procedures::store_password;
+use crate::clock;
 use crate::host::Host;
-use crate::lab::{FAR_HOST, MIDDLE, Net, node_address};
+use crate::lab::{FAR_HOST, MIDDLE, Net, VIP, node_address};
 use crate::parts::kubeadm::POD_TIMEOUT;
 use crate::parts::node::{Node, PREFLIGHT};
+use crate::parts::probe::Probe;
 use crate::parts::readme::repository_file;
-use crate::parts::router::{RouterConfig, RouterKind};
+use crate::parts::router::{Neighbor, Router, RouterConfig, RouterKind};
 use crate::site::{PREFIX, Site, step};
 use crate::support::markdown::first_block;
 use crate::wait::{self, TIMEOUT};
@@ -22,6 +26,12 @@ const ANNOTATIONS: &str = "Peers from Node";
 /// The password of the router's lines.
 const PASSWORD: &str = "SECRET";
 const NEW_PASSWORD: &str = "ROTATED";
+/// The options that Node annotations replace.
+const PEER_OPTIONS: &str = "--localAS 65000 --bgppeers 10.77.0.1:65001";
+/// The AS of the examples' routers.
+const ROUTER_AS: u32 = 65001;
+/// The host number of a client behind the multihop router.
+const FAR_CLIENT: u8 = 2;
 
 pub(crate) fn run(site: &mut Site) -> Result<()> {
     // BIRD's host is the node's default gateway.
@@ -33,41 +43,67 @@ pub(crate) fn run(site: &mut Site) -> Result<()> {
     step("Node annotations", || use_annotations(site, machine))
 }
 
-/// BIRD gets the documented password. FRR gets the one to which the node has then been rotated.
+/// BIRD gets the documented password. FRR gets the one to which the node has then been rotated. Each must carry the
+/// pings of a client behind it.
 fn use_password_and_multihop(site: &mut Site, machine: &Node) -> Result<()> {
-    let (_middle, far_router) = site.lab.far_host()?;
+    let (middle, far_router) = site.lab.far_host()?;
     let address = Net::Far.v4(FAR_HOST).to_string();
-    let gateway = Net::Far.v4(MIDDLE).to_string();
-    let install = blocks(PAGE, MULTIHOP, "sh")?.concat().replace("10.99.0.1", &address);
-    machine.run(&typing(PASSWORD, &install))?;
+    let client = site.lab.host("far-client", &[(Net::Far, FAR_CLIENT)])?;
+    client.ip(&format!("route add default via {address}"))?;
+    far_router.sysctl(&["net.ipv4.ip_forward=1"])?;
+    client.sysctl(&["net.ipv4.conf.all.accept_redirects=0", "net.ipv4.conf.far0.accept_redirects=0"])?;
+    let gateway = start_gateway(site, &middle)?;
 
-    let lines = blocks(PAGE, MULTIHOP, "text")?.concat().replace("10.99.0.254", &gateway);
+    let install = blocks(PAGE, MULTIHOP, "sh")?.concat();
+    ensure!(store_password(machine, &address, "").is_err(), "an empty password was stored");
+    ensure!(machine.run(&install).is_err(), "the pod was installed without its password");
+    store_password(machine, &address, PASSWORD)?;
+    machine.run(&install)?;
+
+    let lines = blocks(PAGE, MULTIHOP, "text")?.concat().replace("10.80.0.254", &Net::Far.v4(MIDDLE).to_string());
     let paragraphs: Vec<&str> = lines.split("# ").skip(1).filter_map(|part| Some(part.split_once('\n')?.1)).collect();
-    let [frr, bird, bird_top] = paragraphs[..] else { bail!("expected three groups of lines in {lines}") };
+    let [frr, frr_top, bird, bird_top] = paragraphs[..] else { bail!("expected four groups of lines in {lines}") };
     let bird = insert(&usual_config(RouterKind::Bird)?, "  hold time", bird)? + bird_top;
-    expect_route(site, machine, &far_router, RouterKind::Bird, bird)?;
+    let frr = insert(&usual_config(RouterKind::Frr)?, " bgp listen", &frr.replace(PASSWORD, NEW_PASSWORD))? + frr_top;
 
-    let [_, rotate] = &blocks(OPERATIONS, "Rotating", "sh")?[..] else { bail!("expected two blocks") };
-    machine.write("rotate.sh", &rotate.replace(EXAMPLE_ROUTER, &address).replace("NODE", "n1").replace("sudo ", ""))?;
-    machine.run(&typing(NEW_PASSWORD, &format!("timeout {} sh rotate.sh", TIMEOUT.as_secs())))?;
+    let probe = Probe::start(&client, VIP.into(), PING_INTERVAL)?;
+    let mut expect_pings = |kind, config| {
+        let router = start_router(site, machine, &far_router, kind, config)?;
+        // The router's default route would forward the pings too.
+        wait::until(&format!("{kind} to install the route"), TIMEOUT, || {
+            ensure!(!far_router.ip(&format!("route show {PREFIX}"))?.is_empty(), "it has not");
+            Ok(())
+        })?;
+        probe.wait_reply(FIRST_NODE, clock::now(), TIMEOUT)?;
+        router.stop()?;
+        gateway.wait_gone(PREFIX, None, TIMEOUT)
+    };
+    expect_pings(RouterKind::Bird, bird)?;
+    store_password(machine, &address, NEW_PASSWORD)?;
+    expect_pings(RouterKind::Frr, frr)
+}
 
-    // The page asks for this route in its text.
-    far_router.ip(&format!("route add 10.77.0.0/24 via {gateway}"))?;
-    let frr = insert(&usual_config(RouterKind::Frr)?, " bgp listen", &frr.replace(PASSWORD, NEW_PASSWORD))?;
-    expect_route(site, machine, &far_router, RouterKind::Frr, frr)
+/// The router between the nodes and their peer. It only accepts an iBGP session from that peer.
+fn start_gateway(site: &mut Site, host: &Host) -> Result<Rc<Router>> {
+    let peer = Neighbor { asn: ROUTER_AS, multihop: Some(2), ..Neighbor::new(Net::Far.v4(FAR_HOST).into()) };
+    let conf = RouterConfig {
+        asn: ROUTER_AS,
+        router_id: Net::Far.v4(MIDDLE),
+        neighbors: vec![peer],
+        ..RouterConfig::new(RouterKind::Bird)
+    };
+    site.router_on(host, RouterKind::Bird, conf)
 }
 
 fn use_annotations(site: &mut Site, machine: &Node) -> Result<()> {
     machine.run(&blocks(PAGE, ANNOTATIONS, "sh")?.concat())?;
+    let install = blocks(PAGE, "Control-plane VIP", "sh")?.concat();
+    ensure!(install.contains(PEER_OPTIONS), "the first example has other options: {install}");
+    machine.run(&install.replace(PEER_OPTIONS, "--annotations bgp.example.com"))?;
     // The examples' router has the address of the lab's GoBGP.
     let host = site.router_host(RouterKind::Gobgpd)?;
-    let configs = [usual_config(RouterKind::Frr)?, usual_config(RouterKind::Bird)?];
-    let lines = blocks(PAGE, ANNOTATIONS, "text")?.concat();
-    let missing = lines.lines().find(|line| !line.starts_with('#') && !configs.concat().contains(line.trim()));
-    ensure!(missing.is_none(), "no usual configuration has the line {missing:?}");
-
-    for (kind, config) in [RouterKind::Frr, RouterKind::Bird].into_iter().zip(configs) {
-        expect_route(site, machine, &host, kind, config)?;
+    for kind in [RouterKind::Frr, RouterKind::Bird] {
+        start_router(site, machine, &host, kind, usual_config(kind)?)?.stop()?;
     }
     Ok(())
 }
@@ -84,10 +120,10 @@ fn insert(config: &str, next: &str, lines: &str) -> Result<String> {
     Ok(format!("{before}{lines}{next}{after}"))
 }
 
-/// Runs a router until it has the VIP's route, and the node's status shows the session.
-fn expect_route(site: &mut Site, machine: &Node, host: &Host, kind: RouterKind, config: String) -> Result<()> {
+/// Starts a router, and waits until it has the VIP's route, and the node's status shows the session.
+fn start_router(site: &mut Site, machine: &Node, host: &Host, kind: RouterKind, config: String) -> Result<Rc<Router>> {
     let router = site.router_on(host, kind, RouterConfig { text: Some(config), ..RouterConfig::new(kind) })?;
     router.wait_best(PREFIX, node_address(FIRST_NODE), POD_TIMEOUT)?;
     wait::until("the status to show the session", TIMEOUT, || machine.run("vipcast status | grep Established"))?;
-    router.stop()
+    Ok(router)
 }

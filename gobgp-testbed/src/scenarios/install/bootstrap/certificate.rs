@@ -21,7 +21,7 @@ pub(super) fn add_vip(machine: &Node) -> Result<()> {
     ensure!(machine.run(CHECKSUMS)? == before, "the failed step has changed the certificate or the key");
 
     // The guide opens an editor. This shell function makes the change in its place.
-    let editor = format!("editor() {{ sed -i 's/^apiServer:.*/apiServer: {{certSANs: [{}]}}/' \"$1\"; }}", lan::vip());
+    let editor = format!("vi() {{ sed -i 's/^apiServer:.*/apiServer: {{certSANs: [{}]}}/' \"$1\"; }}", lan::vip());
     machine.run(&format!("{editor}\n{edit_names}"))?;
     // The other nodes do not have this file.
     machine.run("rm kubeadm.yaml")?;

@@ -7,6 +7,7 @@ use anyhow::{Context, Result, bail, ensure};
 use super::SECOND_NODE;
 use super::guides::{self, SERVICES_ROLLOUT, UNINSTALL, UPGRADE};
 use super::machines::blocks;
+use super::procedures::CHANGES;
 use crate::host::Host;
 use crate::lab::{Net, node_address};
 use crate::lan;
@@ -171,9 +172,7 @@ impl Examples {
         let install = manifest_command(&["services"], lan::vip())?;
         let (generate, _apply) = install.split_once('|').context("the install command has no pipe")?;
         self.shell(&format!("{generate} --servicesElection >new.yaml"))?;
-        let [replace, _] = &blocks("docs/operate/upgrading.md", "Changing how", "sh")?[..] else {
-            bail!("expected two blocks")
-        };
+        let [replace] = &blocks(CHANGES, "Changing how", "sh")?[..] else { bail!("expected one block") };
 
         for commands in [replace.clone(), format!("{FAILED_ROLLOUT}\n! {replace}")] {
             let output = self.shell(&commands)?;
