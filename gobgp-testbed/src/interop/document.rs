@@ -105,21 +105,27 @@ fn key_name(md5: Md5) -> &'static str {
     }
 }
 
-/// The router's version, from its package or its own output.
+/// The router's name and version, from its package or its own output.
 pub(super) fn version(kind: RouterKind, generation: Generation) -> Result<String> {
-    let package = match kind {
-        RouterKind::Gobgpd => return Ok(format!("GoBGP, {}", paths::gobgpd_version()?)),
-        RouterKind::Bird if generation == Generation::Current => "bird3",
-        RouterKind::Bird => "bird2",
-        RouterKind::Frr => "frr",
-        RouterKind::Openbgpd => "openbgpd",
-        RouterKind::Exabgp => "exabgp",
+    let (name, package) = match kind {
+        RouterKind::Gobgpd => return Ok(format!("GoBGP {}", upstream_version(&paths::gobgpd_version()?))),
+        RouterKind::Bird if generation == Generation::Current => ("BIRD", "bird3"),
+        RouterKind::Bird => ("BIRD", "bird2"),
+        RouterKind::Frr => ("FRR", "frr"),
+        RouterKind::Openbgpd => ("OpenBGPD", "openbgpd"),
+        RouterKind::Exabgp => ("ExaBGP", "exabgp"),
     };
     let version = match generation {
         Generation::Installed => paths::debian_version(package)?,
         Generation::Current => paths::current_router_version(package)?,
     };
-    Ok(format!("Debian's {package} {version}"))
+    Ok(format!("{name} {}", upstream_version(&version)))
+}
+
+/// The last word of `text`, without Debian's revision.
+fn upstream_version(text: &str) -> &str {
+    let version = text.rsplit_once(' ').map_or(text, |(_, last)| last);
+    version.rsplit_once('-').map_or(version, |(upstream, _)| upstream)
 }
 
 const PAGE: &str = "docs/configure/routers.md";
@@ -128,15 +134,14 @@ const HEADING: &str = "\n## Interoperability\n\n";
 
 const INTRODUCTION: &str = "\
 Each router is tested with IPv4 and IPv6, eBGP and iBGP, one and two hops, hold times of 0, 3, 9 and 90 s,
-and with and without TCP-MD5. A session must stay up for 20 s, carry host routes of both families with the right
-attributes, and withdraw them gracefully on SIGTERM. With a wrong or one-sided key, it must stay down.
+and with and without TCP-MD5.
 
 ";
 
 fn section(reports: &[Report]) -> String {
     let (passed, failed): (Vec<_>, Vec<_>) = reports.iter().partition(|report| report.failure_count == 0);
     let passed: Vec<&str> = passed.iter().map(|report| report.version.as_str()).collect();
-    let mut text = format!("{INTRODUCTION}These pass every test: {}.\n", passed.join("; "));
+    let mut text = format!("{INTRODUCTION}These pass every test: {}.\n", passed.join(", "));
     for Report { version, failure_count } in failed {
         let _ = writeln!(text, "**{version} fails {failure_count} of them.**");
     }
@@ -157,6 +162,12 @@ pub(super) fn write(reports: &[Report]) -> Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn versions_are_those_of_the_makers() {
+        let versions = ["gobgpd version 4.8.0", "2.0.12-7", "8.4.4-1.1~deb12u2"].map(upstream_version);
+        assert_eq!(versions, ["4.8.0", "2.0.12", "8.4.4"]);
+    }
 
     #[test]
     fn the_page_shows_which_routers_have_failed() {
