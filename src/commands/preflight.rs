@@ -10,6 +10,7 @@ mod host;
 mod lan;
 mod metal;
 mod metallb;
+mod nftables;
 mod peers;
 mod placeholder;
 mod pool;
@@ -194,6 +195,7 @@ async fn run_all_checks(config: &Config, checks: &mut Vec<Check>) {
     let running = running.as_ref();
     checks.extend(host::run_checks(config, &links, running));
     let end_of_host_checks = checks.len();
+    checks.extend(nftables::run_checks(config, &links));
     checks.extend(vips::run_checks(config, &links, running).await);
     // The LAN check needs the state of the lease, but the API results are listed last.
     let api = api::run_checks(config, running).await;

@@ -54,7 +54,8 @@ impl EgressTask {
         loop {
             let needs = self.locator.needs().await;
             let silent_nodes = probes.reachability.silent_nodes(now());
-            let EgressOutcome { plan, states, mut problems, peers } = self.plan(&needs, silent_nodes);
+            let EgressOutcome { plan, states, mut problems, peers } =
+                self.plan(&needs, silent_nodes, kernel.can_probe());
             let is_new_plan = plan != installed.plan;
 
             if peers.is_empty() {
@@ -113,7 +114,7 @@ impl EgressTask {
     }
 
     /// Plans with the current inputs. `silent_nodes` are the nodes whose tunnel packets do not arrive.
-    fn plan(&mut self, needs: &Needs, silent_nodes: BTreeSet<String>) -> EgressOutcome {
+    fn plan(&mut self, needs: &Needs, silent_nodes: BTreeSet<String>, can_probe: bool) -> EgressOutcome {
         // This also selects the addresses that `Locator::changed` follows, so it is needed even without any.
         let locations = self.locator.locate(needs.egress.iter().map(|assignment| &assignment.target));
         if needs.egress.is_empty() {
@@ -132,6 +133,7 @@ impl EgressTask {
             own_addresses,
             has_ipvs,
             silent_nodes,
+            can_probe,
             control_plane: self.locator.control_plane().clone(),
         };
         let mut outcome = cluster.plan(&needs.egress, &locations);

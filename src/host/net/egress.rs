@@ -42,8 +42,8 @@ const PROBE: &[u8] = b"\0vipcast tunnel probe";
 pub(crate) const REFRESH_INTERVAL: Duration = Duration::from_secs(15);
 
 /// What the kernel needs for the nftables rules, as shown in errors.
-const NFTABLES: &str =
-    "version 5.12 or later, with the modules nf_tables, nft_ct, nft_nat, nft_chain_nat and, for IPVS, nft_fib_inet";
+const NFTABLES: &str = "to be Linux 5.12 or later, with the modules nf_tables, nft_ct, nft_nat, nft_chain_nat and, for \
+                        IPVS, nft_fib_inet";
 
 /// This process's part of the kernel state. All methods block.
 #[derive(Debug)]
@@ -122,6 +122,11 @@ impl Egress {
             results.insert(node.clone(), result.unwrap_or(false));
         }
         results
+    }
+
+    /// Whether the rules that record tunnel packets are installed. Without them, every peer is silent.
+    pub(crate) fn can_probe(&self) -> bool {
+        self.table.as_ref().is_some_and(|table| table.plan.tunnel_port.is_some())
     }
 
     fn probe_peer(&self, peer: &Peer) -> io::Result<bool> {

@@ -23,7 +23,7 @@ use std::net::IpAddr;
 
 use batch::Batch;
 use netlink_packet_netfilter::NetfilterMessage;
-use rtnetlink::packet_core::{NetlinkMessage, NetlinkPayload};
+use rtnetlink::packet_core::{ErrorMessage, NetlinkMessage, NetlinkPayload};
 use rustix::buffer::spare_capacity;
 use rustix::net::{RecvFlags, recv};
 use socket2::{Domain, Protocol, Socket, Type};
@@ -31,6 +31,7 @@ use socket2::{Domain, Protocol, Socket, Type};
 pub(crate) use self::keeper::Keeper;
 pub(crate) use self::ruleset::Ruleset;
 pub(crate) use self::unbound::{LoopLinks, Pings};
+use super::step::StepError;
 
 /// Runs after DNAT, so that route lookups see the same addresses as `rp_filter` and the reply do.
 const AFTER_DNAT: i32 = libc::NF_IP_PRI_NAT_DST + 10;
@@ -44,6 +45,8 @@ const POSTROUTING: &str = "postrouting";
 const SEND_BUFFER: usize = 16 << 20;
 /// An error reply quotes the rejected message, whose attributes are limited to 64 KiB.
 const REPLY_BUFFER: usize = 128 << 10;
+/// The type of the request that adds a table. The high byte is the subsystem.
+const NFT_NEWTABLE: u16 = 0x0a00;
 
 /// A destination that the Service port filter accepts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -77,6 +80,19 @@ impl Firewall {
         // This fails without CAP_NET_ADMIN, which the first update reports.
         let _ = rustix::net::sockopt::set_socket_send_buffer_size_force(&socket, SEND_BUFFER);
         Ok(Self { socket, name: format!("vipcast-{:08x}", rand::random::<u32>()), exists: false })
+    }
+
+    /// Why the kernel refuses a table with an owner. The version does not tell, because distributions backport them.
+    /// `None` if it accepts one, or if this process may not ask. The transaction is never committed.
+    pub(crate) fn find_refusal() -> Option<StepError> {
+        let result = Self::new().and_then(|firewall| {
+            let mut batch = Batch::begin(&firewall.name);
+            batch.add_table();
+            firewall.socket.send(&batch.dry_run())?;
+            firewall.drain_replies()
+        });
+        let error = result.err().filter(|error| error.raw_os_error() != Some(libc::EPERM))?;
+        Some(StepError::of("create an nftables table", "to be Linux 5.12 or later, with the module nf_tables")(error))
     }
 
     /// Runs `work` on the `existing` table, or on a new one, and returns the table with the result. A commit can be
@@ -156,9 +172,20 @@ impl Firewall {
 
 fn parse_reply(reply: &[u8]) -> io::Result<()> {
     match NetlinkMessage::<NetfilterMessage>::deserialize(reply).map_err(io::Error::other)?.payload {
-        NetlinkPayload::Error(error) if error.code.is_some() => Err(error.to_io()),
+        NetlinkPayload::Error(error) if error.code.is_some() => Err(rejection(&error)),
         _ => Ok(()),
     }
+}
+
+/// Before Linux 5.12, a table with an owner is an invalid argument. This reports it as an unsupported operation, like
+/// every other feature that the kernel lacks.
+fn rejection(reply: &ErrorMessage) -> io::Error {
+    // The reply quotes the request, whose type follows its length.
+    let is_for_new_table = reply.header.get(4..6) == Some(&NFT_NEWTABLE.to_ne_bytes()[..]);
+    if is_for_new_table && reply.raw_code() == -libc::EINVAL {
+        return io::Error::from_raw_os_error(libc::EOPNOTSUPP);
+    }
+    reply.to_io()
 }
 
 #[cfg(test)]

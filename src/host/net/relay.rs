@@ -36,7 +36,7 @@ const MTU: u16 = 65_000;
 /// The TTL with which a segment arrives at the last node that it may visit.
 pub(super) const LAST_TTL: u8 = 64;
 /// What the kernel needs for the nftables rules, as shown in errors.
-const NFTABLES: &str = "version 5.12 or later, with the modules nf_tables, nft_ct, nft_dup_ipv4, nft_dup_ipv6, \
+const NFTABLES: &str = "to be Linux 5.12 or later, with the modules nf_tables, nft_ct, nft_dup_ipv4, nft_dup_ipv6, \
                         nft_reject_ipv4 and nft_reject_ipv6";
 
 /// The desired state on this node, by the addresses and ports of Services.

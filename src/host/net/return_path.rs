@@ -35,7 +35,7 @@ use super::netlink::Socket;
 use super::{Firewall, MarkMask, StepError};
 
 /// What the kernel needs for the nftables rules, as shown in errors.
-const NFTABLES: &str = "version 5.12 or later, with the modules nf_tables, nft_ct and nft_fib_inet";
+const NFTABLES: &str = "to be Linux 5.12 or later, with the modules nf_tables, nft_ct and nft_fib_inet";
 
 /// This process's part of the kernel state. All methods block.
 #[derive(Debug)]

@@ -163,8 +163,10 @@ fn expect_blocked_tunnel_reported(cluster: &Cluster, web: &Service, pod: &Pod, v
     // Both ends report the problem, and so do the alert and the readiness of the VIPs.
     for (node, peer) in [("n2", "n3"), ("n3", "n2")] {
         let problem = format!("no egress tunnel packets arrive from node {peer}");
-        let remedy =
-            format!("allow UDP port {TUNNEL_PORT} in both directions, and run this version of vipcast on that node");
+        let remedy = format!(
+            "allow UDP port {TUNNEL_PORT} in both directions, and run this version of vipcast on that node, with Linux \
+             5.12 or later"
+        );
         web.wait_event(&format!("Warning NodeProblem: node {node}: {problem}; {remedy}"), TIMEOUT)?;
     }
     wait_alert(&cluster.site.lab.nodes, "VipcastEgressBlocked", "instance", &["n3:2112"], TIMEOUT)?;

@@ -38,6 +38,8 @@ pub(super) struct Cluster<'a> {
     pub(super) has_ipvs: bool,
     /// The nodes whose tunnel packets do not arrive.
     pub(super) silent_nodes: BTreeSet<String>,
+    /// Whether this node would notice such packets. If not, its own failure is the cause of the silence.
+    pub(super) can_probe: bool,
 }
 
 /// What the kernel is to do, and what is reported about it.
@@ -199,11 +201,12 @@ impl Cluster<'_> {
         if hop.is_none() {
             let remedy = "allow vipcast to list Nodes, and give both an address of the same family";
             warnings.insert(Message::new(format!("cannot forward egress traffic to node {node}"), remedy));
-        } else if self.silent_nodes.contains(node) {
+        } else if self.can_probe && self.silent_nodes.contains(node) {
             warnings.insert(Message::new(
                 format!("no egress tunnel packets arrive from node {node}"),
                 format!(
-                    "allow UDP port {} in both directions, and run this version of vipcast on that node",
+                    "allow UDP port {} in both directions, and run this version of vipcast on that node, with Linux \
+                     5.12 or later",
                     self.config.tunnel_port
                 ),
             ));
@@ -335,19 +338,23 @@ mod tests {
     }
 
     fn plan_with_silent(assignments: &[Assignment], location: Location, silent_nodes: &[&str]) -> EgressOutcome {
+        cluster(&EgressConfig::default(), silent_nodes).plan(assignments, &[(ip(VIP), location)].into())
+    }
+
+    fn cluster<'a>(config: &'a EgressConfig, silent_nodes: &[&str]) -> Cluster<'a> {
         let nodes =
             [("n1", vec!["203.0.113.1", "10.0.0.1"]), ("n2", vec!["fd00::2", "10.0.0.2"]), ("n3", vec!["fd00::3"])];
-        let cluster = Cluster {
+        Cluster {
             node: "n1",
-            config: &EgressConfig::default(),
+            config,
             nodes: nodes.map(|(node, all)| (node.to_owned(), all.into_iter().map(ip).collect())).into(),
             pod_networks: [("n1".to_owned(), vec!["10.244.1.0/24".parse().unwrap()])].into(),
             own_addresses: [ip("10.0.0.1")].into(),
             control_plane: BTreeSet::new(),
             has_ipvs: false,
             silent_nodes: silent_nodes.iter().map(|node| (*node).to_owned()).collect(),
-        };
-        cluster.plan(assignments, &[(ip(VIP), location)].into())
+            can_probe: true,
+        }
     }
 
     #[test]
@@ -373,10 +380,19 @@ mod tests {
     }
 
     #[test]
+    fn a_node_without_its_rules_does_not_blame_the_port() {
+        let config = EgressConfig::default();
+        let cluster = Cluster { can_probe: false, ..cluster(&config, &["n2"]) };
+        let locations = [(ip(VIP), Location::On("n2".to_owned()))].into();
+        let outcome = cluster.plan(&[assignment("web", FORWARDING, &PODS)], &locations);
+        assert_eq!((outcome.states[0].treatment, outcome.problems.len()), (Treatment::Blocked, 0));
+    }
+
+    #[test]
     fn both_ends_probe_the_tunnel_and_report_a_silent_peer() {
         let hop = Hop { from: ip("10.0.0.1"), to: ip("10.0.0.2") };
         let warning = "no egress tunnel packets arrive from node n2; allow UDP port 7480 in both directions, and run this \
-                       version of vipcast on that node";
+                       version of vipcast on that node, with Linux 5.12 or later";
         for (location, is_owner, treatment) in
             [(Location::On("n2".to_owned()), true, Treatment::Blocked), (Location::Here, false, Treatment::Translated)]
         {

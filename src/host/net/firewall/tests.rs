@@ -259,3 +259,25 @@ fn an_error_reply_becomes_its_errno() {
     assert_eq!(results, [Ok(()), Err(Some(libc::EPERM))]);
     assert!(parse_reply(&reply(0)[..20]).is_err());
 }
+
+#[test]
+fn a_kernel_without_table_owners_gets_the_advice_to_upgrade() {
+    // The remedy if the kernel rejects the request that `fill` adds.
+    let remedy = |fill: fn(&mut Batch), errno: i32| {
+        let mut batch = Batch::begin("t");
+        fill(&mut batch);
+        let batch_header_length = Batch::begin("t").dry_run().len();
+        let mut error = ErrorMessage::default();
+        error.code = std::num::NonZeroI32::new(-errno);
+        error.header = batch.dry_run().split_off(batch_header_length);
+
+        let mut reply = NetlinkMessage::<NetfilterMessage>::new(Default::default(), NetlinkPayload::Error(error));
+        reply.finalize();
+        let mut bytes = vec![0; reply.buffer_len()];
+        reply.serialize(&mut bytes);
+        StepError::of("install the rules", "an upgrade")(parse_reply(&bytes).unwrap_err()).message().remedy
+    };
+    assert_eq!(remedy(Batch::add_table, libc::EINVAL).unwrap(), "the kernel needs an upgrade");
+    assert_eq!(remedy(Batch::add_table, libc::EPERM).unwrap(), "grant CAP_NET_ADMIN");
+    assert_eq!(remedy(|batch| batch.add_rule(OUTPUT, []), libc::EINVAL), None);
+}
