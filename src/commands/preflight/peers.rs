@@ -220,6 +220,6 @@ fn describe_probe(subject: String, peer: &PeerSettings, outcome: Result<Reach, E
             Check::fail(subject, finding).remedy(remedy(Obstacle::TimedOut))
         }
         Ok(Reach::Failed(reason)) => Check::fail(subject, format!("cannot be reached: {reason}")),
-        Err(error) => Check::fail(subject, format!("failed to {error}")),
+        Err(error) => Check::fail(subject, error.sentence()),
     }
 }
