@@ -62,8 +62,8 @@ pub fn compatibility() -> String {
 fn supported_section() -> Section {
     let specs = OPTIONS.iter().copied().filter(|spec| spec.is_supported() && !spec.is_extension());
     let specs = specs.filter(|spec| !spec.differs.is_empty() || !spec.local.is_empty());
-    let rows = specs.map(|spec| format!("| {} | {} |\n", names_and_versions(spec), spec.differs));
-    Section::new("## Supported options".to_owned(), &["flag", "variable", "kube-vip", "in vipcast"], rows)
+    let rows = specs.map(|spec| format!("| {} | {} |\n", names(spec), spec.differs));
+    Section::new("## Supported options".to_owned(), &["flag", "variable", "difference from kube-vip"], rows)
 }
 
 fn unsupported_mode_section(mode: Mode) -> Section {
@@ -159,20 +159,23 @@ fn format_as_code(items: &[impl AsRef<str>]) -> String {
 
 /// An option's row in the compatibility table.
 fn compatibility_row(spec: &Spec) -> String {
-    format!("| {} | {} | {} |\n", names_and_versions(spec), spec.help, support_status(spec))
+    format!("| {} | {} | {} | {} |\n", names(spec), versions(spec), spec.help, support_status(spec))
 }
 
-/// The cells with an option's flags, its variables, and the versions of kube-vip that have it.
-fn names_and_versions(spec: &Spec) -> String {
-    let flags = format_as_code(&all_flags(spec));
-    let versions = match spec.life {
+/// The cells with an option's flags and its variables.
+fn names(spec: &Spec) -> String {
+    format!("{} | {}", format_as_code(&all_flags(spec)), format_as_code(spec.variables))
+}
+
+/// The versions of kube-vip that have an option.
+fn versions(spec: &Spec) -> String {
+    match spec.life {
         support::Extension => "–".to_owned(),
         // The first version is unknown.
         support::InKubeVipSince("") => "in v1.2.3".to_owned(),
         support::InKubeVipSince(first) => format!("since {first}"),
         support::InKubeVipBetween(first, last) => format!("{first} to {last}"),
-    };
-    format!("{flags} | {} | {versions}", format_as_code(spec.variables))
+    }
 }
 
 /// The option's support status and differences from kube-vip.
