@@ -27,7 +27,8 @@ pub(super) fn node_ips(nodes: &BTreeMap<String, Vec<IpAddr>>) -> impl Iterator<I
 pub(super) fn message(node: &str, vip: IpAddr) -> Message {
     Message::new(
         format!("Node {node} reports {vip} as its own address, but that is a virtual IP"),
-        "set --node-ip on that node to its own addresses, and restart its kubelet, k3s or RKE2",
+        "set --node-ip on that node to its own addresses, and restart its kubelet, k3s or RKE2; on Talos, exclude the \
+         VIPs in machine.kubelet.nodeIP.validSubnets and cluster.etcd.advertisedSubnets",
     )
 }
 
