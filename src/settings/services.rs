@@ -39,6 +39,11 @@ impl ServicesConfig {
         self.leases_on_demand || self.election == Election::Each
     }
 
+    /// Whether every node may serve every Service, so that a Services lease only elects the allocator.
+    pub(crate) fn elects_no_owners(&self) -> bool {
+        self.election == Election::None && !self.has_own_leases()
+    }
+
     /// The lease that is needed even without Services, because its holder serves all of them or allocates addresses.
     pub(crate) fn for_all(&self) -> Option<&LeaseConfig> {
         if self.election == Election::One || self.pool.is_some() { self.lease.as_ref() } else { None }

@@ -8,6 +8,7 @@ mod annotations;
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::StreamExt as _;
 use k8s_openapi::api::coordination::v1::{Lease, LeaseSpec};
@@ -24,15 +25,21 @@ use super::directory::{CandidateReport, Directory, Rivals, WithdrawnTerms};
 use super::lease::moment;
 use super::own_candidate::{self, PERIOD_JITTER};
 use super::record::{INSTANCE, MicroTime, Version};
+use super::state::Elections;
 use super::store::{LeaseStore, SharedStore};
-use super::{Candidate, OtherCandidates, OtherNode, names};
+use super::{Candidate, Leadership, OtherCandidates, OtherNode, names};
 use crate::base::clock::{self, Timer};
 use crate::base::publish;
 use crate::base::vip::{Condition, ObjectName, Peering};
 use crate::integrations::kube::{CallError, Rejection, Selector, WatchScope, WatchUpdate};
 use crate::ownership::legacy::Census;
 use crate::ownership::liveness::{Client, Contact, Liveness};
+use crate::ownership::placement::planner::SMALL_CLUSTER;
 use crate::settings::{LeaseConfig, Priority};
+
+/// A follower in a large cluster counts the candidates again after this time for each of them. The cost of the lists
+/// per second thus does not depend on their number.
+const RECOUNT_SPACING: Duration = Duration::from_secs(5);
 
 /// What the candidacy for the Services lease shares with Service placement, which needs to know whether any
 /// candidate is too old to take part in it (the *census*).
@@ -61,6 +68,8 @@ pub(crate) struct Candidacy {
     census: publish::Sender<Census>,
     /// Whether to watch the other candidates.
     watches_others: publish::Receiver<bool>,
+    /// Shows the holder of the lease. It stays empty if followers need all candidates too.
+    elections: publish::Receiver<Elections>,
     /// The connection to the failure detector.
     heartbeats: Client,
     /// This node's AS and those of its routers.
@@ -89,6 +98,7 @@ impl Candidacy {
             priority: Priority::default(),
             census: publish::Sender::default(),
             watches_others: publish::constant(true),
+            elections: publish::constant(Elections::default()),
             heartbeats: Liveness::default().directory_client(),
             peering: publish::constant(None),
             withdrawn: publish::constant(WithdrawnTerms::new()),
@@ -131,6 +141,11 @@ impl Candidacy {
     /// Connects the candidacy to Service placement.
     pub(crate) fn with_census(self, channels: CensusChannels) -> Self {
         Self { census: channels.census, watches_others: channels.watches_others, ..self }
+    }
+
+    /// In a large cluster, watches only the holder's candidate Lease while `elections` shows that this node follows.
+    pub(crate) fn with_holder(self, elections: publish::Receiver<Elections>) -> Self {
+        Self { elections, ..self }
     }
 
     /// Publishes the URL of this node's status page.
@@ -287,10 +302,53 @@ impl Candidacy {
         }
     }
 
-    /// Publishes the other candidates whenever one of their Leases changes or expires.
+    /// Watches all candidates, or only the holder for as long as this node is one of many followers.
     async fn watch_candidates(&self, outputs: &CandidateOutputs) -> io::Result<()> {
+        loop {
+            let all = Selector::Labels(format!("{LEASE}={}", names::label_value(&self.config.name)));
+            let crowd = self.watch_selected(all, outputs).await?;
+            let recount_at = clock::now() + RECOUNT_SPACING * u32::try_from(crowd.size).unwrap_or_default();
+            clock::timeout_at(recount_at, self.watch_holder(crowd.holder, outputs)).await.transpose()?;
+        }
+    }
+
+    /// Watches each holder's candidate Lease, until this node holds the lease. A follower acknowledges heartbeats only
+    /// from a candidate that it knows, so the holder would otherwise have no successors.
+    async fn watch_holder(&self, mut holder: String, outputs: &CandidateOutputs) -> io::Result<()> {
+        let mut elections = self.elections.clone();
+        loop {
+            let select = Selector::Named(self.lease_name(&holder));
+            // A vacant lease changes nothing, because all nodes would list all candidates at once.
+            let has_new_holder = |elections: &Elections| match self.leadership(elections) {
+                Leadership::Held { .. } => true,
+                Leadership::Follower { holder: current, .. } => current.is_some_and(|current| current != holder),
+            };
+            let current = tokio::select! {
+                result = self.watch_selected(select, outputs) => return result.map(drop),
+                Ok(current) = elections.wait_for(has_new_holder) => current,
+            };
+            let Leadership::Follower { holder: Some(next), .. } = self.leadership(&current) else { return Ok(()) };
+            holder = next;
+        }
+    }
+
+    fn leadership(&self, elections: &Elections) -> Leadership {
+        let election = elections.all.get(&self.config.lease());
+        election.map_or(Leadership::UNKNOWN, |election| election.leadership.clone())
+    }
+
+    /// `None` unless this node follows another one in a large cluster.
+    fn crowd(&self, directory: &Directory) -> Option<Crowd> {
+        let leadership = self.leadership(&self.elections.get());
+        let Leadership::Follower { holder: Some(holder), .. } = leadership else { return None };
+        // The directory leaves this node out.
+        let size = directory.table().running(moment()).count() + 1;
+        if size > SMALL_CLUSTER { Some(Crowd { holder, size }) } else { None }
+    }
+
+    /// Publishes the selected candidates whenever one of their Leases changes or expires, until they are too many.
+    async fn watch_selected(&self, select: Selector, outputs: &CandidateOutputs) -> io::Result<Crowd> {
         let store = self.store.session("candidates' watch");
-        let select = Selector::Labels(format!("{LEASE}={}", names::label_value(&self.config.name)));
         let scope = WatchScope { namespace: self.config.namespace.clone(), select };
         // Every running candidate writes within this time, so a longer silence suggests a stalled watch.
         let idle_timeout = publish::constant(GONE_AFTER);
@@ -302,6 +360,9 @@ impl Candidacy {
             tokio::select! {
                 Some(event) = events.next() => self.handle_event(&mut directory, event),
                 () = timer.until(directory.table().next_deadline(clock::now())) => {}
+            }
+            if let Some(crowd) = self.crowd(&directory) {
+                return Ok(crowd);
             }
             outputs.publish(&directory);
             // A change of this node's settings causes a write, which the watch delivers too.
@@ -336,6 +397,14 @@ impl Candidacy {
             self.heartbeats.set_interest(directory.interest());
         }
     }
+}
+
+/// So many candidates that the load on the API would be quadratic if each follower watched them.
+struct Crowd {
+    /// The node that holds the lease.
+    holder: String,
+    /// The number of running candidates.
+    size: usize,
 }
 
 /// Outputs that describe the other candidates.

@@ -11,6 +11,7 @@ use crate::integrations::kube::Endpoints;
 use crate::integrations::kube::mock::{Etcd, ServerMode};
 use crate::ownership::election::candidates::{HEALTH, LEASE, REASON};
 use crate::ownership::election::record::INSTANCE;
+use crate::ownership::election::state::ElectionState;
 use crate::ownership::election::store::kubernetes::KubernetesStore;
 use crate::ownership::election::{Candidate, instance};
 
@@ -163,4 +164,107 @@ async fn a_disabled_watch_ends_when_placement_stops() {
 
     let result = tokio::time::timeout(SOON, candidacy.watch_while_enabled(outputs)).await;
     assert!(matches!(result, Ok(Ok(()))), "{result:?}");
+}
+
+/// A candidacy among `running` other candidates and `abandoned` old Leases. The test decides who holds the lease.
+struct Follower {
+    etcd: Etcd,
+    elections: publish::Sender<Elections>,
+    all: publish::Receiver<Vec<OtherNode>>,
+    rivals: publish::Receiver<Rivals>,
+    census: publish::Receiver<Census>,
+}
+
+impl Follower {
+    async fn start(running: usize, abandoned: usize) -> Self {
+        let etcd = Etcd::new();
+        for number in 0..running + abandoned {
+            let renewed = if number < running { Timestamp::now() } else { Timestamp::UNIX_EPOCH };
+            put_candidate(&etcd, &format!("w{number}"), renewed);
+        }
+        let endpoints = Endpoints::fixed(vec![etcd.serve(publish::constant(ServerMode::Serves)).await]);
+        let store = Arc::new(KubernetesStore::new(endpoints));
+        let elections = publish::Sender::default();
+        let (census_tx, census) = publish::channel(Census::Unknown);
+        let candidacy = Candidacy::new(config(), "node-a", instance("node-a", "1"), store)
+            .with_census(CensusChannels { census: census_tx, watches_others: publish::constant(true) })
+            .with_holder(elections.subscribe());
+
+        let (all_tx, all) = publish::channel(Vec::new());
+        let follower = Self { etcd, elections, all, rivals: candidacy.rivals(), census };
+        follower.follow(Some("w0"));
+        let outputs = CandidateOutputs { others: publish::Sender::default(), all: all_tx };
+        tokio::spawn(candidacy.run(publish::constant(Condition::default()), outputs));
+        follower
+    }
+
+    fn follow(&self, holder: Option<&str>) {
+        self.set(Leadership::Follower { holder: holder.map(str::to_owned), standby_until: None });
+    }
+
+    fn set(&self, leadership: Leadership) {
+        self.elections.update(|elections| {
+            elections.all.insert(config().lease(), ElectionState { leadership, ..ElectionState::default() });
+        });
+    }
+
+    async fn wait_for_count(&mut self, count: usize) {
+        let _ = tokio::time::timeout(SOON, self.all.wait_for(|all| all.len() == count)).await;
+        assert_eq!(self.all.get().len(), count);
+    }
+
+    /// Waits until the status and the failure detector know no other candidate than `node`.
+    async fn wait_for_only(&mut self, node: &str) {
+        let known = self.all.wait_for(|all| all.iter().map(|other| &other.node).eq([node]));
+        tokio::time::timeout(SOON, known).await.expect("in time").expect("running");
+        assert_eq!(Vec::from_iter(self.rivals.get().keys()), [node]);
+    }
+
+    fn full_lists(&self) -> usize {
+        let is_full_list = |request: &&String| request.contains("labelSelector") && !request.contains("watch=true");
+        self.etcd.requests().iter().filter(is_full_list).count()
+    }
+}
+
+fn put_candidate(etcd: &Etcd, node: &str, renewed: Timestamp) {
+    etcd.put(json!({
+        "apiVersion": "coordination.k8s.io/v1", "kind": "Lease",
+        "metadata": {
+            "name": format!("plndr-cp-lock.{node}"), "namespace": "kube-system", "labels": { LEASE: "plndr-cp-lock" },
+            "annotations": { INSTANCE: instance(node, "1"), HEALTH: "fit" },
+        },
+        "spec": { "renewTime": meta::MicroTime(renewed) },
+    }));
+}
+
+#[tokio::test]
+async fn in_a_large_cluster_a_follower_watches_the_holder_and_the_holder_watches_all() {
+    let mut node = Follower::start(30, 0).await;
+    node.wait_for_only("w0").await;
+
+    node.follow(None);
+    tokio::task::yield_now().await;
+    node.follow(Some("w7"));
+    node.wait_for_only("w7").await;
+    assert_eq!(node.full_lists(), 1);
+
+    node.set(Leadership::Held { until: clock::now() + SOON, term: 1, prepend: 0, successor: None });
+    node.wait_for_count(30).await;
+    assert_eq!(*node.census.get(), Census::Older);
+
+    // The next write of any candidate ends the former holder's watch.
+    node.follow(Some("w3"));
+    put_candidate(&node.etcd, "w20", Timestamp::now());
+    node.wait_for_only("w3").await;
+}
+
+#[tokio::test]
+async fn a_follower_watches_all_candidates_while_few_are_running() {
+    let (running, abandoned) = (SMALL_CLUSTER - 1, 20);
+    let mut node = Follower::start(running, abandoned).await;
+    node.wait_for_count(running + abandoned).await;
+
+    // A write shows that a node runs, whatever its clock says.
+    put_candidate(&node.etcd, "new", Timestamp::UNIX_EPOCH);
+    node.wait_for_only("w0").await;
 }

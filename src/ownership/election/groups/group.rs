@@ -17,7 +17,7 @@ use crate::ownership::election::own_candidate::published_condition;
 use crate::ownership::election::policy::Policy;
 use crate::ownership::election::{Candidacy, CandidateOutputs, OtherCandidates, Releaser, ShutdownCommand};
 use crate::ownership::health::Health;
-use crate::settings::{Config, LeaseConfig, Priority};
+use crate::settings::{Config, LeaseConfig, Priority, ServicesConfig};
 
 /// The required leases, each with its eligible nodes.
 pub(crate) type Leases = Map<ObjectName, EligibleNodes>;
@@ -98,6 +98,10 @@ impl Group {
             .with_peering(node.peering.clone());
         if let Some(channels) = self.census.clone() {
             candidacy = candidacy.with_census(channels);
+        }
+        let only_allocates = node.config.get().services.as_ref().is_some_and(ServicesConfig::elects_no_owners);
+        if self.purpose == Purpose::Services && only_allocates {
+            candidacy = candidacy.with_holder(node.outputs.elections.subscribe());
         }
         candidacy
     }
