@@ -2,7 +2,7 @@
 //!
 //! An Event's name is a hash of its content, so the API server rejects duplicates from any node.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::fmt;
 use std::time::Duration;
 
@@ -29,6 +29,8 @@ const QUEUE_DEPTH: usize = 500;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a denied access review is cached.
 const DENIAL_CACHE_TTL: Duration = Duration::from_secs(60);
+/// The number of namespaces whose access review is cached. Nothing reports the deletion of a namespace.
+const MAX_REVIEWS: usize = 256;
 
 /// An Event to record.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -238,10 +240,14 @@ impl PendingEvent {
     }
 }
 
-/// Cached access reviews by namespace. kube-vip's role cannot create Events, and each 403 would be logged as a failed
-/// call.
+/// Cached access reviews. kube-vip's role cannot create Events, and each 403 would be logged as a failed call.
 #[derive(Default)]
-struct Permissions(BTreeMap<String, Access>);
+struct Permissions {
+    /// Whether the account may create Events in all namespaces. `None` before that review.
+    is_cluster_wide: Option<bool>,
+    /// The reviews of single namespaces, the oldest first.
+    by_namespace: VecDeque<(String, Access)>,
+}
 
 /// The result of an access review.
 enum Access {
@@ -251,27 +257,35 @@ enum Access {
 
 impl Permissions {
     fn forget(&mut self, namespace: &str) {
-        self.0.remove(namespace);
+        self.is_cluster_wide = None;
+        self.by_namespace.retain(|(cached, _)| cached != namespace);
+    }
+
+    fn remember(&mut self, namespace: &str, access: Access) {
+        self.by_namespace.retain(|(cached, _)| cached != namespace);
+        if self.by_namespace.len() == MAX_REVIEWS {
+            self.by_namespace.pop_front();
+        }
+        self.by_namespace.push_back((namespace.to_owned(), access));
     }
 
     /// Whether the account may create Events in `namespace`. Fails only if a retry may succeed.
     async fn can_create(&mut self, route: &mut Route, namespace: &str) -> Result<bool, CallError> {
-        match self.0.get(namespace) {
-            Some(Access::Allowed) => return Ok(true),
-            Some(Access::Denied { since }) if now() < *since + DENIAL_CACHE_TTL => return Ok(false),
+        if self.is_cluster_wide.is_none() {
+            self.is_cluster_wide = Some(review_access(route, None).await?);
+        }
+        if self.is_cluster_wide == Some(true) {
+            return Ok(true);
+        }
+        match self.by_namespace.iter().find(|(cached, _)| cached == namespace) {
+            Some((_, Access::Allowed)) => return Ok(true),
+            Some((_, Access::Denied { since })) if now() < *since + DENIAL_CACHE_TTL => return Ok(false),
             Some(_) | None => {}
         }
 
-        let review = EVENT_CREATE.access_review(Some(namespace));
-        let response = route.call(REQUEST_TIMEOUT, |client| rbac::review(client, review.clone()));
-        let is_allowed = match response.await {
-            Ok(is_allowed) => is_allowed,
-            Err(error @ CallError::Failed(_)) => return Err(error),
-            Err(CallError::Answer(_) | CallError::Denied(_)) => false,
-        };
-
+        let is_allowed = review_access(route, Some(namespace)).await?;
         // Only the first review is logged, because all namespaces usually have the same permissions.
-        if !is_allowed && self.0.is_empty() {
+        if !is_allowed && self.by_namespace.is_empty() {
             let Permission { group, resource, verb } = EVENT_CREATE;
             let rule = Rule { group, resource, verbs: &[verb], namespace: Some(namespace), name: None };
             tracing::info!(
@@ -281,14 +295,85 @@ impl Permissions {
             );
         }
         let access = if is_allowed { Access::Allowed } else { Access::Denied { since: now() } };
-        self.0.insert(namespace.to_owned(), access);
+        self.remember(namespace, access);
         Ok(is_allowed)
+    }
+}
+
+/// Whether the account may create Events in one namespace or in all. Fails only if a retry may succeed.
+async fn review_access(route: &mut Route, namespace: Option<&str>) -> Result<bool, CallError> {
+    let review = EVENT_CREATE.access_review(namespace);
+    match route.call(REQUEST_TIMEOUT, |client| rbac::review(client, review.clone())).await {
+        Ok(is_allowed) => Ok(is_allowed),
+        Err(error @ CallError::Failed(_)) => Err(error),
+        Err(CallError::Answer(_) | CallError::Denied(_)) => Ok(false),
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
+    use crate::base::publish;
+    use crate::integrations::kube::mock::{Etcd, REVIEWS, ServerMode};
+
+    /// The Event writer's cache, with a server at which the account may create Events in some namespaces.
+    struct Account {
+        etcd: Etcd,
+        route: Route,
+        permissions: Permissions,
+    }
+
+    impl Account {
+        /// An empty name stands for all namespaces.
+        async fn allowed_in(namespaces: &[String]) -> Self {
+            let etcd = Etcd::new();
+            etcd.put(json!({"metadata": {"name": REVIEWS}, "allowed": namespaces}));
+            let api = Endpoints::fixed(vec![etcd.serve(publish::constant(ServerMode::Serves)).await]);
+            Self { etcd, route: api.background_route("Events"), permissions: Permissions::default() }
+        }
+
+        async fn can_create(&mut self, namespace: &str) -> bool {
+            self.permissions.can_create(&mut self.route, namespace).await.unwrap()
+        }
+
+        fn reviews(&self) -> usize {
+            self.etcd.requests().iter().filter(|request| request.contains(REVIEWS)).count()
+        }
+    }
+
+    fn previews(count: usize) -> Vec<String> {
+        (0..count).map(|number| format!("preview-{number}")).collect()
+    }
+
+    #[tokio::test]
+    async fn a_cluster_role_needs_one_review_and_no_memory_until_it_is_revoked() {
+        let mut account = Account::allowed_in(&[String::new()]).await;
+        for namespace in previews(10_000) {
+            assert!(account.can_create(&namespace).await);
+        }
+        assert_eq!((account.reviews(), account.permissions.by_namespace.len()), (1, 0));
+
+        account.etcd.put(json!({"metadata": {"name": REVIEWS}, "allowed": ["shop"]}));
+        account.permissions.forget("preview-1");
+        assert_eq!([account.can_create("preview-1").await, account.can_create("shop").await], [false, true]);
+    }
+
+    #[tokio::test]
+    async fn the_reviews_of_single_namespaces_are_cached_up_to_a_limit() {
+        let namespaces = previews(MAX_REVIEWS + 10);
+        let mut account = Account::allowed_in(&namespaces).await;
+        assert!(!account.can_create("default").await);
+        let after_denial = account.reviews();
+        assert!(!account.can_create("default").await);
+
+        for namespace in &namespaces {
+            assert_eq!([account.can_create(namespace).await, account.can_create(namespace).await], [true, true]);
+        }
+        assert_eq!(account.reviews(), after_denial + namespaces.len());
+        assert_eq!(account.permissions.by_namespace.len(), MAX_REVIEWS);
+    }
 
     /// The hash is from `sha256sum`.
     #[test]

@@ -18,6 +18,9 @@ const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-system/leases
 /// The name of the control-plane Lease, which most tests use.
 const LEASE: &str = "plndr-cp-lock";
 
+/// The resource of access reviews. The stored object of this name lists the namespaces that they allow in `allowed`.
+pub(crate) const REVIEWS: &str = "selfsubjectaccessreviews";
+
 /// The content of etcd.
 #[derive(Clone, Debug, PartialEq)]
 struct Store {
@@ -143,6 +146,12 @@ impl Etcd {
                 let items: Vec<Value> = state.objects.into_values().filter(|object| selects(path, object)).collect();
                 let metadata = json!({ "resourceVersion": state.revision.to_string() });
                 (StatusCode::OK, json!({ "kind": "LeaseList", "metadata": metadata, "items": items }))
+            }
+            "POST" if without_query.ends_with(REVIEWS) => {
+                let namespace = sent_object["spec"]["resourceAttributes"]["namespace"].as_str().unwrap_or_default();
+                let role = self.named(REVIEWS).unwrap_or_default();
+                let is_allowed = role["allowed"].as_array().is_some_and(|all| all.contains(&json!(namespace)));
+                (StatusCode::CREATED, json!({ "metadata": {}, "spec": {}, "status": { "allowed": is_allowed } }))
             }
             "POST" if stored_object.is_some() => failure(StatusCode::CONFLICT, "AlreadyExists"),
             "POST" => (StatusCode::CREATED, self.put(sent_object)),
