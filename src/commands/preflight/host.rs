@@ -56,11 +56,15 @@ pub(super) fn check_daemon(path: &Path, running: Option<&NodeStatus>, checks: &[
     let name = CONTROL_SOCKET_CHECK;
     let shown = path.display();
     let Some(status) = running else {
-        if UnixStream::connect(location::find(path)).is_err() {
-            return Check::pass(name, format!("{shown} is not in use"));
-        }
-        return Check::warning(name, format!("the process at {shown} does not respond"))
-            .remedy("check whether vipcast is hung or stopped");
+        return match UnixStream::connect(location::find(path)) {
+            Ok(_) => Check::warning(name, format!("the process at {shown} does not respond"))
+                .remedy("check whether vipcast is hung or stopped"),
+            Err(error) if error.kind() == ErrorKind::PermissionDenied => {
+                Check::unknown(name, format!("access to {shown} is denied, so a running vipcast was not checked"))
+                    .remedy("run this check as root on the host")
+            }
+            Err(_) => Check::pass(name, format!("{shown} is not in use")),
+        };
     };
     let causes: Vec<&Finding> = causes::of_node(&status.findings).iter().map(|cause| cause.finding).collect();
     if causes.is_empty() {

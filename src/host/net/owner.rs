@@ -36,10 +36,16 @@ impl Owner {
         self.number == number
     }
 
-    /// Whether the vipcast with this number is running. Zero is never allocated.
+    /// Whether the vipcast with this number may be running. Zero is never allocated.
     pub(super) fn is_alive(number: u32) -> bool {
-        number != 0 && connect(number).is_ok()
+        number != 0 && !connect(number).is_err_and(|error| proves_exit(&error))
     }
+}
+
+/// Only a refusal shows that no socket has the name. A security module can deny the connection to a running process,
+/// and this process can run out of file descriptors.
+fn proves_exit(error: &io::Error) -> bool {
+    error.kind() == ErrorKind::ConnectionRefused
 }
 
 fn connect(number: u32) -> io::Result<()> {
@@ -65,5 +71,12 @@ mod tests {
         assert_eq!([Owner::is_alive(number), Owner::is_alive(0), owner.is(number)], [true, false, true]);
         drop(owner);
         assert!(!Owner::is_alive(number));
+    }
+
+    #[test]
+    fn a_probe_that_is_denied_or_lacks_resources_proves_no_exit() {
+        for code in [libc::EACCES, libc::EPERM, libc::EMFILE, libc::ENFILE, libc::ENOMEM, libc::ENOBUFS] {
+            assert!(!proves_exit(&io::Error::from_raw_os_error(code)), "{code}");
+        }
     }
 }
