@@ -2,6 +2,7 @@
 //!
 //! Routes are changed in a separate task, the [`installer`], so that a slow kernel does not block the announcer.
 
+mod cleaner;
 mod installer;
 
 use std::collections::BTreeSet;
@@ -68,7 +69,9 @@ impl TableBackend {
         let is_missing = announcement.is_some() && confirmed_at.is_none();
         let is_unwanted = announcement.is_none() && installed_at.is_some();
         let failure = if is_missing || is_unwanted { self.observed.failure.as_ref() } else { None };
-        let route_error = if is_missing { failure.map(ToString::to_string) } else { None };
+        // Another program's route attracts the traffic as well. A route in flight has not failed yet.
+        let has_no_route = is_missing && !is_in_flight && !self.observed.occupied.contains(&vip);
+        let route_error = if has_no_route { failure.map(ToString::to_string) } else { None };
 
         let term = if confirmed_at.is_some() { announcement.and_then(|announcement| announcement.term) } else { None };
         let recipients = confirmed_at.map(|since| vec![Recipient { name: self.name.clone(), since: *since }]);
@@ -97,6 +100,7 @@ impl Backend for TableBackend {
         let previous = std::mem::replace(&mut self.observed, InstalledRoutes::clone(&routes));
         let mut changed: BTreeSet<Vip> = routes.installed.changed_keys(&previous.installed).copied().collect();
         changed.extend(routes.desired.changed_keys(&previous.desired));
+        changed.extend(routes.occupied.changed_keys(&previous.occupied));
         // The error is shown for every VIP whose route is missing, unwanted or unverified.
         if routes.failure != previous.failure || routes.is_unverified != previous.is_unverified {
             changed.extend(self.applied.vips.keys().chain(routes.installed.keys()));
@@ -132,6 +136,7 @@ mod tests {
             let routes = publish::constant(InstalledRoutes {
                 installed: [installed, unwanted].map(|vip| (vip, Instant::from_boot(Duration::ZERO))).into(),
                 desired: [installed, missing].into(),
+                occupied: Set::new(),
                 failure: Some("reach the kernel".into()),
                 is_unverified,
             });
@@ -146,6 +151,23 @@ mod tests {
         };
         assert_eq!(affected_vips(false), (vec![missing, unwanted], vec![missing]));
         assert_eq!(affected_vips(true), (vec![installed, missing, unwanted], vec![installed, missing]));
+    }
+
+    #[test]
+    fn a_route_of_another_program_is_reported_but_is_no_error_of_any_vip() {
+        let vips @ [occupied, missing, _in_flight] = [1, 2, 3].map(|last| Vip::new([192, 0, 2, last].into()));
+        let routes = publish::constant(InstalledRoutes {
+            desired: [occupied, missing].into(),
+            occupied: [occupied].into(),
+            failure: Some("add the route".into()),
+            ..InstalledRoutes::default()
+        });
+        let mut backend = TableBackend::with_channels(TABLE_ID, publish::Sender::default(), routes);
+        let announce = Directive::Announce(Announcement::new(Until::Forever).into());
+        backend.apply(&Directives { vips: vips.map(|vip| (vip, announce.clone())).into(), ..Directives::default() });
+        let status = backend.status().unwrap();
+        assert_eq!(vips.map(|vip| status.route_errors.contains_key(&vip)), [false, true, false]);
+        assert!(status.warnings.contains_key(&occupied));
     }
 
     #[test]
@@ -177,6 +199,7 @@ mod tests {
                 _ => {
                     observed.failure = random.random_bool(0.3).then(|| "add".into());
                     observed.is_unverified = random.random();
+                    observed.occupied.put(vip, random.random());
                 }
             }
             routes.set(observed);

@@ -43,6 +43,7 @@ pub(crate) mod vlan;
 pub(crate) mod vxlan;
 
 pub use crate::wire::arp::Mac;
+pub(crate) use address::BoundByOthers;
 pub use address::{Addresses, Binding, Form};
 pub(crate) use anchor::{ANCHOR, remove_abandoned};
 pub(crate) use arp_responder::ArpResponder;

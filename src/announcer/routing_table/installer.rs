@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::time::Duration;
 
+use super::cleaner::Cleaner;
 use crate::announcer::job::{KERNEL_TIMEOUT, with_timeout};
 use crate::base::clock::{Timer, now};
 use crate::base::keyed::{Map, Set};
@@ -28,8 +29,8 @@ pub(crate) struct RouteInstaller {
     table: net::Table,
     /// Provides the interface and the netlink connection for the routes.
     host: Addresses,
-    /// Whether every route with our protocol number counts as ours (`--cleanRoutingTable`).
-    removes_orphans: bool,
+    /// `None` without `--cleanRoutingTable`.
+    cleaner: Option<Cleaner>,
     /// Has the deadlines, and postpones cleaning until all claims are known.
     facts: publish::Receiver<Facts>,
     /// The routes that this process may have added, and therefore removes.
@@ -38,6 +39,8 @@ pub(crate) struct RouteInstaller {
     strays: BTreeSet<Vip>,
     /// Desired VIPs that got no route, because their grant had ended.
     expired: BTreeSet<Vip>,
+    /// Desired VIPs that got no route in the last reconciliation, because the table has another program's.
+    occupied: Set<Vip>,
     /// Whether another program has removed a route since the table was last listed.
     is_unverified: bool,
     /// The VIPs that should have a route.
@@ -60,11 +63,12 @@ impl RouteInstaller {
         Self {
             table,
             host,
-            removes_orphans,
+            cleaner: removes_orphans.then(Cleaner::default),
             facts,
             managed: ManagedRoutes::new(vips),
             strays: BTreeSet::new(),
             expired: BTreeSet::new(),
+            occupied: Set::new(),
             is_unverified: false,
             desired,
             routes,
@@ -106,6 +110,7 @@ impl RouteInstaller {
             self.routes.update(|routes| {
                 routes.desired = desired;
                 routes.failure = failure;
+                routes.occupied = std::mem::take(&mut self.occupied);
                 routes.is_unverified = self.is_unverified;
             });
 
@@ -147,13 +152,6 @@ impl RouteInstaller {
         }
     }
 
-    /// Whether cleaning removes the route of a VIP that this process does not manage.
-    fn is_orphan(&self, vip: Vip) -> bool {
-        let facts = self.facts.get();
-        // Until all claims are known, any route may belong to a Service that is not listed yet.
-        self.removes_orphans && !facts.is_incomplete && facts.desired(vip, now()).is_none()
-    }
-
     /// The VIPs in this scope, and those of them that have a route.
     async fn survey_routes(&self, desired: &Set<Vip>, scope: Scope) -> Result<Survey, net::Error> {
         let last_report = self.routes.get();
@@ -190,7 +188,7 @@ impl RouteInstaller {
             vips.iter().partition(|vip| desired.contains(*vip));
         // Another program may use the same protocol number, so not every unwanted route is removed.
         let (to_remove, strays): (BTreeSet<Vip>, BTreeSet<Vip>) =
-            undesired.intersection(&present).partition(|vip| self.managed.contains(vip) || self.is_orphan(**vip));
+            undesired.intersection(&present).partition(|vip| self.managed.contains(vip));
         self.strays = strays;
         let removed = addresses(to_remove.iter());
         let mut added = addresses(installed.difference(&present));
@@ -208,7 +206,29 @@ impl RouteInstaller {
         self.log_routes(&removed, "route removed");
         self.log_routes(&added, "route added");
         self.publish_installed(vips, &installed);
-        outcome
+        let cleaning = self.remove_orphans().await;
+        outcome.and(cleaning)
+    }
+
+    /// Removes the strays that no running process needs.
+    async fn remove_orphans(&mut self) -> Result<(), net::Error> {
+        let Some(cleaner) = &mut self.cleaner else { return Ok(()) };
+        let destinations = self.strays.iter().map(|vip| vip.address()).collect();
+        let others = self.host.bound_by_others(&destinations).await?;
+        let mut orphans = cleaner.orphans(&self.strays, &others);
+        let facts = self.facts.get();
+        // Until all claims are known, any route may belong to a Service that is not listed yet.
+        orphans.retain(|vip| !facts.is_incomplete && facts.desired(*vip, now()).is_none());
+        if orphans.is_empty() {
+            return Ok(());
+        }
+
+        let removed = addresses(orphans.iter());
+        self.table.remove(&self.host, &removed).await?;
+        cleaner.forget(&orphans);
+        self.strays.retain(|vip| !orphans.contains(vip));
+        self.log_routes(&removed, "route removed");
+        Ok(())
     }
 
     /// Removes the unwanted routes that this process has installed. They would otherwise attract traffic for as long as
@@ -235,7 +255,13 @@ impl RouteInstaller {
             }
             !is_lost
         };
-        self.table.add_each(&self.host, addresses, is_owned).await
+        let rejections = self.table.add_each(&self.host, addresses, is_owned).await?;
+        let duplicates = rejections.iter().filter(|(_, error)| error.is_duplicate());
+        self.occupied = duplicates.map(|(address, _)| Vip::new(*address)).collect();
+
+        // One error is reported, preferably that of a route which is missing.
+        let errors = rejections.into_iter().map(|(_, error)| error);
+        errors.min_by_key(net::Error::is_duplicate).map_or(Ok(()), Err)
     }
 
     fn log_routes(&self, addresses: &[IpAddr], message: &str) {
@@ -273,6 +299,8 @@ pub(super) struct InstalledRoutes {
     /// The VIPs that the last reconciliation was asked to install. A VIP for which the directives differ from this set
     /// may be in flight.
     pub(super) desired: Set<Vip>,
+    /// The desired VIPs for which the table has a route of another program instead.
+    pub(super) occupied: Set<Vip>,
     /// The last error.
     pub(super) failure: Option<Message>,
     /// Whether one of the installed routes is gone, and the table could not be listed to find out which.

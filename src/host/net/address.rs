@@ -30,6 +30,7 @@ use futures::{StreamExt, stream};
 use rtnetlink::Handle;
 use tokio::sync::Semaphore;
 
+pub(crate) use self::listing::BoundByOthers;
 use self::placement::Placement;
 use self::shared::SharedLifetime;
 use self::unbinding::DeferredResets;

@@ -64,6 +64,11 @@ pub enum Error {
 }
 
 impl Error {
+    /// Whether the kernel has refused to create an object because it exists.
+    pub(crate) fn is_duplicate(&self) -> bool {
+        matches!(self, Self::Kernel { source: rtnetlink::Error::NetlinkError(reply), .. } if reply.raw_code() == EEXIST)
+    }
+
     pub(crate) fn message(&self) -> Message {
         match self {
             Self::Socket(error) => Message {

@@ -60,19 +60,21 @@ impl Table {
     /// # Errors
     /// The first error from the kernel, or when the interface does not exist.
     pub async fn add(&self, host: &Addresses, addresses: &[IpAddr]) -> Result<(), Error> {
-        self.add_each(host, addresses, |_| true).await
+        let rejections = self.add_each(host, addresses, |_| true).await?;
+        rejections.into_iter().next().map_or(Ok(()), |(_, error)| Err(error))
     }
 
     /// Like [`Self::add`], but calls `is_owned` just before each request, and skips the address if that is false.
+    /// Returns the addresses that the kernel has rejected, each with its error.
     pub(crate) async fn add_each(
         &self,
         host: &Addresses,
         addresses: &[IpAddr],
         mut is_owned: impl FnMut(IpAddr) -> bool,
-    ) -> Result<(), Error> {
+    ) -> Result<Vec<(IpAddr, Error)>, Error> {
         let host = host.reopened()?;
         let index = host.index().await?;
-        let mut outcome = Ok(());
+        let mut rejections = Vec::new();
         for address in addresses {
             if !is_owned(*address) {
                 continue;
@@ -80,9 +82,11 @@ impl Table {
             let route = self.route_message(*address, Some(index));
             // The request fails if the route exists, so that another program's route is never replaced.
             let result = host.handle().route().add(route).execute().await;
-            outcome = outcome.and(result.map_err(host.on_rejection("add the route to", address)));
+            if let Err(error) = result.map_err(host.on_rejection("add the route to", address)) {
+                rejections.push((*address, error));
+            }
         }
-        outcome
+        Ok(rejections)
     }
 
     /// Removes these routes.

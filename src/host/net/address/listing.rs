@@ -23,7 +23,35 @@ impl OwnerCache {
     }
 }
 
+/// The addresses that other vipcast processes on this host have bound.
+#[derive(Debug, Default)]
+pub(crate) struct BoundByOthers {
+    pub(crate) running: BTreeSet<IpAddr>,
+    pub(crate) exited: BTreeSet<IpAddr>,
+}
+
 impl Addresses {
+    /// Those of `addresses` that another vipcast has bound. Before Linux 5.18, only running ones are recognized.
+    pub(crate) async fn bound_by_others(&self, addresses: &BTreeSet<IpAddr>) -> Result<BoundByOthers, Error> {
+        let mut bound = BoundByOthers::default();
+        if addresses.is_empty() {
+            return Ok(bound);
+        }
+        let mut records = self.records(addresses).await?;
+        records.retain(|record| addresses.contains(&record.address));
+
+        let mut owners = OwnerCache::default();
+        for record in records {
+            let Some(number) = record.metric.filter(|number| !self.owner.is(*number)) else { continue };
+            if owners.is_alive(number) {
+                bound.running.insert(record.address);
+            } else if record.owner.is_some() {
+                bound.exited.insert(record.address);
+            }
+        }
+        Ok(bound)
+    }
+
     /// The VIPs left by a previous run: `configured` addresses on the interface, and marked addresses and local routes
     /// that no other running vipcast owns.
     ///
