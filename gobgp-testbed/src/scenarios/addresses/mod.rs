@@ -94,6 +94,12 @@ pub(super) const SCENARIOS: &[Scenario] = &[
         run: Run::Site(binding::sharing::two_vipcasts),
     },
     Scenario {
+        name: "60-confined",
+        description: "an instance that may not reach the others' sockets removes only the VIP of a dead one",
+        tags: Tags::full(),
+        run: Run::Site(binding::sharing::confined),
+    },
+    Scenario {
         name: "60-other-copy",
         description: "connections of another program that shares the address survive removal of the VIP",
         tags: Tags::full(),
@@ -147,8 +153,20 @@ pub(super) const SCENARIOS: &[Scenario] = &[
     },
     Scenario {
         name: "72-table-route-lost",
-        description: "a Service leaves an owner that cannot restore its route",
+        description: "a Service leaves an owner that cannot restore its route, unless the table has another",
         tags: Tags::full(),
         run: Run::Cluster(tables::faults::placed_service),
+    },
+    Scenario {
+        name: "72-table-static-route",
+        description: "with --arp and an election, a static route to the VIP is reported and moves nothing",
+        tags: Tags::full(),
+        run: Run::Cluster(tables::faults::static_route),
+    },
+    Scenario {
+        name: "72-table-two-cleaners",
+        description: "two instances with --cleanRoutingTable keep each other's routes, and remove a dead one's",
+        tags: Tags::full(),
+        run: Run::Site(tables::cleaning::two_instances),
     },
 ];

@@ -3,6 +3,7 @@
 //! With `--table`, vipcast opens no BGP session. It keeps a route to the VIP in a kernel table while the node is
 //! healthy, and a routing daemon on the node advertises that table.
 
+pub(super) mod cleaning;
 pub(super) mod daemons;
 pub(super) mod faults;
 

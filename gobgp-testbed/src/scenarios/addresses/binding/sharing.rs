@@ -1,7 +1,9 @@
 //! VIPs next to other leases, other vipcast processes and other programs on the same node.
 
+use std::fs::Permissions;
 use std::io::{Read as _, Write as _};
 use std::net::{IpAddr, TcpListener, TcpStream};
+use std::os::unix::fs::PermissionsExt as _;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
@@ -12,8 +14,12 @@ use crate::cluster::Cluster;
 use crate::events::event;
 use crate::expect::print_timing;
 use crate::lab::{VIP, node_address};
+use crate::outcome::skip;
 use crate::parts::router::{RouterConfig, RouterKind};
+use crate::parts::vipcast;
+use crate::paths;
 use crate::site::{PREFIX, Site};
+use crate::support::preflight::{Verdict, inspect_unprivileged};
 use crate::wait::{self, TIMEOUT};
 
 /// The VIP of a second lease or a second vipcast.
@@ -96,6 +102,40 @@ pub(crate) fn two_vipcasts(site: &mut Site) -> Result<()> {
     bird.wait_best(&format!("{REPLACEMENT_VIP}/32"), node_address(NODE), TIMEOUT)?;
     wait::until("the stale VIP to be removed", TIMEOUT, || node.expect_unbound("lo", other_vip))?;
     node.expect_bound("lo", VIP.into())
+}
+
+/// A process starts that may not reach the sockets of the others, as a pod under SELinux. Landlock stands in for that.
+pub(crate) fn confined(site: &mut Site) -> Result<()> {
+    let node = site.node(NODE)?.clone();
+    let wrapper = node.file("confined.py");
+    std::fs::write(&wrapper, include_str!("confined.py"))?;
+    std::fs::set_permissions(&wrapper, Permissions::from_mode(0o755))?;
+    if node.exec(&wrapper, &[])?.contains("no Landlock scopes") {
+        return skip("the kernel's Landlock cannot restrict abstract Unix sockets");
+    }
+
+    let spec = site.spec(NODE, &[]).plain_peer(RouterKind::Bird.address(), RouterKind::Bird.asn());
+    let _running = site.vipcast(NODE, &spec)?;
+    wait::until("the VIP to be bound", TIMEOUT, || node.expect_bound("lo", VIP.into()))?;
+    let stale_vip = OTHER_VIP.parse()?;
+    let killed = spec.clone().flag("address", OTHER_VIP).start_as("killed", &node)?;
+    wait::until("the second VIP to be bound", TIMEOUT, || node.expect_bound("lo", stale_vip))?;
+    killed.kill();
+
+    let confined_spec = spec.clone().flag("address", REPLACEMENT_VIP).program(wrapper);
+    let confined = confined_spec.env("CONFINED_PROGRAM", paths::vipcast()?.display()).start_as("confined", &node)?;
+    confined.wait_log(&event("address_unbound").vip(stale_vip), TIMEOUT)?;
+    node.expect_unbound("lo", stale_vip)?;
+    confined.terminate(TIMEOUT)?;
+    confined.never_logged(&event("address_unbound").vip(VIP))?;
+    node.expect_bound("lo", VIP.into())?;
+
+    // File permissions keep another user from the control socket.
+    let socket = vipcast::socket("vipcast", &node);
+    let findings = inspect_unprivileged(&node, &spec.flag("controlSocket", socket.display()))?;
+    let finding = findings.checks.get("control socket").context("the control socket was not checked")?;
+    ensure!(finding.verdict == Verdict::Unknown, "{finding:?}");
+    Ok(())
 }
 
 /// vipcast resets the connections to a VIP that it unbinds, but not while another interface still has that address.

@@ -11,12 +11,15 @@ use crate::cluster::Cluster;
 use crate::events::event;
 use crate::expect::{LO, VIP_ADDRESS, print_timing};
 use crate::host::Host;
+use crate::lab::Net;
 use crate::support::descriptors::{FileLimit, TOO_MANY_FILES};
 use crate::support::services::{self, WEB_IP, ready_service};
 use crate::wait::{self, TIMEOUT};
 
 /// Longer than a failure to announce is tolerated.
 const OBSERVATION: Duration = Duration::from_secs(4);
+/// The kernel's answer if the table already has a route to the address.
+const FILE_EXISTS: &str = "File exists";
 
 pub(crate) fn without_election(cluster: &mut Cluster) -> Result<()> {
     let node = cluster.site.node(1)?.clone();
@@ -52,7 +55,16 @@ pub(crate) fn without_election(cluster: &mut Cluster) -> Result<()> {
 
 /// Runs the scenario, and empties the tables afterwards.
 pub(crate) fn placed_service(cluster: &mut Cluster) -> Result<()> {
-    let outcome = expect_service_moves(cluster);
+    with_cleanup(cluster, expect_service_moves)
+}
+
+/// Runs the scenario, and empties the tables afterwards.
+pub(crate) fn static_route(cluster: &mut Cluster) -> Result<()> {
+    with_cleanup(cluster, expect_leader_stays)
+}
+
+fn with_cleanup(cluster: &mut Cluster, scenario: fn(&mut Cluster) -> Result<()>) -> Result<()> {
+    let outcome = scenario(cluster);
     for node in &cluster.site.lab.nodes {
         // This fails if the node has never had the table.
         let _ = node.ip(&format!("route flush table {TABLE}"));
@@ -84,8 +96,37 @@ fn expect_service_moves(cluster: &mut Cluster) -> Result<()> {
 
     let third = start_node(3)?;
     n2.ip(&format!("route replace {address} dev {LO} table {TABLE} proto {FOREIGN_PROTOCOL}"))?;
-    wait_takeover(&n3, address, "outage after another program has replaced the route")?;
+    second.wait_log(&event("kernel_route_failed").field_has("reason", FILE_EXISTS), TIMEOUT)?;
+    wait::holds("the Service to stay", OBSERVATION * 2, || {
+        expect_route(&n1, address, false)?;
+        expect_route(&n3, address, false)
+    })?;
+    n2.ip(&format!("route del {address} table {TABLE}"))?;
+    wait_route(&n2, address, true)?;
     [first, second, third].iter().try_for_each(|vipcast| vipcast.terminate(TIMEOUT))
+}
+
+/// Both nodes have a static route to the VIP, so neither can add its own.
+fn expect_leader_stays(cluster: &mut Cluster) -> Result<()> {
+    let address = services::lan_address(services::CONTROL_PLANE_HOST);
+    let device = Net::Data.device();
+    let mut start_node = |number| -> Result<_> {
+        cluster.site.node(number)?.ip(&format!("route add {address} dev {device} table {TABLE} proto static"))?;
+        let spec = cluster.lan_spec(number, device)?.flag("address", address).switch("table");
+        cluster.site.vipcast(number, &spec)
+    };
+    let leader = start_node(1)?;
+    leader.wait_log(&event("finding").field("code", "address_problem").mentions(FILE_EXISTS), TIMEOUT)?;
+    let follower = start_node(2)?;
+    leader.wait_log(&event("candidates_changed").field_has("nodes", "n2"), TIMEOUT)?;
+
+    let n1 = cluster.site.node(1)?.clone();
+    wait::holds("the VIP to stay", OBSERVATION * 2, || n1.expect_bound(device, address))?;
+    follower.never_logged(&event("address_bound"))?;
+
+    n1.ip(&format!("route del {address} table {TABLE}"))?;
+    wait_route(&n1, address, true)?;
+    [follower, leader].iter().try_for_each(|vipcast| vipcast.terminate(TIMEOUT))
 }
 
 fn wait_takeover(successor: &Host, address: IpAddr, figure: &str) -> Result<()> {
