@@ -4,6 +4,7 @@ use std::io::{self, ErrorKind};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
+use socket2::{Domain, Socket, Type};
 use tokio::time::sleep;
 
 use crate::base::clock::now;
@@ -44,6 +45,23 @@ pub async fn bind_with_retry<T>(
             }
         }
         sleep(RETRY_INTERVAL).await;
+    }
+}
+
+/// Whether a socket would accept connections to `address` if the node had that address. A bind conflicts with exactly
+/// those sockets. With SO_REUSEADDR it ignores connections, and does not keep a starting server from the port.
+pub(crate) fn has_listener(address: SocketAddr) -> io::Result<bool> {
+    let socket = Socket::new(Domain::for_address(address), Type::STREAM, None)?;
+    socket.set_reuse_address(true)?;
+    // Only the leader has a VIP, so the bind must not require the address.
+    match address {
+        SocketAddr::V4(_) => socket.set_freebind_v4(true)?,
+        SocketAddr::V6(_) => socket.set_freebind_v6(true)?,
+    }
+    match socket.bind(&address.into()) {
+        Ok(()) => Ok(false),
+        Err(error) if error.kind() == ErrorKind::AddrInUse => Ok(true),
+        Err(error) => Err(error),
     }
 }
 

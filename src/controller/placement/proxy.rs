@@ -11,6 +11,7 @@ use http::{Request, StatusCode};
 use crate::base::clock::now;
 use crate::base::publish;
 use crate::base::time::Instant;
+use crate::host::listen::has_listener;
 use crate::integrations::http::Client;
 use crate::integrations::kube::{HttpProber, ProbeError, ProbeTarget};
 
@@ -137,13 +138,27 @@ impl CheckHistory {
     }
 }
 
+/// A health endpoint, and the client that checks it.
+struct Endpoint<C> {
+    address: SocketAddr,
+    client: C,
+}
+
+impl<C> Endpoint<C> {
+    /// Whether it is certain that nothing listens on this IPv6 address. A request would show that only by its timeout
+    /// if the firewall drops IPv6.
+    fn is_unused_ipv6(&self) -> bool {
+        self.address.is_ipv6() && has_listener(self.address).is_ok_and(|is_listening| !is_listening)
+    }
+}
+
 /// The endpoints that show whether this node forwards the traffic of Services.
 struct HealthEndpoints {
     /// The endpoint of kube-proxy that has passed last, or else the configured one.
-    kube_proxy: HttpProber,
+    kube_proxy: Endpoint<HttpProber>,
     /// The same port in the other IP family.
-    alternative: Option<HttpProber>,
-    cilium: Vec<Client>,
+    alternative: Option<Endpoint<HttpProber>>,
+    cilium: Vec<Endpoint<Client>>,
     kube_proxy_history: CheckHistory,
     agent_history: CheckHistory,
 }
@@ -158,8 +173,7 @@ impl HealthEndpoints {
     }
 
     fn new(kube_proxy: SocketAddr, cilium: &[SocketAddr]) -> Self {
-        let origins = cilium.iter().map(|address| format!("http://{address}"));
-        let cilium = origins.filter_map(|origin| Client::for_origin(&origin, None).ok()).collect();
+        let cilium = cilium.iter().copied().filter_map(agent_client).collect();
         // A program that has never responded gets no grace period.
         Self {
             kube_proxy: health_prober(kube_proxy),
@@ -191,10 +205,11 @@ impl HealthEndpoints {
 
     /// The alternative counts only once it passes, because a host without its IP family fails with an error.
     async fn check_either_family(&mut self) -> CheckResult {
-        let result = check_kube_proxy(&mut self.kube_proxy).await;
+        let result = check_kube_proxy(&mut self.kube_proxy.client).await;
         if matches!(result, CheckResult::Unreachable(_))
             && let Some(alternative) = &mut self.alternative
-            && check_kube_proxy(alternative).await == CheckResult::Passed
+            && !alternative.is_unused_ipv6()
+            && check_kube_proxy(&mut alternative.client).await == CheckResult::Passed
         {
             std::mem::swap(&mut self.kube_proxy, alternative);
             return CheckResult::Passed;
@@ -207,15 +222,21 @@ impl HealthEndpoints {
     }
 }
 
-fn health_prober(address: SocketAddr) -> HttpProber {
-    HttpProber::new(ProbeTarget {
+fn agent_client(address: SocketAddr) -> Option<Endpoint<Client>> {
+    let client = Client::for_origin(&format!("http://{address}"), None).ok()?;
+    Some(Endpoint { address, client })
+}
+
+fn health_prober(address: SocketAddr) -> Endpoint<HttpProber> {
+    let client = HttpProber::new(ProbeTarget {
         url: format!("http://{address}/healthz"),
         server_name: None,
         ca: None,
         kubeconfig: None,
         vips: publish::constant(Vec::new()),
         kubernetes_addr: None,
-    })
+    });
+    Endpoint { address, client }
 }
 
 /// Checks the health endpoint until the process exits. Without an address, the data plane counts as healthy.
@@ -256,13 +277,13 @@ async fn check_kube_proxy(prober: &mut HttpProber) -> CheckResult {
 }
 
 /// The first of the agent's `endpoints` that listens decides.
-async fn check_cilium(endpoints: &[Client]) -> Result<(), String> {
+async fn check_cilium(endpoints: &[Endpoint<Client>]) -> Result<(), String> {
     let mut errors = Vec::new();
-    for endpoint in endpoints {
+    for endpoint in endpoints.iter().filter(|endpoint| !endpoint.is_unused_ipv6()) {
         // Without this header the agent fails in an API outage, which all nodes share.
         let request = Request::get("/healthz").header("require-k8s-connectivity", "false");
         let request = request.body(Vec::new()).map_err(|error| error.to_string())?;
-        match tokio::time::timeout(INTERVAL, endpoint.send(request, MAX_BODY_BYTES)).await {
+        match tokio::time::timeout(INTERVAL, endpoint.client.send(request, MAX_BODY_BYTES)).await {
             Ok(Ok(response)) if response.status == StatusCode::OK => return Ok(()),
             Ok(Ok(response)) => return Err(response.status.to_string()),
             Ok(Err(error)) => errors.push(error.details()),

@@ -4,13 +4,11 @@
 //! the clients of a VIP. A connection to the VIP cannot show this, because it reaches the leader. The check
 //! therefore tries to bind the port at each VIP, which fails if a listener would accept the connections.
 
-use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
-
-use socket2::{Domain, Socket, Type};
 
 use super::checker::is_local_api;
 use super::{CheckResult, HealthCheck};
+use crate::host::listen::has_listener;
 use crate::integrations::http::BaseUrl;
 use crate::integrations::kube::Vips;
 use crate::integrations::kube::local;
@@ -110,23 +108,6 @@ fn serves_api(balancer: &BalancerConfig, api_port: u16) -> bool {
 /// An address that cannot be tested counts as open, so that the node keeps the result of its health check.
 fn is_open(address: SocketAddr) -> bool {
     has_listener(address).unwrap_or(true)
-}
-
-/// Whether a socket would accept connections to `address` if the node had that address. A bind conflicts with exactly
-/// those sockets. With SO_REUSEADDR it ignores connections, and does not keep a starting server from the port.
-fn has_listener(address: SocketAddr) -> io::Result<bool> {
-    let socket = Socket::new(Domain::for_address(address), Type::STREAM, None)?;
-    socket.set_reuse_address(true)?;
-    // Only the leader has the VIP, so the bind must not require the address.
-    match address {
-        SocketAddr::V4(_) => socket.set_freebind_v4(true)?,
-        SocketAddr::V6(_) => socket.set_freebind_v6(true)?,
-    }
-    match socket.bind(&address.into()) {
-        Ok(()) => Ok(false),
-        Err(error) if error.kind() == io::ErrorKind::AddrInUse => Ok(true),
-        Err(error) => Err(error),
-    }
 }
 
 /// A health check that also fails if clients could not connect to the VIPs.

@@ -11,6 +11,7 @@ mod edits;
 mod health;
 mod lan;
 mod lifecycle;
+mod loopback;
 mod many_addresses;
 mod mistakes;
 mod permissions;
@@ -180,6 +181,12 @@ pub(super) const SCENARIOS: &[Scenario] = &[
              settings that break egress are findings",
         tags: Tags::full(),
         run: Run::Cluster(cilium::run),
+    },
+    Scenario {
+        name: "80-services-ipv6-loopback",
+        description: "kube-proxy is found on ::1, and a node without it does not wait for a firewall that drops IPv6",
+        tags: Tags::full(),
+        run: Run::Cluster(loopback::run),
     },
     Scenario {
         name: "80-services-shards",
