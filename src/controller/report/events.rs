@@ -15,7 +15,7 @@ use super::diagnosis::{Context, Diagnosis, DrainSurvey, Members, Observations, S
 use crate::base::clock::{LazyTimer, now, wall};
 use crate::base::findings::{Finding, Findings, Publisher, Severity};
 use crate::base::publish;
-use crate::controller::findings::{INVALID_REQUEST, NO_USABLE_POOL, OUTSIDE_POOL, POOL_FULL};
+use crate::controller::findings::{INVALID_REQUEST, LAST_NODE_DRAINED, NO_USABLE_POOL, OUTSIDE_POOL, POOL_FULL};
 use crate::controller::ipam::ledger::PoolErrors;
 use crate::controller::ipam::source::PoolSource;
 use crate::controller::reconcile::{Reconciled, ServiceVerdict};
@@ -180,6 +180,10 @@ pub(super) fn notices_of(verdict: &ServiceVerdict, view: &View, diagnosis: &Diag
 
     let mut notices = Vec::new();
     for finding in diagnosis.findings_of(&verdict.name) {
+        // This concerns only the operator who drains the node.
+        if finding.code == LAST_NODE_DRAINED && finding.is_advice() {
+            continue;
+        }
         if term.is_some() || (may_lack_leader && finding.severity == Severity::Error) {
             // Alerts commonly select Warning Events.
             let notice = if finding.is_advice() { Notice::normal } else { Notice::warning };

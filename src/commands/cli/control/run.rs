@@ -388,11 +388,15 @@ fn drain_message(status: &NodeStatus, result: &str) -> String {
     format!("{} is draining{persistently}; see vipcast status for progress\n", status.node)
 }
 
-/// One line for each Service that no node serves because of the drain.
+/// One line for each Service that no node serves because of the drain, or for which that is unknown.
 fn drain_warnings(status: &NodeStatus) -> String {
     let mut text = String::new();
-    for finding in status.findings.iter().filter(|finding| finding.code == LAST_NODE_DRAINED) {
-        let line = format!("warning: {} is DOWN: {}", finding.object, finding.message());
+    for finding in status.advice.iter().chain(&status.findings).filter(|finding| finding.code == LAST_NODE_DRAINED) {
+        let line = if finding.is_advice() {
+            format!("note: {finding}")
+        } else {
+            format!("warning: {} is DOWN: {}", finding.object, finding.message())
+        };
         text.push_str(&escape(&line));
         text.push('\n');
     }
@@ -422,7 +426,7 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::base::findings::{Code, Finding, Kind};
+    use crate::base::findings::{Code, Finding, Kind, Severity};
     use crate::commands::cli::processes::tests::Dir;
     use crate::daemon::control::protocol::Response;
     use crate::daemon::status::document::VERSION;
@@ -495,6 +499,11 @@ mod tests {
         let finding = |code| Finding::error(code, Kind::Service.named("a/web"), "no other node", "move it");
         status.findings = vec![finding(Code::new("no_endpoints")), finding(LAST_NODE_DRAINED)];
         let expected = "n1 is drained: idle\nwarning: Service a/web is DOWN: no other node; move it\n";
+        assert_eq!(drain_message(&status, "idle"), expected);
+
+        status.findings.clear();
+        status.advice = vec![Finding { severity: Severity::Advice, ..finding(LAST_NODE_DRAINED) }];
+        let expected = "n1 is drained: idle\nnote: Service a/web: no other node; move it\n";
         assert_eq!(drain_message(&status, "idle"), expected);
 
         status.drain_check = Some(DrainCheck::Failed);

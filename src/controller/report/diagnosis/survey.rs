@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use super::{Checker, Sessions};
-use crate::base::findings::Finding;
+use crate::base::findings::{Finding, Severity};
 use crate::base::message::Message;
 use crate::base::vip::{Interface, Nodes};
 use crate::controller::findings::{LAST_NODE_DRAINED, NO_BGP_SESSION, NO_ELIGIBLE_NODE, service_error};
@@ -19,38 +19,44 @@ use crate::ownership::placement::roster::ObservedLease;
 
 /// A member Lease of this age has no running writer, even if the clocks differ by minutes.
 const ABANDONED_AFTER: Duration = Duration::from_secs(600);
-/// A member that has not renewed for this long has probably failed. An idle one renews every 12 s.
+/// A member that has not renewed for this long has failed, unless the clocks differ. An idle one renews every 12 s.
 const SILENT_AFTER: Duration = Duration::from_secs(40);
 
 /// The nodes that run vipcast. Empty if they are unknown.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(in crate::controller) struct Members(pub(super) Vec<Report>);
+pub(in crate::controller) struct Members {
+    reports: Vec<Report>,
+    /// The members whose report is older than [`SILENT_AFTER`].
+    silent: BTreeSet<String>,
+}
 
 impl Members {
     /// `now` is the time since 1970.
     pub(in crate::controller) fn new(leases: Vec<ObservedLease>, now: Duration) -> Self {
-        let mut reports = Vec::new();
+        let mut members = Self::default();
         for ObservedLease { renewed, report, .. } in leases {
             let is_older = |age| renewed.is_some_and(|time| time.seconds() <= now.saturating_sub(age).as_secs());
             if is_older(ABANDONED_AFTER) {
                 continue;
             }
-            let mut report = report.value;
-            // A drain must not count on it.
             if is_older(SILENT_AFTER) {
-                report.profile.impairments.insert(Impairment::Leaving);
+                members.silent.insert(report.value.node.clone());
             }
-            reports.push(report);
+            members.reports.push(report.value);
         }
-        Self(reports)
+        members
     }
 
     pub(in crate::controller) const fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.reports.is_empty()
     }
 
     fn running(&self) -> impl Iterator<Item = &Report> {
-        self.0.iter().filter(|report| report.state != MemberState::Revoked)
+        self.reports.iter().filter(|report| report.state != MemberState::Revoked)
+    }
+
+    fn is_silent(&self, report: &Report) -> bool {
+        self.silent.contains(&report.node)
     }
 }
 
@@ -93,31 +99,58 @@ impl Checker<'_> {
     }
 
     /// The finding for a Service that this drained node would advertise, if no other node does. An address with an owner
-    /// needs none, because the owner keeps it until a successor has it.
+    /// needs none, because the owner keeps it until a successor has it. It is only advice if that is not certain.
     pub(super) fn explain_drain(&self) -> Option<Finding> {
         let ServiceVerdict { name, nodes, request, .. } = self.verdict;
         if *nodes != Nodes::All {
             return None;
         }
-        let lost = self.announced_addresses().filter(|address| self.is_last_node(*address));
-        let lost: Vec<String> = lost.map(|address| address.to_string()).collect();
-        if lost.is_empty() {
-            return None;
-        }
-        let cause = format!("node {} is drained, and no other node serves {}", self.view.node, lost.join(" or "));
+        let left = self.announced_addresses().filter(|address| self.is_last_node(*address));
+        let (uncertain, lost): (Vec<IpAddr>, Vec<IpAddr>) = left.partition(|address| self.has_unknown_node(*address));
+        let list = |addresses: &[IpAddr]| Vec::from_iter(addresses.iter().map(IpAddr::to_string)).join(" or ");
+        let node = &self.view.node;
         let remedy = if request.is_local {
             "move the Service's pods with kubectl drain, or run vipcast undrain"
         } else {
             "restore another node, or run vipcast undrain"
         };
-        Some(service_error(LAST_NODE_DRAINED, name, &Message::new(cause, remedy)))
+        if !lost.is_empty() {
+            let cause = format!("node {node} is drained, and no other node serves {}", list(&lost));
+            return Some(service_error(LAST_NODE_DRAINED, name, &Message::new(cause, remedy)));
+        }
+        uncertain.first()?;
+        let cause = format!("node {node} is drained, and cannot tell whether another node serves {}", list(&uncertain));
+        let remedy = format!("if the router has no route to it, {remedy}");
+        let finding = service_error(LAST_NODE_DRAINED, name, &Message::new(cause, remedy));
+        Some(Finding { severity: Severity::Advice, ..finding })
     }
 
-    /// Whether this node can serve an address, and all others that can are drained or have no session.
+    /// Whether a node without a recent report could advertise an address. It may run kube-vip or MetalLB, or its clock
+    /// may differ. A Node that is not ready counts as failed.
+    fn has_unknown_node(&self, address: IpAddr) -> bool {
+        let inventory = &self.observed.context.inventory;
+        // A member may run under its Node's hostname.
+        let node_name = |name: &str| inventory.get_key_value(name).map_or(name, |(name, _)| name.as_str()).to_owned();
+        let reporting = self.members.running().filter(|report| !self.members.is_silent(report));
+        let mut known: BTreeSet<String> = reporting.map(|report| node_name(&report.node)).collect();
+        known.insert(node_name(&self.view.node));
+        let is_unknown =
+            |name: &String| !known.contains(&node_name(name)) && inventory.get(name).is_none_or(|node| node.is_ready);
+
+        match self.demand(address).map(|demand| &demand.endpoints) {
+            Some(Some(endpoints)) => endpoints.iter().any(is_unknown),
+            Some(None) => inventory.is_empty() || inventory.keys().any(is_unknown),
+            None => self.selected_nodes(address).into_iter().flatten().any(is_unknown),
+        }
+    }
+
+    /// Whether this node can serve an address, and all other members that can are drained, silent or without a session.
     fn is_last_node(&self, address: IpAddr) -> bool {
         let Some(Ok(eligible)) = self.eligible_members(address) else { return false };
         let is_own = |report: &&Report| *report.node == *self.view.node;
-        let is_out = |report: &&Report| !report.profile.is_available() || self.lacks_session(report);
+        let is_out = |report: &&Report| {
+            !report.profile.is_available() || self.members.is_silent(report) || self.lacks_session(report)
+        };
         eligible.iter().any(is_own) && eligible.iter().all(|report| is_own(report) || is_out(report))
     }
 
@@ -166,19 +199,15 @@ impl Checker<'_> {
 
     /// The members that can serve an address, or why there is none. `None` if the address needs none.
     fn eligible_members(&self, address: IpAddr) -> Option<Result<Vec<&Report>, Message>> {
-        let mut demands = self.observed.reconciled.demands.get(&address).into_iter().flat_map(|all| all.iter());
-        if let Some(demand) = demands.find(|demand| demand.service == self.verdict.name) {
+        if let Some(demand) = self.demand(address) {
             return Some(self.members_for(demand));
         }
 
-        // An address that has only BGPAdvertisements has no demand.
-        let remarks = self.observed.reconciled.remarks.get(&self.verdict.name);
-        let local_nodes = remarks.and_then(|remarks| remarks.local_advertisers.as_ref());
-        let selections = local_nodes.map_or_else(|| self.advertising_nodes(address), |nodes| vec![nodes]);
+        let selections = self.selected_nodes(address);
         selections.first()?;
         let is_selected = |report: &&Report| selections.iter().any(|nodes| nodes.contains(&report.node));
         let eligible: Vec<&Report> = self.members.running().filter(is_selected).collect();
-        Some(match local_nodes {
+        Some(match self.local_advertisers() {
             _ if !eligible.is_empty() => Ok(eligible),
             Some(nodes) => Err(Message::new(local_policy_reason(nodes), "run vipcast there, or move the pods")),
             None => Err(Message::new(
@@ -188,8 +217,23 @@ impl Checker<'_> {
         })
     }
 
+    /// An address that has only BGPAdvertisements has no demand.
+    fn demand(&self, address: IpAddr) -> Option<&Demand> {
+        let demands = self.observed.reconciled.demands.get(&address)?;
+        demands.iter().find(|demand| demand.service == self.verdict.name)
+    }
+
+    fn local_advertisers(&self) -> Option<&BTreeSet<String>> {
+        self.observed.reconciled.remarks.get(&self.verdict.name)?.local_advertisers.as_ref()
+    }
+
+    /// The nodes that should advertise an address without a demand.
+    fn selected_nodes(&self, address: IpAddr) -> Vec<&BTreeSet<String>> {
+        self.local_advertisers().map_or_else(|| self.advertising_nodes(address), |nodes| vec![nodes])
+    }
+
     fn members_for(&self, demand: &Demand) -> Result<Vec<&Report>, Message> {
-        let mut links = self.members.0.iter().flat_map(|report| &report.profile.links);
+        let mut links = self.members.reports.iter().flat_map(|report| &report.profile.links);
         let is_on_a_lan = std::cell::LazyCell::new(|| links.any(|link| link.contains(demand.address)));
         let mut eligible = Vec::new();
         let mut furthest_obstacle = None;

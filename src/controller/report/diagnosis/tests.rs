@@ -18,6 +18,9 @@ use crate::controller::report::events::notices_of;
 use crate::controller::request::{ExtraSpec, Ingress, Readiness, ServiceObject};
 use crate::integrations::kube::WatchUpdate;
 use crate::integrations::kube::inventory::{Inventory, NodeInfo};
+use crate::ownership::election::record::{MicroTime, Version};
+use crate::ownership::placement::report::Stored;
+use crate::ownership::placement::roster::ObservedLease;
 use crate::settings::{Election, PoolName, ServicesConfig};
 
 /// The diagnosis on n1, and its inputs.
@@ -88,12 +91,30 @@ impl Node {
 
     /// Lists the members n1, n2 and so on, which have these profiles.
     fn survey(&mut self, second: u64, profiles: &[&Value]) {
-        let reports = (1..).zip(profiles).map(|(number, profile)| {
+        self.survey_aged(second, profiles, 0);
+    }
+
+    /// By this node's clock, the Leases of the other members are `age` seconds old.
+    fn survey_aged(&mut self, second: u64, profiles: &[&Value], age: u64) {
+        let wall = Duration::from_secs(1_800_000_000);
+        let leases = (1..).zip(profiles).map(|(number, profile)| {
             let node = format!("n{number}");
-            json!({"node": node, "instance": "", "epoch": 1, "state": "idle", "durationSeconds": 5, "profile": profile})
+            let report = json!({
+                "node": node, "instance": "", "epoch": 1, "state": "idle", "durationSeconds": 5, "profile": profile,
+            });
+            let report = Stored { version: Version::default(), value: serde_json::from_value(report).unwrap() };
+            let renewed = if number == 1 { wall } else { wall - Duration::from_secs(age) };
+            ObservedLease { report, renewed: Some(MicroTime(renewed.as_micros().try_into().unwrap())) }
         });
-        let members = Members(serde_json::from_value(reports.collect()).unwrap());
-        self.diagnosis.set_members(at(second), &self.view, members);
+        self.diagnosis.set_members(at(second), &self.view, Members::new(leases.collect(), wall));
+    }
+
+    /// Creates the Nodes n1, n2 and so on.
+    fn set_nodes(&mut self, readiness: &[bool]) {
+        let nodes = (1..)
+            .zip(readiness)
+            .map(|(number, &is_ready)| (format!("n{number}"), NodeInfo { is_ready, ..NodeInfo::default() }));
+        self.context.inventory = Arc::new(nodes.collect());
     }
 
     /// There is one finding, which contains `expected`, or none if that is empty.
@@ -271,7 +292,9 @@ fn a_node_that_reports_a_bound_address_is_named() {
     let ingress = json!([{"ip": "fd00::5"}]);
     let status = json!({"loadBalancer": {"ingress": ingress}, "conditions": [{"type": "vipcast.io/Assigned"}]});
     service.status = serde_json::from_value(status).unwrap();
-    let reported = "warning: Node n2 reports fd00::5 as its own address, but that is a virtual IP; set --node-ip";
+    let reported = "warning: Node n2 reports fd00::5 as its own address, but that is a virtual IP; set --node-ip on \
+                    that node to its own addresses, and restart its kubelet, k3s or RKE2; on Talos, exclude the VIPs \
+                    in machine.kubelet.nodeIP.validSubnets and cluster.etcd.advertisedSubnets";
     for (interface, addresses, expected) in [
         (Interface::Usual, ["10.0.0.12", "fd00::5"], reported),
         (Interface::Usual, ["10.0.0.12", "fd00::12"], ""),
@@ -378,6 +401,7 @@ fn a_drained_node_reports_at_once_if_no_other_node_is_left() {
     ] {
         let mut node = Node::new(numbered_services(1));
         node.context.sessions = Sessions::Established;
+        node.set_nodes(&[true, true]);
         node.survey(0, &[&up, &other]);
         node.expect(0, "");
 
@@ -403,10 +427,58 @@ fn a_drained_node_reports_at_once_if_no_other_node_is_left() {
     }
 }
 
+#[test]
+fn a_drain_is_an_error_only_if_every_node_that_could_serve_is_known() {
+    let lost = "error: node n1 is drained, and no other node serves";
+    let uncertain = "advice: node n1 is drained, and cannot tell whether another node serves";
+    let (alone, both): (&[&str], &[&str]) = (&["n1"], &["n1", "n2"]);
+    let (ready, failed, unlisted): (&[bool], &[bool], &[bool]) = (&[true, true], &[true, false], &[]);
+    // The age is that of n2's Lease, if it has one.
+    for (policy, pods, nodes, age, expected) in [
+        ("Cluster", alone, ready, Some(0), ""),
+        // Another program may run on n2.
+        ("Cluster", alone, ready, None, uncertain),
+        ("Cluster", alone, unlisted, None, uncertain),
+        ("Local", both, ready, None, uncertain),
+        // The clocks may differ.
+        ("Cluster", alone, ready, Some(45), uncertain),
+        ("Cluster", alone, ready, Some(3600), uncertain),
+        ("Local", both, ready, Some(45), uncertain),
+        // n2 has lost power.
+        ("Cluster", alone, failed, Some(45), lost),
+        ("Cluster", alone, failed, Some(3600), lost),
+        ("Local", both, failed, Some(45), lost),
+        // No program can serve on n2.
+        ("Local", alone, ready, None, lost),
+        ("Local", alone, unlisted, None, lost),
+        ("Local", alone, ready, Some(45), lost),
+    ] {
+        println!("{policy} {pods:?} {nodes:?} {age:?}");
+        let mut cache = services(Election::None, &[object("web", 1, 1, 80, policy)], &[("web", pods)]);
+        let mut node = Node::new(cache.reconcile(&host()));
+        node.set_nodes(nodes);
+        node.context.sessions = Sessions::Established;
+        node.context.is_drained = true;
+        node.update(0);
+        let up = json!({"asn": 1});
+        match age {
+            Some(age) => node.survey_aged(0, &[&up, &up], age),
+            None => node.survey(0, &[&up]),
+        }
+        node.expect(0, expected);
+
+        node.view.terms.insert(Nodes::All, None);
+        let verdict = node.view.desired.verdicts.get(&name("web")).unwrap();
+        let notices = notices_of(verdict, &node.view, &node.diagnosis);
+        assert_eq!(notices.iter().any(|it| it.notice.text.contains("is drained")), expected == lost);
+    }
+}
+
 /// A persistent drain takes effect before the Services are listed.
 #[test]
 fn a_drained_node_reports_a_service_that_appears_later() {
     let mut node = Node::new(numbered_services(0));
+    node.set_nodes(&[true]);
     node.context.sessions = Sessions::Established;
     node.context.is_drained = true;
     node.expect(0, "");
