@@ -71,8 +71,8 @@ pub(crate) type LabelledLine = (&'static str, String);
 pub(super) fn describe(status: &NodeStatus) -> Vec<LabelledLine> {
     let mut lines = Vec::new();
     if status.ignores_services {
-        let text = "the control plane only; LoadBalancer Services stay pending unless another process serves them \
-                    (vipcast manifest services)";
+        // Only the view of the cluster knows whether another process serves the Services.
+        let text = "the control plane only; `vipcast status --cluster` shows the Services";
         lines.push(("serves", text.to_owned()));
     }
     if let Some(priority) = &status.priority {

@@ -296,10 +296,11 @@ pub(crate) fn describe_lease(leadership: &Leadership, node: &str) -> String {
     }
 }
 
-/// The term of a leader, and how long it or a standby may go on without a renewal.
-pub(crate) fn describe_term(Leadership { term, seconds_left, .. }: &Leadership) -> Option<String> {
+/// The term of a leader. Once half of its time has passed without a renewal, also how long it may go on.
+pub(crate) fn describe_term(Leadership { term, seconds_left, renewed, .. }: &Leadership) -> Option<String> {
     let term = term.map(|term| format!("term {term}"));
-    let expiry = seconds_left.map(|left| format!("without a renewal, this node stops announcing in {left:.1} s"));
+    let overdue = seconds_left.filter(|left| renewed.as_ref().is_some_and(|renewed| renewed.seconds_ago > *left));
+    let expiry = overdue.map(|left| format!("without a renewal, this node stops announcing in {left:.1} s"));
     let parts: Vec<String> = term.into_iter().chain(expiry).collect();
     if parts.is_empty() { None } else { Some(parts.join("; ")) }
 }

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::text::MAX_FINDINGS;
-use crate::base::findings::{Finding, Kind, Object, summarize};
+use super::text::{MAX_FINDINGS, WIDTH};
+use crate::base::findings::{Finding, Kind, Object};
 use crate::daemon::status::causes::Cause;
 
 /// What the output explains elsewhere.
@@ -50,7 +50,8 @@ impl<'a> Explained<'a> {
     }
 }
 
-/// Merges the remarks, each a subject and a text, that have the same text. They keep their order.
+/// Merges the remarks, each a subject and a text, that have the same text. They keep their order, and
+/// every subject is named.
 pub(crate) fn merge(remarks: impl IntoIterator<Item = (String, String)>) -> Vec<String> {
     let mut by_text = BTreeMap::<String, (usize, Vec<String>)>::new();
     for (position, (subject, text)) in remarks.into_iter().enumerate() {
@@ -61,11 +62,26 @@ pub(crate) fn merge(remarks: impl IntoIterator<Item = (String, String)>) -> Vec<
     }
     let mut merged = Vec::from_iter(by_text);
     merged.sort_by_key(|(_, (position, _))| *position);
-    let lines = merged.into_iter().map(|(text, (_, subjects))| match summarize(&subjects) {
-        names if names.is_empty() => text,
-        names => format!("{names}: {text}"),
-    });
-    lines.collect()
+    merged.into_iter().flat_map(|(text, (_, subjects))| with_subjects(&subjects, text)).collect()
+}
+
+/// Puts the subjects before a text. A long list is split into lines, because a long remark would lose its middle.
+fn with_subjects(subjects: &[String], text: String) -> Vec<String> {
+    /// Leaves room for the indentation and the punctuation.
+    const LIST_WIDTH: usize = WIDTH - 5;
+    let Some((first, others)) = subjects.split_first() else { return vec![text] };
+    let mut lines = Vec::new();
+    let mut line = first.clone();
+    for subject in others {
+        if line.len() + subject.len() > LIST_WIDTH {
+            lines.push(format!("{line},"));
+            line.clone_from(subject);
+        } else {
+            line = format!("{line}, {subject}");
+        }
+    }
+    lines.push(format!("{line}: {text}"));
+    lines
 }
 
 #[cfg(test)]

@@ -59,8 +59,8 @@ fn each_role_is_described() {
             leadership.last_holder = Some(LastHolder { node: "n3".to_owned(), fenced: false });
             leadership.handover = Some("offered to n3".to_owned());
         }),
-        "held by n2 for 6 min 39 s; this node is its standby without a renewal, this node stops announcing in 5.0 s \
-         previous leader: n3 (not vipcast, so its routes are not fenced) offered to n3"
+        "held by n2 for 6 min 39 s; this node is its standby previous leader: n3 (not vipcast, so its routes are not \
+         fenced) offered to n3"
     );
     assert_eq!(
         message(|leadership| {
@@ -75,6 +75,7 @@ fn each_role_is_described() {
         message(|leadership| {
             leadership.term = Some(7);
             leadership.seconds_left = Some(1.0);
+            leadership.renewed = Some(Since { seconds_ago: 2.0, ..Since::default() });
             leadership.last_holder = None;
         }),
         "held by this node, n1, for 6 min 39 s term 7; without a renewal, this node stops announcing in 1.0 s no other \
@@ -89,6 +90,24 @@ fn a_follower_has_the_owner_in_the_row() {
     status.reason_codes.owned_by.insert("n2".to_owned(), ["10.0.0.1".to_owned()].into());
     let text = render(&status);
     assert!(text.contains("\n10.0.0.1  n2     no     -             -\n\n"), "{text}");
+}
+
+#[test]
+fn services_with_one_cause_are_all_named() {
+    const CAUSE: &str = "the endpoints are on n2";
+    for count in [8, 1000] {
+        let services = (0..count).map(|number| Service {
+            name: format!("shop/web-{number}-lb"),
+            addresses: Vec::new(),
+            why_not: Some(CAUSE.to_owned()),
+            refused: Vec::new(),
+        });
+        let status = NodeStatus { services: services.collect(), ..example() };
+        let text = render(&status);
+        assert!(status.services.iter().all(|service| text.contains(&service.name)), "{text}");
+        assert_eq!(text.split_whitespace().collect::<Vec<_>>().join(" ").matches(CAUSE).count(), 1, "{text}");
+        assert_eq!(text.lines().find(|line| line.len() > WIDTH), None);
+    }
 }
 
 #[test]
