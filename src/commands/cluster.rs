@@ -57,6 +57,22 @@ pub(crate) enum Source {
     Nodes(Vec<Address>),
 }
 
+/// Whose credentials read the API.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Account {
+    User,
+    /// Those of the daemon in this container. It is not meant to have all permissions of a viewer.
+    Daemon,
+}
+
+/// A request without which the view can be built.
+#[derive(Debug, thiserror::Error)]
+#[error("failed to {action}: {error}")]
+struct Failure {
+    action: String,
+    error: api::Error,
+}
+
 /// Why no node could be found.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Error {
@@ -83,6 +99,7 @@ fn list_remedy(error: &api::Error) -> &'static str {
 /// Reads the state of a cluster. It logs in once, however often it reads.
 pub(crate) struct ClusterReader {
     target: Target,
+    account: Account,
     timeout: Duration,
 }
 
@@ -93,7 +110,7 @@ enum Target {
 }
 
 impl ClusterReader {
-    pub(crate) async fn connect(Query { source, timeout }: Query) -> Result<Self, Error> {
+    pub(crate) async fn connect(Query { source, timeout }: Query, account: Account) -> Result<Self, Error> {
         let target = match source {
             Source::Api { selection, namespace } => {
                 let connection = selection.connect().await.map_err(api::Error::transport);
@@ -102,13 +119,13 @@ impl ClusterReader {
             }
             Source::Nodes(addresses) => Target::Nodes(addresses),
         };
-        Ok(Self { target, timeout })
+        Ok(Self { target, account, timeout })
     }
 
     /// Anything that cannot be read becomes a warning in the result, unless no node can be found.
     pub(crate) async fn read(&self) -> Result<Overview, Error> {
         let cluster = match &self.target {
-            Target::Api { api, namespace } => read_through_api(api, namespace).await?,
+            Target::Api { api, namespace } => read_through_api(api, namespace, self.account).await?,
             Target::Nodes(addresses) => {
                 let instances = addresses.iter().cloned().map(Instance::at).collect();
                 let responses = query_all(instances, None, self.timeout).await;
@@ -120,7 +137,7 @@ impl ClusterReader {
 }
 
 /// Discovers the processes in `namespace`, queries them, and reads the pools that they use.
-async fn read_through_api(api: &Api, namespace: &str) -> Result<ClusterData, Error> {
+async fn read_through_api(api: &Api, namespace: &str, account: Account) -> Result<ClusterData, Error> {
     let leases_path = format!("/apis/coordination.k8s.io/v1/namespaces/{namespace}/leases");
     let pods_path = format!("/api/v1/namespaces/{namespace}/pods");
     let (leases, pods, services) = tokio::join!(
@@ -136,12 +153,13 @@ async fn read_through_api(api: &Api, namespace: &str) -> Result<ClusterData, Err
         leases => leases,
     };
 
-    let mut warnings = Vec::new();
-    let leases = items_or_warn(leases, "leases", &mut warnings).unwrap_or_default();
-    let pods = items_or_warn(pods, "pods", &mut warnings).unwrap_or_default();
-    let services = items_or_warn(services, "Services", &mut warnings);
+    let mut failures = Vec::new();
+    let leases = items_or_record(leases, "leases", &mut failures).unwrap_or_default();
+    let pods = items_or_record(pods, "pods", &mut failures).unwrap_or_default();
+    let services = items_or_record(services, "Services", &mut failures);
     let instances = discovery::instances(&leases, &pods, namespace);
     if instances.is_empty() {
+        let warnings = failures.iter().map(Failure::to_string).collect();
         return Err(Error::NoInstances { namespace: namespace.to_owned(), server: api.server.clone(), warnings });
     }
 
@@ -151,39 +169,44 @@ async fn read_through_api(api: &Api, namespace: &str) -> Result<ClusterData, Err
     // The nodes' statuses name the pools that are in use.
     let metallb_namespaces: BTreeSet<&str> =
         statuses(&responses).filter_map(|status| status.metallb_namespace.as_deref()).collect();
-    let pool_objects = list_pool_objects(api, &metallb_namespaces, &mut warnings).await;
+    let pool_objects = list_pool_objects(api, &metallb_namespaces, &mut failures).await;
 
     let pools = match &services {
         Some(services) => {
             // Services that MetalLB's objects do not serve may get their addresses from the cloud provider.
             let may_use_cloud_provider = !services.is_empty() && metallb_namespaces.is_empty();
             let default_pool = if may_use_cloud_provider { Some(DEFAULT_POOL) } else { None };
-            read_pools(api, &responses, default_pool, &mut warnings).await
+            read_pools(api, &responses, default_pool, &mut failures).await
         }
         // Usage is counted from the Services, so without them every pool would appear unused.
         None => BTreeMap::new(),
     };
-    Ok(ClusterData { responses, leases, services: services.unwrap_or_default(), pools, pool_objects, warnings })
+
+    let is_expected = |failure: &Failure| account == Account::Daemon && matches!(failure.error, api::Error::Forbidden);
+    let warnings = failures.iter().filter(|failure| !is_expected(failure)).map(Failure::to_string).collect();
+    let is_limited = failures.iter().any(is_expected);
+    let services = services.unwrap_or_default();
+    Ok(ClusterData { responses, leases, services, pools, pool_objects, warnings, is_limited })
 }
 
 /// The IPAddressPools in `namespaces`.
-async fn list_pool_objects(api: &Api, namespaces: &BTreeSet<&str>, warnings: &mut Vec<String>) -> Vec<Object> {
+async fn list_pool_objects(api: &Api, namespaces: &BTreeSet<&str>, failures: &mut Vec<Failure>) -> Vec<Object> {
     let mut pools = Vec::new();
     for namespace in namespaces {
         let path = format!("/apis/metallb.io/v1beta1/namespaces/{}/ipaddresspools", api::percent_encode(namespace));
         let list = api.list(&path).await;
-        let objects = items_or_warn(list, "IPAddressPools", warnings).unwrap_or_default();
+        let objects = items_or_record(list, "IPAddressPools", failures).unwrap_or_default();
         pools.extend(objects);
     }
     pools
 }
 
-/// The items of a list, or `None` after adding a warning that names their `kind`.
-fn items_or_warn<T>(list: Result<Vec<T>, api::Error>, kind: &str, warnings: &mut Vec<String>) -> Option<Vec<T>> {
+/// The items of a list, or `None` after adding a failure that names their `kind`.
+fn items_or_record<T>(list: Result<Vec<T>, api::Error>, kind: &str, failures: &mut Vec<Failure>) -> Option<Vec<T>> {
     match list {
         Ok(items) => Some(items),
         Err(error) => {
-            warnings.push(format!("failed to list {kind}: {error}"));
+            failures.push(Failure { action: format!("list {kind}"), error });
             None
         }
     }
@@ -195,7 +218,7 @@ async fn read_pools(
     api: &Api,
     responses: &[NodeResponse],
     default_pool: Option<&str>,
-    warnings: &mut Vec<String>,
+    failures: &mut Vec<Failure>,
 ) -> BTreeMap<String, BTreeMap<String, String>> {
     let configured_pools: BTreeSet<&str> = statuses(responses).filter_map(|status| status.pool.as_deref()).collect();
 
@@ -212,7 +235,7 @@ async fn read_pools(
             }
             // The cluster may not use the cloud provider.
             Err(api::Error::NotFound) if uses_default => {}
-            Err(error) => warnings.push(format!("failed to read the pool ConfigMap {pool}: {error}")),
+            Err(error) => failures.push(Failure { action: format!("read the pool ConfigMap {pool}"), error }),
         }
     }
     pools

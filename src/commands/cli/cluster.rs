@@ -9,9 +9,9 @@ use std::time::Duration;
 use clap::{Arg, ArgAction, ArgMatches};
 
 use super::control::{READY, status_command, wants_json};
-use super::{fail, print, report};
+use super::{fail, is_in_image, print, processes, report};
 use crate::base::text::escape_json;
-use crate::commands::cluster::{self, Address, ClusterReader, Overview, Query, Source};
+use crate::commands::cluster::{self, Account, Address, ClusterReader, Overview, Query, Source};
 use crate::integrations::kube::workstation::Selection;
 use crate::settings::is_dns_subdomain;
 use crate::settings::options::{CONTROL_SOCKET, NAMESPACE};
@@ -198,8 +198,19 @@ pub(super) fn run(mut request: ClusterRequest) -> ExitCode {
     result.unwrap_or_else(fail)
 }
 
+/// In a daemon's container, the default credentials are that daemon's.
+fn account(source: &Source) -> Account {
+    let is_default = matches!(source, Source::Api { selection, .. } if selection.files.is_empty());
+    if is_default && is_in_image() && processes::daemon_in_container(Path::new("/proc")).is_some() {
+        Account::Daemon
+    } else {
+        Account::User
+    }
+}
+
 async fn show(ClusterRequest { query, json, mode }: ClusterRequest) -> Result<ExitCode, cluster::Error> {
-    let reader = ClusterReader::connect(query).await?;
+    let account = account(&query.source);
+    let reader = ClusterReader::connect(query, account).await?;
     let overview = reader.read().await?;
     if mode == Mode::Watch {
         return Ok(watch(&reader, overview, json).await);

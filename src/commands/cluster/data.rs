@@ -26,6 +26,8 @@ pub(super) struct ClusterData {
     pub(super) pool_objects: Vec<Object>,
     /// What could not be read.
     pub(super) warnings: Vec<String>,
+    /// Whether the daemon's account was denied a request, which is no warning.
+    pub(super) is_limited: bool,
 }
 
 /// A process and its status, or why it could not be reached.

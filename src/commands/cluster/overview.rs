@@ -45,6 +45,8 @@ pub(crate) struct Overview {
     pub(super) pools: Vec<Usage>,
     /// What could not be read.
     pub(super) warnings: Vec<String>,
+    #[serde(skip)]
+    pub(super) is_limited: bool,
 }
 
 impl Overview {
@@ -72,6 +74,10 @@ impl Overview {
         let config_map_rows =
             cluster.pools.iter().flat_map(|(name, data)| pools::config_map_usage(name, data, &used_addresses));
         let pool_object_rows = cluster.pool_objects.iter().flat_map(pools::pool_object_usage);
+        let mut pools: Vec<Usage> = config_map_rows.chain(pool_object_rows).collect();
+        if pools.is_empty() && cluster.is_limited {
+            pools = pools::reported_usage(statuses(&cluster.responses));
+        }
         Self {
             version: VERSION,
             time: Utc(wall).to_string(),
@@ -80,8 +86,9 @@ impl Overview {
             leases: elections(&cluster.leases, now),
             vips,
             nodes,
-            pools: config_map_rows.chain(pool_object_rows).collect(),
+            pools,
             warnings: cluster.warnings.clone(),
+            is_limited: cluster.is_limited,
         }
     }
 

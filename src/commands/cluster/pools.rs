@@ -8,6 +8,7 @@ use serde::Serialize;
 use crate::controller::metallb::Object;
 use crate::controller::pools::config_map::{Pool, is_pool_key};
 use crate::controller::pools::model::{AddressPool, Range};
+use crate::daemon::status::document::NodeStatus;
 
 /// An address family, named as in the output and in the status of an IPAddressPool.
 struct Family {
@@ -101,6 +102,23 @@ pub(super) fn pool_object_usage(pool: &Object) -> Vec<Usage> {
         rows.push(Usage { error, ..Usage::new(None, pool.name()) });
     }
     rows
+}
+
+/// The usage as the processes report it. Each pool has one row for each family, from the first that reports it.
+pub(super) fn reported_usage<'a>(statuses: impl Iterator<Item = &'a NodeStatus>) -> Vec<Usage> {
+    let mut rows = BTreeMap::new();
+    for status in statuses {
+        for pool in &status.pools {
+            let is_v6 = pool.ip_version == 6;
+            rows.entry((&status.pool, &pool.name, is_v6)).or_insert_with(|| Usage {
+                family: FAMILIES.iter().find(|family| family.is_v6 == is_v6).map(|family| family.name),
+                size: pool.size.into(),
+                used: usize::try_from(pool.assigned).unwrap_or(usize::MAX),
+                ..Usage::new(status.pool.as_deref(), &pool.name)
+            });
+        }
+    }
+    rows.into_values().collect()
 }
 
 /// A counter in the status of an IPAddressPool, such as `assignedIPv4`; 0 if it is absent.

@@ -19,7 +19,7 @@ const MIN_FORMATTED_SECONDS: u32 = 10;
 
 /// The tables of VIPs, nodes and pools, followed by the findings and a verdict.
 pub(crate) fn render(overview: &Overview) -> String {
-    let Overview { time, findings, leases, vips, nodes, pools, warnings, .. } = overview;
+    let Overview { time, findings, leases, vips, nodes, pools, warnings, is_limited, .. } = overview;
     let causes = fold_findings(findings);
     let down_peers = nodes.iter().flat_map(|node| &node.peers).filter(|peer| !peer.is_established());
     let explained = Explained::new(&causes, down_peers.filter_map(|peer| peer.last_error.as_ref()));
@@ -48,6 +48,9 @@ pub(crate) fn render(overview: &Overview) -> String {
     }
 
     text.blank();
+    if *is_limited {
+        text.field("note", "in a pod, this view omits Services, pools and processes that no Lease or process reports");
+    }
     for warning in warnings {
         text.field("warning", warning);
     }
@@ -66,7 +69,7 @@ fn summary(Overview { vips, nodes, pending_services, .. }: &Overview) -> String 
         0 => String::new(),
         count => format!(" ({count} pending, because nobody serves Services)"),
     };
-    format!("{vips_up} of {} VIPs up{pending}, {nodes_reachable} of {} instances reachable", vips.len(), nodes.len())
+    format!("{vips_up} of {} VIPs up{pending}, {nodes_reachable} of {} processes reachable", vips.len(), nodes.len())
 }
 
 /// The causes among the findings of all nodes.

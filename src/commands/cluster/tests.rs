@@ -151,7 +151,7 @@ fn equal_findings_are_merged_and_errors_come_first() {
         "        → fix it",
         r"WARNING pool lan: bad\n (from n1, n2) [test]",
         "        → fix it",
-        "0 of 0 VIPs up, 2 of 2 instances reachable; 1 error, 1 warning",
+        "0 of 0 VIPs up, 2 of 2 processes reachable; 1 error, 1 warning",
     ];
     assert_eq!(text.rsplit_once("\n\n").unwrap().1.lines().collect::<Vec<_>>(), expected);
 }
@@ -245,6 +245,7 @@ fn the_table_explains_what_is_not_up_and_escapes_foreign_text() {
         pool_objects: Vec::new(),
         pools: [("a/pool".to_owned(), [("cidr-global".to_owned(), "10.0.0.0/29,fd00::/64".to_owned())].into())].into(),
         warnings: vec!["failed to list pods: not found".to_owned()],
+        is_limited: false,
     };
     let overview = Overview::new(&cluster, NOW);
     let expected = r"time    2027-01-15T08:00:00.000Z
@@ -270,10 +271,28 @@ cidr-global  a/pool     IPv4    3     4
 cidr-global  a/pool     IPv6    0     1.8e19
 
 warning failed to list pods: not found
-1 of 4 VIPs up, 1 of 2 instances reachable; no findings
+1 of 4 VIPs up, 1 of 2 processes reachable; no findings
 ";
     assert_eq!(render(&overview), expected);
     assert_eq!(overview.unready_reason().unwrap(), "3 of 4 VIPs are not up");
+}
+
+#[test]
+fn the_view_from_a_pod_has_the_pools_that_the_processes_report() {
+    let pools = [(4, 3, 8), (6, 0, u64::MAX)].map(
+        |(family, used, size)| json!({"name": "cidr-global", "ip_version": family, "assigned": used, "size": size}),
+    );
+    let responses = ["n1", "n2"].map(|node| reachable(node, json!({"pool": "a/pool", "pools": pools}))).into();
+    let text = render(&Overview::new(&ClusterData { responses, is_limited: true, ..ClusterData::default() }, NOW));
+    let expected = "
+POOL         CONFIGMAP  FAMILY  USED  FREE
+cidr-global  a/pool     IPv4    3     5
+cidr-global  a/pool     IPv6    0     1.8e19
+
+note    in a pod, this view omits Services, pools and processes that no Lease or process reports
+0 of 0 VIPs up, 2 of 2 processes reachable; no findings
+";
+    assert!(text.ends_with(expected), "{text}");
 }
 
 #[tokio::test]

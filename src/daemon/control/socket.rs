@@ -20,7 +20,7 @@ const SOCKET_MODE: u32 = 0o600;
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Error {
     #[error(
-        "another vipcast is listening on {}; give each instance its own --controlSocket (control_socket)",
+        "another vipcast is listening on {}; give each process its own --controlSocket (control_socket)",
         .0.display()
     )]
     InUse(PathBuf),

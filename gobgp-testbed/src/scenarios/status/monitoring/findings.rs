@@ -85,7 +85,7 @@ fn false_alarms(cluster: &mut Cluster) -> Result<()> {
     ensure!(!vipcast.output().contains("not permitted"), "the log is\n{}", vipcast.output());
 
     let overview = cluster_status(cluster.site.node(2)?)?;
-    ensure!(overview.contains("1 of 1 instances reachable"), "the cluster status is\n{overview}");
+    ensure!(overview.contains("1 of 1 processes reachable"), "the cluster status is\n{overview}");
     Ok(())
 }
 
