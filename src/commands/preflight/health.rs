@@ -3,6 +3,7 @@
 use super::api::vips;
 use super::host::is_root;
 use super::{Check, Verdict};
+use crate::daemon::checks::api_server::UNLESS_API_VIP;
 use crate::daemon::checks::host::api_port_closed;
 use crate::daemon::status::document::{NodeStatus, health_state};
 use crate::integrations::command;
@@ -42,7 +43,11 @@ pub(super) async fn run_check(config: &Config, running: Option<&NodeStatus>) -> 
 
 fn failure(target: &HealthTarget, finding: String) -> Check {
     let (subject, success) = passing_result(target);
-    Check::warning(NAME, finding).remedy(format!("this node is unhealthy until {subject} {success}"))
+    let mut remedy = format!("this node is unhealthy until {subject} {success}");
+    if matches!(target, HealthTarget::Own { .. }) {
+        remedy = format!("{remedy}; {UNLESS_API_VIP}");
+    }
+    Check::warning(NAME, finding).remedy(remedy)
 }
 
 /// A missing API server is no fault on a node that the running daemon treats as a worker.

@@ -31,6 +31,10 @@ use crate::settings::Config;
 pub(super) const WRONG_API_PORT: Code = Code::new("wrong_api_port");
 const CERTIFICATE_LACKS_VIP: Code = Code::new("certificate_lacks_vip");
 
+/// The remedy if the default health check cannot pass, because the VIP is an application's.
+pub(crate) const UNLESS_API_VIP: &str =
+    "if the VIP is not for the Kubernetes API, set control_plane_health_check_address=off";
+
 /// The timeout of a handshake and of a DNS lookup.
 const TIMEOUT: Duration = Duration::from_secs(2);
 /// The most names of a certificate that are resolved.

@@ -1,6 +1,6 @@
 //! Derives the finding about this node's health from the cause of its condition. Performs no I/O.
 
-use super::api_server::WRONG_API_PORT;
+use super::api_server::{UNLESS_API_VIP, WRONG_API_PORT};
 use super::network::INTERFACE_DOWN;
 use super::state::{ADDRESS_PROBLEM, BIND_FAILED, ELASTIC_IP_FAILED, starting};
 use crate::base::findings::{Code, Finding, Kind, Severity};
@@ -37,19 +37,26 @@ pub(super) fn check_health(config: &Config, snapshot: &Snapshot, peers: &[Findin
     let object = Kind::Node.named(node);
     let text = format!("is {state}: {reason}");
     let error = |text: String, remedy: &str| Finding::error(NODE_UNHEALTHY, object.clone(), text, remedy);
+    // A server that has passed the default check is an API server.
+    let is_default_check =
+        config.health.as_ref().is_some_and(|health| matches!(health.target, HealthTarget::Own { .. }));
+    let may_be_application = is_default_check && !snapshot.health.was_good;
+    let check_error = |text: String, remedy: &str| {
+        if may_be_application { error(text, &format!("{remedy}; {UNLESS_API_VIP}")) } else { error(text, remedy) }
+    };
     Some(match condition.cause {
         Some(HealthCause::CheckRefused) => {
             let text = "is unhealthy: nothing accepts connections at the address of its health check".to_owned();
             let remedy = "start the server, or correct --port (port) or --controlPlaneHealthCheckAddress";
-            error(text, remedy).caused_by(has_no_api_server(&snapshot.health).then_some(WRONG_API_PORT))
+            check_error(text, remedy).caused_by(has_no_api_server(&snapshot.health).then_some(WRONG_API_PORT))
         }
         Some(HealthCause::CheckFailed) if may_test_for_primary(config) && has_healthy_leader(snapshot, now) => {
             let text = format!("fails its health check, while the leader passes it: {reason}");
             let remedy = "ignore this on a replica if the check tests for the primary; otherwise repair the server";
             Finding { severity: Severity::Advice, ..error(text, remedy) }
         }
-        Some(HealthCause::CheckInvalid) => error(text, "correct the settings of the health check"),
-        Some(HealthCause::CheckFailed | HealthCause::CheckUnanswered) => error(
+        Some(HealthCause::CheckInvalid) => check_error(text, "correct the settings of the health check"),
+        Some(HealthCause::CheckFailed | HealthCause::CheckUnanswered) => check_error(
             text,
             "repair the server, or correct --controlPlaneHealthCheckAddress or --controlPlaneHealthCheckCommand",
         ),
@@ -136,6 +143,28 @@ mod tests {
             let finding = check_health(&config(&[], &[]), &unhealthy(cause), &[], NOW).unwrap();
             assert!(finding.remedy.starts_with(remedy), "{cause:?}: {finding}");
         }
+    }
+
+    #[test]
+    fn turning_the_check_off_is_offered_only_if_the_default_check_has_never_passed() {
+        use HealthCause::{Addresses, CheckFailed, CheckInvalid, CheckRefused, CheckUnanswered};
+
+        let is_offered = |flags: &[(&'static str, &'static str)], cause, was_good| {
+            let mut snapshot = unhealthy(cause);
+            snapshot.health = Health { was_good, ..Health::UNKNOWN };
+            let finding = check_health(&config(flags, &[]), &snapshot, &[], NOW).unwrap();
+            finding.remedy.ends_with("control_plane_health_check_address=off")
+        };
+        for cause in [CheckRefused, CheckFailed, CheckInvalid, CheckUnanswered] {
+            assert!(is_offered(&[], cause, false), "{cause:?}");
+            assert!(is_offered(&[("leaderElection", "true")], cause, false), "{cause:?}");
+            assert!(!is_offered(&[], cause, true), "{cause:?}");
+            assert!(
+                !is_offered(&[("controlPlaneHealthCheckAddress", "tcp://127.0.0.1:80")], cause, false),
+                "{cause:?}"
+            );
+        }
+        assert!(!is_offered(&[], Addresses, false));
     }
 
     #[test]
