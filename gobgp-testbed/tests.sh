@@ -9,7 +9,7 @@ shellcheck      shellcheck
 "
 
 run_test() {
-    local tier=() counts=() names=()
+    local tier=() counts=() names=() released=
     if [ "$*" = --quick ]; then
         run_quick_test
         return
@@ -18,6 +18,7 @@ run_test() {
         case $1 in
             --quick) die "test: --quick takes no other arguments" ;;
             --all) tier=(--all) ;;
+            --released) released=yes ;;
             # proptest reads the variable. Without it, each test keeps its own number of cases.
             --full) export PROPTEST_CASES=${PROPTEST_CASES:-20000} ;;
             --repeat | --workers)
@@ -36,11 +37,13 @@ run_test() {
         shift
     done
 
+    [ -z "$released" ] || [ ${#names[@]} -gt 0 ] || die "test: --released needs the names of scenarios, or --area"
     if [ ${#names[@]} -gt 0 ]; then
         check_prerequisites
         select_kubernetes "${tier[@]}"
         build_testbed
         build_prerequisites "${tier[@]}" "${names[@]}"
+        [ -z "$released" ] || select_latest_release
         unlock
         verbose "scenarios" "$testbed" test "${tier[@]}" "${counts[@]}" "${names[@]}"
         print_summary
@@ -56,6 +59,15 @@ run_test() {
     print_test_count "unit tests"
     print_scenario_count "scenarios"
     print_seed_count "job simulation"
+}
+
+# Makes the scenarios run the latest release, which is the only one that the gate needs.
+select_latest_release() {
+    local commit
+    commit=$("$testbed" prerequisites | sed -n 's/^release-//p')
+    build_release "$commit"
+    VIPCAST_BIN=$bin/vipcast-$commit
+    [ -x "$VIPCAST_BIN" ] || die "this checkout lacks the release $commit; run git fetch --unshallow"
 }
 
 # After an interrupt, the testbed still prints while it cleans up.
