@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 
 use super::{API_VERSION, BGP_PEER_API_VERSION, NAMESPACE, SPEAKER_APP, running_pod_status, spawn_speaker};
 use crate::cluster::Cluster;
+use crate::json::Lookup;
 use crate::lab::{Net, node_host_number, node_numbers};
 use crate::parts::api::{Api, object_path};
 use crate::parts::vipcast::VipcastSpec;
@@ -107,23 +108,9 @@ impl Installation {
     /// # Errors
     /// If the wait times out.
     pub fn wait_crds_served(&self) -> Result<()> {
-        for name in self.crd_names()? {
+        for name in crd_names(&self.api)? {
             let (version, resource) = version_and_resource(&name);
             wait::until(&name, TIMEOUT, || self.api.list(&format!("/apis/{version}/{resource}")))?;
-        }
-        Ok(())
-    }
-
-    /// MetalLB's speaker exits if its own API server does not list a CRD yet, and no kubelet restarts it here.
-    fn wait_crds_discoverable(&self, api: &Api) -> Result<()> {
-        for name in self.crd_names()? {
-            let (version, resource) = version_and_resource(&name);
-            wait::until(&format!("the discovery of {name}"), TIMEOUT, || {
-                let (_, discovery) = api.request("GET", &format!("/apis/{version}"), None)?;
-                let mut listed = discovery.get("resources").and_then(Value::as_array).into_iter().flatten();
-                ensure!(listed.any(|entry| entry["name"] == resource), "the server has {discovery}");
-                Ok(())
-            })?;
         }
         Ok(())
     }
@@ -133,20 +120,14 @@ impl Installation {
     /// # Errors
     /// If the wait times out.
     pub fn delete_crds(&self) -> Result<()> {
-        for name in self.crd_names()? {
+        for name in crd_names(&self.api)? {
             self.api.delete(&format!("{CRDS}/{name}"))?;
         }
         wait::until("the CRDs to be deleted", TIMEOUT, || {
-            let names = self.crd_names()?;
+            let names = crd_names(&self.api)?;
             ensure!(names.is_empty(), "{names:?} exist");
             Ok(())
         })
-    }
-
-    fn crd_names(&self) -> Result<Vec<String>> {
-        let crds = self.api.list(CRDS)?;
-        let names = crds.iter().filter_map(|crd| crd.pointer("/metadata/name")?.as_str());
-        Ok(names.filter(|name| name.ends_with(".metallb.io")).map(str::to_owned).collect())
     }
 
     /// Runs kubectl as an administrator, with these space-separated arguments.
@@ -225,7 +206,7 @@ impl Installation {
     pub fn start_speakers(&self, cluster: &Cluster) -> Result<Vec<Process>> {
         for number in node_numbers() {
             self.create_speaker_pod(number)?;
-            self.wait_crds_discoverable(&cluster.api(number)?)?;
+            wait_crds_discoverable(&cluster.api(number)?)?;
         }
         node_numbers().map(|number| spawn_speaker(cluster, number, &self.speaker_args)).collect()
     }
@@ -272,6 +253,26 @@ impl Drop for Installation {
             println!("    cleanup failed: {error:#}");
         }
     }
+}
+
+/// MetalLB's speaker exits if its own API server does not list a CRD yet, and no kubelet restarts it here.
+pub(super) fn wait_crds_discoverable(api: &Api) -> Result<()> {
+    for name in crd_names(api)? {
+        let (version, resource) = version_and_resource(&name);
+        wait::until(&format!("the discovery of {name}"), TIMEOUT, || {
+            let (_, discovery) = api.request("GET", &format!("/apis/{version}"), None)?;
+            let is_listed = discovery.items_at("/resources").iter().any(|entry| entry.text_at("/name") == resource);
+            ensure!(is_listed, "the server has {discovery}");
+            Ok(())
+        })?;
+    }
+    Ok(())
+}
+
+fn crd_names(api: &Api) -> Result<Vec<String>> {
+    let crds = api.list(CRDS)?;
+    let names = crds.iter().map(|crd| crd.text_at("/metadata/name"));
+    Ok(names.filter(|name| name.ends_with(".metallb.io")).map(str::to_owned).collect())
 }
 
 /// A CRD is named `<resource>.<group>`.

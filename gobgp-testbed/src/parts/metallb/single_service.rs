@@ -8,6 +8,7 @@ use std::net::IpAddr;
 use anyhow::Result;
 use serde_json::{Value, json};
 
+use super::installation::wait_crds_discoverable;
 use super::{NAMESPACE, SPEAKER_APP, running_pod_status, spawn_speaker};
 use crate::cluster::Cluster;
 use crate::host::Host;
@@ -28,6 +29,8 @@ pub fn prepare(cluster: &Cluster, address: IpAddr) -> Result<()> {
     kubectl.apply(&manifests(address))?;
 
     for number in node_numbers() {
+        // In `start`, this wait would count towards MetalLB's outage after a restart.
+        wait_crds_discoverable(&cluster.api(number)?)?;
         kubectl.set_status(&format!("pod -n {NAMESPACE} speaker-n{number}"), &running_pod_status(number))?;
     }
     kubectl.set_status("service web", &json!({"loadBalancer": {"ingress": [{"ip": address}]}}))
