@@ -115,6 +115,7 @@ fn validate(reader: &mut Reader<'_>, command: Command) -> Validated<Config> {
     let mut config = assemble(reader, command)?;
 
     // These checks combine several options, so they need a complete configuration.
+    health::keep_timeout_without_client(&mut config);
     timings::warn_of_slow_timers(reader, &config);
     fences::reject_contradictions(reader, &config);
     fences::warn_if_ineffective(reader, &config);

@@ -51,7 +51,7 @@ impl HealthCheck for Checker {
 }
 
 /// Completes when another node's API server passes `/readyz`. A node that knows none must assume that one does.
-/// A limited timeout needs that only without a client, because the Lease otherwise depends on this node's server.
+/// A limited timeout does not, because the Lease then depends on this node's server.
 pub(super) async fn other_server_ready(api: Option<Endpoints>, timeout: Timeout) {
     let Some(api) = api else { return };
     // Only a check with a long timeout outlasts one round. Its server can stay silent after a shared stall.

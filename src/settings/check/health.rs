@@ -17,7 +17,7 @@ use crate::settings::options::{
     HEALTH_TIMEOUT, NumberRange, Spec,
 };
 use crate::settings::scalar::{OFF, is_dns_subdomain};
-use crate::settings::{HealthConfig, HealthTarget};
+use crate::settings::{Config, HealthConfig, HealthTarget};
 
 /// A name in every API server certificate, including kubeadm's, which does not cover 127.0.0.1.
 const SERVER_NAME: &str = "kubernetes";
@@ -142,6 +142,14 @@ fn lone_silence(reader: &Reader<'_>, target: &HealthTarget, api_port: u16, timin
     let silence = timing.period.min(default_timeout) * timing.failures;
     // One slow answer must not count sooner than with the default timeout, or with one of a period.
     Some(silence.max(default_timeout).max(timing.period))
+}
+
+/// A process without a Kubernetes client cannot compare servers, so it cannot tell a silent one from a slow cluster.
+pub(super) fn keep_timeout_without_client(config: &mut Config) {
+    let has_client = config.needs_kubernetes();
+    if !has_client && let Some(health) = &mut config.health {
+        health.lone_silence = None;
+    }
 }
 
 fn is_this_node(reader: &Reader<'_>, host: &str) -> bool {

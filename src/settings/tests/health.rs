@@ -254,6 +254,25 @@ fn with_an_election_a_timeout_above_the_period_is_limited_for_the_own_api_server
 }
 
 #[test]
+fn an_election_outside_kubernetes_has_a_limit_only_if_a_client_can_compare_servers() {
+    let members = [
+        ("leaderElectionType", "members"),
+        ("localPeer", "n1:10.0.0.11:10000"),
+        ("remotePeers", "n2:10.0.0.12:10000,n3:10.0.0.13:10000"),
+    ];
+    let etcd = [ELECTION, ("leaderElectionType", "etcd"), ("etcdEndpoints", "http://10.0.0.1:2379")];
+    for store in [members, etcd] {
+        let flags = [&store[..], &[OWN_URL, (PERIOD, "1"), (TIMEOUT, "10")]].concat();
+        assert_eq!(lone_silence(&flags), None, "{flags:?}");
+        let with_client = [&flags[..], &[("enableNodeLabeling", "true")]].concat();
+        assert_eq!(lone_silence(&with_client), Some(Duration::from_secs(3)), "{with_client:?}");
+
+        let warnings = warnings(&[&store[..], &[OWN_URL, (TIMEOUT, "10")]].concat(), &[]);
+        assert!(warnings.iter().any(|warning| warning.contains("hung")), "{warnings:?}");
+    }
+}
+
+#[test]
 fn anycast_another_server_and_a_timeout_within_the_period_have_no_limit() {
     for flags in [
         vec![OWN_URL, (TIMEOUT, "10")],

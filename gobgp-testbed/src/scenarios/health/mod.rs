@@ -155,6 +155,12 @@ pub(super) const SCENARIOS: &[Scenario] = &[
         run: Run::Cluster(own_url::frozen_server),
     },
     Scenario {
+        name: "40-slow-url-members",
+        description: "the member election and a check by URL with a long timeout: nothing moves if all servers are slow",
+        tags: Tags::full(),
+        run: Run::Cluster(own_url::slow_servers_with_members),
+    },
+    Scenario {
         name: "40-session-returns",
         description: "BGP alone: a leader without an API server hands over as soon as a follower has a session again",
         tags: Tags::full(),
