@@ -3,9 +3,11 @@
 
 pub(super) mod bgp_examples;
 mod certificate;
+pub(super) mod changes;
 pub(super) mod custom_paths;
 mod egress;
 pub(super) mod examples;
+pub(super) mod first_checks;
 mod guides;
 pub(super) mod haproxy;
 pub(super) mod keepalived;
@@ -15,6 +17,7 @@ pub(super) mod members;
 mod migration;
 pub(super) mod ordinary;
 pub(super) mod packages;
+mod procedures;
 pub(super) mod rbac;
 mod rollouts;
 pub(super) mod script;

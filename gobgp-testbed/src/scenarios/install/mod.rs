@@ -139,11 +139,24 @@ pub(super) const SCENARIOS: &[Scenario] = &[
         run: Run::Site(bootstrap::examples::run),
     },
     Scenario {
+        name: "56-first-checks",
+        description: "`status --cluster` in a Services pod has the pool and no warning; `check` reads the stored password",
+        tags: Tags::full().exclusive(),
+        run: Run::Site(bootstrap::first_checks::run),
+    },
+    Scenario {
         name: "56-maintenance",
-        description: "the manual's drain and password change on a kubeadm cluster with BGP Services; a drain names the \
-             address that it takes down",
+        description: "the manual's move from ARP to BGP, drain and password change on a kubeadm cluster, also with the \
+             chart; a drain names the address that it takes down, and a faulty change stops at the first pod",
         tags: Tags::full().exclusive(),
         run: Run::Site(bootstrap::maintenance::run),
+    },
+    Scenario {
+        name: "56-changes",
+        description: "the manual's procedure for static pods on two kubeadm nodes: a wrong AS and a missing password \
+             stop it; a second router and a new VIP lose no ping",
+        tags: Tags::full().exclusive(),
+        run: Run::Site(bootstrap::changes::run),
     },
     Scenario {
         name: "56-bgp-examples",

@@ -132,6 +132,24 @@ pub(super) const SCENARIOS: &[Scenario] = &[
         run: Run::Cluster(monitoring::mistakes::in_the_network),
     },
     Scenario {
+        name: "90-first-node",
+        description: "beside Nodes without vipcast, `drain` calls only a Local Service down, and `status` names all",
+        tags: Tags::full(),
+        run: Run::Cluster(monitoring::advice::first_node),
+    },
+    Scenario {
+        name: "90-full-pool",
+        description: "`check` beside a running daemon names a full pool once",
+        tags: Tags::full(),
+        run: Run::Cluster(monitoring::advice::full_pool),
+    },
+    Scenario {
+        name: "90-application-vip",
+        description: "a worker's finding offers to turn the health check off, which restores an application's VIP",
+        tags: Tags::full(),
+        run: Run::Cluster(monitoring::advice::application_vip),
+    },
+    Scenario {
         name: "91-cluster-status",
         description: "kubectl vipcast lists owners, nodes and pools with the generated RBAC rules, directly, through the \
              API server's proxy and without the API; it marks unreachable nodes",

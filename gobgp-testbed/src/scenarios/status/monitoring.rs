@@ -1,5 +1,6 @@
 //! Scenarios 90: metrics, alerts and the dashboard, checked with Prometheus.
 
+pub(super) mod advice;
 pub(super) mod alerts;
 pub(super) mod describe;
 pub(super) mod findings;
