@@ -194,7 +194,7 @@ convert_fields! {
     newer: |_| {
         marks: BTreeSet::new(), keep_connections: Default::default(), has_class: false, source_ranges: Vec::new(),
         is_ipv6_allocated: false, has_spec_address: false, has_invalid_address: false,
-        former_addresses: Box::default()
+        former_addresses: Box::default(), has_cleanup_finalizer: false
     }
 }
 

@@ -191,16 +191,13 @@ impl ServiceCache {
 
     /// Adds or updates a Service with its labels and the rest of its spec.
     pub(super) fn apply_labelled(&mut self, object: &ServiceObject, labels: Labels, extra: ExtraSpec) {
-        let ExtraSpec { source_ranges, external_ips } = extra;
+        let ExtraSpec { source_ranges, external_ips, has_cleanup_finalizer } = extra;
         let name = self.services.shared_name(object.full_name());
         self.reservations.set_cluster_ips(&name, &object.spec.cluster_ips, &mut self.dirty);
 
-        match Record::of(object) {
-            Some(record) => self.records.insert(name.clone(), record),
-            None => self.records.remove(&name),
-        };
-        let request =
-            self.parse_service(&name, object, labels).map(|request| ServiceRequest { source_ranges, ..request });
+        self.put_record(&name, object);
+        let request = self.parse_service(&name, object, labels);
+        let request = request.map(|request| ServiceRequest { source_ranges, has_cleanup_finalizer, ..request });
         let is_managed = request.is_some();
         let changed_foreign = self.admission.apply(&name, object, is_managed);
         self.dirty.addresses.extend(changed_foreign);
@@ -217,6 +214,17 @@ impl ServiceCache {
         }
         self.count_overwrite(&name, request.as_ref());
         self.services.put(&name, request, &mut self.dirty);
+    }
+
+    /// Stores the allocation of a new version of a Service.
+    fn put_record(&mut self, name: &ObjectName, object: &ServiceObject) {
+        let earlier = self.records.remove(name);
+        let Some(mut record) = Record::of(object) else { return };
+        let is_same_service = self.services.request(name).is_some_and(|before| before.uid == object.uid);
+        if is_same_service && let Some(earlier) = earlier {
+            record.keep_confirmations(&earlier);
+        }
+        self.records.insert(name.clone(), record);
     }
 
     /// Removes a Service.

@@ -91,11 +91,12 @@ pub(crate) struct DhcpRequest {
     pub(crate) preferred_address: Option<IpAddr>,
 }
 
-/// The fields of a Service's spec that [`ServiceSpec`], whose fields are released, lacks.
+/// The fields of a Service that [`ServiceObject`] and [`ServiceSpec`], whose fields are released, lack.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ExtraSpec {
     pub(super) source_ranges: Vec<IpNetwork>,
     pub(super) external_ips: Vec<IpAddr>,
+    pub(super) has_cleanup_finalizer: bool,
 }
 
 /// The validated request of a Service.
@@ -148,6 +149,8 @@ pub(crate) struct ServiceRequest {
     pub(crate) marks: BTreeSet<Mark>,
     /// Whether it is being deleted, and waits for a cloud provider.
     pub(crate) awaits_cleanup: bool,
+    /// Whether it has the finalizer of a cloud provider or of ServiceLB. Only the watch reads it.
+    pub(crate) has_cleanup_finalizer: bool,
     /// The node named by the `vipHost` annotation.
     pub(crate) vip_host: Option<String>,
     /// Whether the Service is exempt from port filtering.

@@ -5,6 +5,7 @@
 //! the API.
 
 use std::io;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -278,7 +279,9 @@ impl Allocator {
 
     /// Reports the addresses that are new to the Service.
     fn report_allocation(&self, pools: &Pools, verdict: &ServiceVerdict, allocation: &Allocation) {
-        let new = allocation.addresses.iter().filter(|address| !verdict.assigned().contains(address));
+        let displaced = &verdict.evidence.displaced;
+        let is_new = |address: &&IpAddr| !verdict.assigned().contains(address) && !displaced.contains(address);
+        let new = allocation.addresses.iter().filter(is_new);
         let names = new.map(ToString::to_string).collect::<Vec<_>>().join(",");
         if !names.is_empty() {
             tracing::info!(
@@ -288,10 +291,17 @@ impl Allocator {
                 "allocated addresses from the pool"
             );
             let (reason, text) = match search::renumbering(pools, verdict) {
-                Some(Renumbering { old, new: Ok(new) }) => {
+                Some(Renumbering { old, new: Ok(new) }) if allocation.addresses.contains(&new) => {
                     ("Renumbered", format!("replaced {old} with {new}, which has the prefix of the pool"))
                 }
-                Some(_) | None => ("AddressAssigned", format!("allocated {names} from the pool")),
+                Some(_) | None if displaced.is_empty() => {
+                    ("AddressAssigned", format!("allocated {names} from the pool"))
+                }
+                Some(_) | None => {
+                    let earlier = displaced.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
+                    let cause = format!("the earlier allocation {earlier} is outside the pools or in use");
+                    ("AddressAssigned", format!("allocated {names} from the pool, because {cause}"))
+                }
             };
             self.writer.notice(Notice::normal(verdict.subject(), reason, text));
             self.report_pool_warnings(verdict);

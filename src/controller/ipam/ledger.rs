@@ -185,7 +185,10 @@ impl Ledger {
         self.dirty_addresses.extend(verdict.assigned());
         // A Service with addresses in its annotation needs another one if a host on the LAN uses one of them.
         if verdict.needs_address && verdict.request.address_source == AddressSource::Explicit {
-            for address in verdict.request.addresses.iter().filter(|address| !verdict.addresses.contains(address)) {
+            let is_occupied = |address: &&IpAddr| {
+                !verdict.addresses.contains(address) && !verdict.evidence.displaced.contains(address)
+            };
+            for address in verdict.request.addresses.iter().filter(is_occupied) {
                 self.occupied_until.insert(*address, now + OCCUPIED_TTL);
                 self.dirty_addresses.insert(*address);
             }
@@ -409,6 +412,7 @@ fn shares_alike(a: &ServiceRequest, b: &ServiceRequest) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::base::annotations::{ADDRESSES, ALLOCATED};
     use crate::controller::pools::config_map::Pool;
     use crate::controller::pools::model::Model;
     use crate::controller::pools::model::tests::pool;
@@ -601,6 +605,58 @@ mod tests {
             assert_eq!(ledger.next_expiry(), Some(later));
             assert_eq!(write(&mut ledger, later, &mut cache, &pools).as_deref(), Some("10.0.0.1"));
         }
+    }
+
+    fn config_map(range: &str) -> Pools {
+        let data = [("range-global", range), ("renumber-global", "true")];
+        Pools::ConfigMap(Arc::new(Pool::new(data.map(|(key, text)| (key.to_owned(), text.to_owned())).into())))
+    }
+
+    /// A Service that comes with an allocation, and without a status.
+    fn restored(name: &str, created: i64, addresses: &str) -> ServiceObject {
+        let mut service = pending(name, created);
+        service.annotations = [ADDRESSES, ALLOCATED].map(|key| (key.to_owned(), addresses.to_owned())).into();
+        let families = addresses.split(',').map(|text| if text.contains(':') { "IPv6" } else { "IPv4" });
+        service.spec.ip_families = families.map(str::to_owned).collect();
+        service
+    }
+
+    #[test]
+    fn only_the_displaced_addresses_of_a_restored_service_are_replaced() {
+        let pools = config_map("10.0.0.1-10.0.0.5,fd00::1-fd00::5");
+        for (earlier, expected) in [
+            ("10.9.0.3", "10.0.0.1"),
+            ("10.9.0.3,fd00::3", "10.0.0.1,fd00::3"),
+            // The host part stays if the pool has it and it is free.
+            ("10.0.0.3,fd09::3", "10.0.0.3,fd00::3"),
+            ("10.0.0.3,fd09::4", "10.0.0.3,fd00::1"),
+            ("10.0.0.3,fd09::7", "10.0.0.3,fd00::1"),
+        ] {
+            let mut cache = pooled(&[restored("other", 1, "fd00::4"), restored("web", 2, earlier)]);
+            cache.set_pools(&pools);
+            assert_eq!(write(&mut Ledger::default(), START, &mut cache, &pools).as_deref(), Some(expected));
+        }
+    }
+
+    #[test]
+    fn a_displaced_address_stays_if_its_pool_arrives_before_the_write() {
+        let mut cache = pooled(&[restored("web", 1, "10.9.0.3")]);
+        cache.set_pools(&config_map("10.0.0.1"));
+        let written = write(&mut Ledger::default(), START, &mut cache, &config_map("10.9.0.1-10.9.0.5"));
+        assert_eq!(written.as_deref(), Some("10.9.0.3"));
+    }
+
+    #[test]
+    fn a_copy_does_not_block_the_address_of_its_original() {
+        let pools = config_map("10.0.0.1-10.0.0.2");
+        let mut cache = pooled(&[restored("web", 1, "10.0.0.1"), restored("copy", 2, "10.0.0.1")]);
+        cache.set_pools(&pools);
+        let mut ledger = Ledger::default();
+        assert_eq!(write(&mut ledger, START, &mut cache, &pools).as_deref(), Some("10.0.0.2"));
+        cache.apply(&restored("copy", 2, "10.0.0.2"));
+        cache.remove(&name("web"));
+        cache.apply(&pending("new", 3));
+        assert_eq!(write(&mut ledger, START, &mut cache, &pools).as_deref(), Some("10.0.0.1"));
     }
 
     #[test]

@@ -86,6 +86,10 @@ impl AllocationWrite {
                     return false;
                 }
                 set_annotations(service, &self.allocation, record.and_then(|record| record.pinned));
+                // A backup names the owner of the displaced address. The new one would pass for announced.
+                if self.verdict.addresses.is_empty() && !self.verdict.evidence.displaced.is_empty() {
+                    service.metadata.annotations.get_or_insert_default().remove(VIP_HOST);
+                }
             }
             Pools::Objects(model) => {
                 let Some(current) = pooled::read(&current.object, current.labels, &self.config) else { return false };

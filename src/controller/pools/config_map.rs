@@ -189,7 +189,7 @@ impl Pool {
             && users.iter().all(|user| request.can_share_with(user) && is_allowed(user))
     }
 
-    fn may_share(&self, namespace: &str) -> bool {
+    pub(crate) fn may_share(&self, namespace: &str) -> bool {
         self.setting(namespace, ALLOW_SHARE).is_some_and(|(_, text)| text.eq_ignore_ascii_case("true"))
     }
 
@@ -365,10 +365,10 @@ impl AddressSearch<'_> {
         Ok(addresses)
     }
 
-    /// In order of preference: the assigned address, the one in the status, a shared one, and a free one.
+    /// In order of preference: the assigned address, an earlier one, a shared one, and a free one.
     fn find_for_family(&self, is_v6: bool) -> Option<IpAddr> {
         self.find_assigned(is_v6)
-            .or_else(|| self.find_in_status(is_v6))
+            .or_else(|| self.find_earlier(is_v6))
             .or_else(|| self.find_shareable(is_v6))
             .or_else(|| self.pool.find(is_v6, |address| !self.taken.contains_key(&address)))
     }
@@ -378,14 +378,15 @@ impl AddressSearch<'_> {
         assigned.find(|address| self.is_update || self.pool.spans(*address))
     }
 
-    /// A free address in the status. The annotation may have been lost when the Service was replaced.
-    fn find_in_status(&self, is_v6: bool) -> Option<IpAddr> {
+    /// A free address in the status, or else in the annotation. The annotation may have been lost when the Service was
+    /// replaced, and its address may have returned to the pool since it was displaced.
+    fn find_earlier(&self, is_v6: bool) -> Option<IpAddr> {
         // Such a Service needs an allocation only if the status lists nodes, some of which may have been deleted.
         if self.request.address_source == AddressSource::Status {
             return None;
         }
-        let mut in_status = self.request.ingress.iter().copied();
-        in_status.find(|address| self.is_in_pool(*address, is_v6) && !self.taken.contains_key(address))
+        let mut earlier = self.request.ingress.iter().chain(&self.request.addresses).copied();
+        earlier.find(|address| self.is_in_pool(*address, is_v6) && !self.taken.contains_key(address))
     }
 
     /// An address that the Service can share with all of its users.

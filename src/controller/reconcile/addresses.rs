@@ -41,6 +41,8 @@ pub(super) struct AdmittedService<'a> {
     pub(super) on_nodes: Vec<IpAddr>,
     /// The addresses of nodes in its status, if that is a [node list](node_lists).
     pub(super) listed_nodes: Vec<IpAddr>,
+    /// The unconfirmed addresses of its allocation that are outside the pools or in use. The allocator replaces them.
+    pub(super) displaced: Vec<IpAddr>,
     /// The requested addresses that another Service had first.
     pub(super) joined: Vec<IpAddr>,
     /// Those of them whose holder is in another namespace.
@@ -119,6 +121,7 @@ impl ServiceCache {
                 other_nodes: BTreeMap::new(),
                 on_nodes: Vec::new(),
                 listed_nodes: self.listed_nodes(name, request),
+                displaced: Vec::new(),
                 joined,
                 guest_at,
                 addresses: Vec::with_capacity(request.addresses.len()),
@@ -149,6 +152,11 @@ impl ServiceCache {
             if !service.listed_nodes.is_empty() && service.request.ingress.contains(&address) {
                 continue;
             }
+            let is_unconfirmed = self.is_unconfirmed(service.name, address);
+            if is_unconfirmed && !self.could_allocate(service.name, address, occupants.users(address)) {
+                service.displaced.push(address);
+                continue;
+            }
             let on_node = self.check_node_address(service.name, service.request, address);
             if on_node == Some(Err(NodeRefusal::OutsidePool)) && service.request.is_from_status(address) {
                 service.refusals.push(node_lists::refusal(address));
@@ -165,6 +173,10 @@ impl ServiceCache {
             if let Some(refusal) = self.first_refusal(service, address, reserved_by, occupants) {
                 let remedy = self.admission.remedy(reserved_by, service.request);
                 service.refusals.push(Message::new(format!("{address} {refusal}"), remedy));
+                // A reservation also clears the status of a running Service, and may be one node's mistake.
+                if is_unconfirmed && reserved_by.is_none() {
+                    service.displaced.push(address);
+                }
                 continue;
             }
 

@@ -31,18 +31,30 @@ impl ServiceCache {
                 return true;
             }
             !self.may_be_reported_vip(request, *address)
-                && !self.may_be_allocated(name, *address)
+                && !self.may_be_allocated(name, request, *address)
                 && !is_allowed(address)
         };
         if nodes.iter().any(proves_list) { nodes } else { Vec::new() }
     }
 
-    /// Whether an IPAddressPool may have given the address to the Service. It must then survive a migration.
-    fn may_be_allocated(&self, name: &ObjectName, address: IpAddr) -> bool {
+    /// Whether an IPAddressPool may have given the address to the Service. It must then survive a migration. The
+    /// annotation that names the pool can be missing, but ServiceLB sets a finalizer and MetalLB sets none.
+    fn may_be_allocated(&self, name: &ObjectName, request: &ServiceRequest, address: IpAddr) -> bool {
         let Some(pooled) = &self.pooled else { return false };
         let Some(pool) = pooled.model.pool_of(address) else { return false };
         let is_recorded = pooled.requests.get(name).is_some_and(|request| request.allocated_from.is_some());
-        is_recorded || pool.ranges.contains(&(address, address))
+        is_recorded || !request.has_cleanup_finalizer || pool.ranges.contains(&(address, address))
+    }
+
+    /// Whether vipcast takes the place of the controller that has set the cleanup finalizer. A ConfigMap pool replaces
+    /// kube-vip-cloud-provider. MetalLB's objects replace only ServiceLB, because a cloud controller can run beside
+    /// them, and needs its finalizer to release the provider's address.
+    pub(super) fn owns_cleanup(&self, request: &ServiceRequest) -> bool {
+        if self.pooled.is_none() {
+            return self.config.pool.is_some();
+        }
+        let has_listed_nodes = request.marks.iter().any(|mark| matches!(mark, Mark::Listed(_)));
+        has_listed_nodes || request.ingress.iter().any(|address| self.is_known_node_address(request, *address))
     }
 
     /// Whether a Node reports an address, or did so while the status listed it. A Service may share a control-plane VIP

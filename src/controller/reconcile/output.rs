@@ -214,7 +214,12 @@ impl ServiceVerdict {
         }
         // The verdict has no evidence about an address that is on its way out, and the Service may ask for it again.
         marks.extend(self.request.marks.iter().filter(|mark| !self.addresses.contains(&mark.address())));
+        let listed = marks.iter().copied().find(|mark| matches!(mark, Mark::Listed(_)));
         marks.retain(|mark| ingress.contains(&mark.address()));
+        // With MetalLB's objects, one mark outlasts a node list. Nothing else shows that the finalizer is ServiceLB's.
+        if self.pool_request.is_some() && self.request.has_cleanup_finalizer {
+            marks.extend(listed);
+        }
         marks
     }
 }

@@ -8,6 +8,8 @@ mod node_addresses;
 mod node_lists;
 mod pool_objects;
 #[cfg(feature = "daemon")]
+mod restores;
+#[cfg(feature = "daemon")]
 mod tenants;
 
 use super::serving::SHARED_LEASES;

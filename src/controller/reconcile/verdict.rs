@@ -65,7 +65,8 @@ impl ServiceCache {
         let lists_nodes = !service.listed_nodes.is_empty();
 
         // An address that is to be renumbered is outside its pool too, but has its own findings.
-        let renumbering = if lists_nodes { None } else { self.renumbering(name, request, applicant) };
+        let mut renumbering = if lists_nodes { None } else { self.renumbering(name, request, applicant) };
+        renumbering.take_if(|renumbering| renumbering.new.is_err() && service.displaced.contains(&renumbering.old));
         let mut settled = admitted.clone();
         settled.retain(|address| renumbering.as_ref().is_none_or(|renumbering| renumbering.old != *address));
         refusals.extend(self.admission.warnings(name, request, &settled));
@@ -89,7 +90,7 @@ impl ServiceCache {
         // The allocator must not record a former address as the allocation.
         let falls_back = request.addresses.iter().any(|address| request.falls_back_to(*address));
         let needs_address = !falls_back && (will_renumber || self.needs_address(service, applicant, &addresses));
-        if lists_nodes && addresses.is_empty() {
+        if (lists_nodes || !service.displaced.is_empty()) && addresses.is_empty() {
             if needs_address {
                 unserved_reason = Some(UnservedReason::AWAITS_POOL);
             } else {
@@ -121,7 +122,7 @@ impl ServiceCache {
             is_served_here: !served.is_empty() && is_bound,
             has_local_endpoint: request.is_local && self.endpoints.is_serving_on(name, &self.host.node),
             needs_address,
-            awaits_cleanup: request.awaits_cleanup && (self.config.pool.is_some() || self.pooled.is_some()),
+            awaits_cleanup: request.awaits_cleanup && self.owns_cleanup(request),
             addresses,
             interface,
             served,
@@ -135,6 +136,7 @@ impl ServiceCache {
             joined: service.joined.clone(),
             on_nodes: service.on_nodes.as_slice().into(),
             listed_nodes: service.listed_nodes.as_slice().into(),
+            displaced: service.displaced.as_slice().into(),
         }
     }
 

@@ -77,6 +77,8 @@ pub(crate) struct Evidence {
     pub(crate) on_nodes: Box<[IpAddr]>,
     /// The addresses of nodes in a status that lists them in place of a load balancer's.
     pub(crate) listed_nodes: Box<[IpAddr]>,
+    /// The addresses of an earlier allocation that the allocator has to replace.
+    pub(crate) displaced: Box<[IpAddr]>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -13,6 +13,8 @@ pub(crate) struct Record {
     pub(crate) addresses: Vec<IpAddr>,
     /// The address that the owner requests in `spec.loadBalancerIP`.
     pub(crate) pinned: Option<IpAddr>,
+    /// The allocated addresses that the status has not had yet. They may have come with a backup or a copy.
+    pub(crate) unconfirmed: Vec<IpAddr>,
 }
 
 impl Record {
@@ -34,7 +36,16 @@ impl Record {
         let earlier_pin = annotations.get(PINNED).map(String::as_str).and_then(parse_address);
         let spec_address = spec.load_balancer_ip.as_deref().and_then(parse_address);
         let pinned = spec_address.filter(|address| !addresses.contains(address) || earlier_pin == Some(*address));
-        Some(Self { addresses, pinned })
+        let ingress = object.ingress();
+        let mut unconfirmed = addresses.clone();
+        unconfirmed.retain(|address| pinned != Some(*address) && !ingress.contains(address));
+        Some(Self { addresses, pinned, unconfirmed })
+    }
+
+    /// Keeps what an `earlier` version of the Service has confirmed, because a conflict clears the status.
+    pub(crate) fn keep_confirmations(&mut self, earlier: &Self) {
+        self.unconfirmed
+            .retain(|address| earlier.unconfirmed.contains(address) || !earlier.addresses.contains(address));
     }
 
     /// The addresses after applying `spec.loadBalancerIP` and `spec.ipFamilies`.
@@ -51,18 +62,20 @@ impl Record {
     }
 
     /// Whether the allocator should store the `accepted` addresses and fill in the missing families. That discards the
-    /// refused addresses, which is allowed only for one that is occupied on the LAN and was never announced or pinned.
+    /// refused addresses. This is allowed for the `displaced` ones, and for one that is occupied on the LAN and was never
+    /// announced or pinned.
     pub(crate) fn needs_update(
         &self,
         request: &ServiceRequest,
         accepted: &[IpAddr],
+        displaced: &[IpAddr],
         is_occupied: impl Fn(&IpAddr) -> bool,
     ) -> bool {
         let is_replaceable =
             |address: &IpAddr| is_occupied(address) && request.vip_host.is_none() && self.pinned != Some(*address);
         let is_outdated = self.addresses != accepted || accepted.len() < request.families.len();
         let mut refused_addresses = request.addresses.iter().filter(|address| !accepted.contains(address));
-        is_outdated && refused_addresses.all(is_replaceable)
+        is_outdated && refused_addresses.all(|address| displaced.contains(address) || is_replaceable(address))
     }
 }
 

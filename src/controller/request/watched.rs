@@ -48,7 +48,7 @@ pub fn object(Service { metadata, spec, status }: Service) -> ServiceObject {
     let is_deleted = metadata.deletion_timestamp.is_some();
     ServiceObject {
         is_deleted,
-        awaits_cleanup: is_deleted && metadata.finalizers.iter().flatten().any(|finalizer| finalizer == CLEANUP),
+        awaits_cleanup: is_deleted && has_cleanup_finalizer(&metadata),
         name: metadata.name.unwrap_or_default(),
         namespace: metadata.namespace.unwrap_or_default(),
         uid: metadata.uid.unwrap_or_default(),
@@ -57,6 +57,10 @@ pub fn object(Service { metadata, spec, status }: Service) -> ServiceObject {
         spec: spec.released,
         status,
     }
+}
+
+fn has_cleanup_finalizer(metadata: &ObjectMeta) -> bool {
+    metadata.finalizers.iter().flatten().any(|finalizer| finalizer == CLEANUP)
 }
 
 /// Like [`object`], but without the parts that have no effect on this Service. A list holds all Services at once.
@@ -86,7 +90,8 @@ impl WatchedService {
         // The API server accepts spaces around a range.
         let source_ranges = service.spec.source_ranges.iter().filter_map(|text| text.trim().parse().ok()).collect();
         let external_ips = service.spec.external_ips.iter().filter_map(|text| text.parse().ok()).collect();
-        let extra = ExtraSpec { source_ranges, external_ips };
+        let has_cleanup_finalizer = has_cleanup_finalizer(&service.metadata);
+        let extra = ExtraSpec { source_ranges, external_ips, has_cleanup_finalizer };
         Self { object: trimmed_object(service), labels: Labels::new(), extra }
     }
 

@@ -18,11 +18,13 @@ impl Ledger {
     pub(super) fn search(&self, pools: &Pools, verdict: &ServiceVerdict) -> Result<Option<Allocation>, PoolError> {
         let taken = self.taken_for(pools, verdict);
         if let Some(Renumbering { old, new: Ok(new) }) = renumbering(pools, verdict) {
-            if !self.is_available(pools, verdict, &taken, new) {
+            if self.is_available(pools, verdict, &taken, new) {
+                let addresses = verdict.request.addresses.iter().map(|own| if *own == old { new } else { *own });
+                return Ok(Some(Allocation { addresses: addresses.collect(), interface: None }));
+            }
+            if !verdict.evidence.displaced.contains(&old) {
                 return Err(PoolError::NotRenumbered { old, obstacle: Obstacle::Taken(new) });
             }
-            let addresses = verdict.request.addresses.iter().map(|own| if *own == old { new } else { *own });
-            return Ok(Some(Allocation { addresses: addresses.collect(), interface: None }));
         }
 
         let result = match pools {

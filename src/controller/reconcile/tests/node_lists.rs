@@ -38,6 +38,13 @@ fn with_objects(service: &ServiceObject) -> ServiceCache {
     cache
 }
 
+/// Like [`with_objects`], for a Service with the cleanup finalizer.
+fn with_finalizer(service: &ServiceObject) -> ServiceCache {
+    let mut cache = with_objects(service);
+    cache.apply_labelled(service, Labels::new(), ExtraSpec { has_cleanup_finalizer: true, ..ExtraSpec::default() });
+    cache
+}
+
 fn verdict(cache: &mut ServiceCache, host: &HostState) -> ServiceVerdict {
     cache.desired_for(host).verdicts.remove(0)
 }
@@ -135,15 +142,17 @@ fn a_pool_that_opens_the_listed_nodes_changes_nothing() {
 fn the_address_of_a_node_that_metallb_has_allocated_is_not_replaced() {
     let host = HostState { nodes: Some([ip(1)].into()), ..host() };
     let allocated = with(&listing(&["10.0.0.1"]), ALLOCATED_FROM, "lan");
-    let refused = verdict(&mut with_objects(&allocated), &host);
-    assert_eq!(refused.assigned(), [ip(1)]);
-    assert!(refusals_of(&refused).concat().contains("vipcast.io/node-address-ports"));
+    for mut cache in [with_objects(&allocated), with_finalizer(&allocated), with_objects(&listing(&["10.0.0.1"]))] {
+        let refused = verdict(&mut cache, &host);
+        assert_eq!(refused.assigned(), [ip(1)]);
+        assert!(refusals_of(&refused).concat().contains("vipcast.io/node-address-ports"));
+    }
 }
 
 #[test]
 fn a_single_node_inside_a_pool_object_is_a_list_too() {
     let host = HostState { nodes: Some([ip(1)].into()), ..host() };
-    let replaced = verdict(&mut with_objects(&listing(&["10.0.0.1"])), &host);
+    let replaced = verdict(&mut with_finalizer(&listing(&["10.0.0.1"])), &host);
     assert_eq!(replaced.marks(&[ip(1)]), [Mark::Listed(ip(1))].into());
     assert_eq!((replaced.assigned(), replaced.needs_address), (vec![], true));
 }
@@ -188,4 +197,29 @@ fn either_kind_of_pool_lets_a_deleted_service_of_its_class_go() {
     let mut other_class = deleted;
     other_class.spec.load_balancer_class = Some("other".to_owned());
     assert_eq!(with_objects(&other_class).desired_for(&host()).verdicts, []);
+}
+
+#[test]
+fn with_pool_objects_the_finalizer_of_a_cloud_controller_stays() {
+    // The provider's address is in a pool, outside the pools, or not assigned yet.
+    for ingress in [&["10.0.0.1"][..], &["198.51.100.1"], &[]] {
+        let deleted = ServiceObject { is_deleted: true, awaits_cleanup: true, ..listing(ingress) };
+        assert!(!verdict(&mut with_finalizer(&deleted), &host()).awaits_cleanup, "{ingress:?}");
+        assert!(verdict(&mut with_config_map(&deleted), &host()).awaits_cleanup, "{ingress:?}");
+    }
+}
+
+#[test]
+fn a_service_whose_list_has_been_replaced_can_be_deleted() {
+    let marks = verdict(&mut with_finalizer(&listing(&["10.0.0.11", "10.0.0.12"])), &host()).marks(&[ip(1)]);
+    assert_eq!(marks, [Mark::Listed(ip(11))].into());
+
+    let mut web = with(&listing(&["10.0.0.1"]), ALLOCATED_FROM, "lan");
+    web.status.conditions = marks.iter().map(|mark| StatusCondition { kind: mark.condition_type() }).collect();
+    let served = verdict(&mut with_finalizer(&web), &host());
+    assert_eq!((served.marks(&[ip(1)]), served.needs_address, served.addresses), (marks, false, vec![ip(1)]));
+    assert_eq!(verdict(&mut with_objects(&web), &host()).marks(&[ip(1)]), [].into());
+
+    let deleted = ServiceObject { is_deleted: true, awaits_cleanup: true, ..web };
+    assert!(verdict(&mut with_finalizer(&deleted), &host()).awaits_cleanup);
 }

@@ -187,7 +187,11 @@ fn a_mistake_in_the_annotations_is_one_finding_and_a_deliberate_choice_none() {
         ("10.0.0.99", &[], "error: 10.0.0.99 belongs to a router"),
     ];
     for (address, annotations, expected) in cases {
-        let service = web(&[annotations, &[(ADDRESSES, address)]].concat());
+        let mut service = web(&[annotations, &[(ADDRESSES, address)]].concat());
+        // Without a status, an allocation outside the pools would be replaced.
+        if service.annotations.contains_key("vipcast.io/allocated-ips") {
+            service.status.load_balancer.ingress = vec![Ingress { ip: Some(address.to_owned()) }];
+        }
         Node::on_lan(&service, config_map(&[("range-global", "10.0.0.1-10.0.0.5")])).expect_lasting(expected);
     }
 }
@@ -235,10 +239,10 @@ fn only_a_marked_pool_renumbers_and_only_what_it_has_allocated() {
     pinned.spec.load_balancer_ip = Some("fd01::8".to_owned());
     let cases: [(_, &[_], _); 7] = [
         (&allocated, &[range, marked], ""),
-        (&allocated, &[range], "fd01::7 is no longer in a pool"),
-        (&allocated, &[("cidr-a", "fd02::/120"), marked], "fd01::7 is no longer in a pool"),
+        (&running, &[range], "fd01::7 is no longer in a pool"),
+        (&running, &[("cidr-a", "fd02::/120"), marked], "fd01::7 is no longer in a pool"),
         (&running, &[("cidr-a", "fd02::/120"), ("renumber-a", "True"), ("strict", "true")], ""),
-        (&allocated, &[("cidr-global", "fd02::/120,fd03::/120"), marked], "both fd02::7 and fd03::7 have its host"),
+        (&running, &[("cidr-global", "fd02::/120,fd03::/120"), marked], "both fd02::7 and fd03::7 have its host"),
         (&pinned, &[range, marked], "fd01::8 is outside its pool but is not renumbered, because the Service requests"),
         (&web(&[(ADDRESSES, "fd01::7")]), &[range, marked], "because the Service requests it"),
     ];
