@@ -263,6 +263,9 @@ impl ServiceCache {
 
         self.options.apply(name, object, &self.config, &mut request);
 
+        if let Some(before) = self.services.request(name) {
+            failed_edits::release_removed(&mut request, before);
+        }
         // With invalid BGP options, the routes keep their previous attributes.
         if request.attributes.is_none() {
             request.attributes = self.services.request(name).and_then(|before| before.attributes.clone());

@@ -11,6 +11,18 @@ use crate::base::message::Message;
 use crate::controller::request::evidence::Mark;
 use crate::controller::request::{MAX_ADDRESSES, ServiceRequest};
 
+/// Lets go of the addresses that an edit has only removed. An entry that was unusable `before` replaces none of them.
+pub(super) fn release_removed(request: &mut ServiceRequest, before: &ServiceRequest) {
+    let has_new_address = request.addresses.iter().any(|address| !before.addresses.contains(address));
+    let has_new_error = request.errors.iter().any(|error| !before.errors.contains(error));
+    let has_become_invalid = request.has_invalid_address && !before.has_invalid_address;
+    if request.uid != before.uid || has_new_address || has_new_error || has_become_invalid {
+        return;
+    }
+    let is_removed = |address: &IpAddr| before.ingress.contains(address) && !before.former_addresses.contains(address);
+    request.former_addresses = request.former_addresses.iter().copied().filter(|one| !is_removed(one)).collect();
+}
+
 impl ServiceCache {
     /// The request of a Service together with the former addresses that it keeps. `None` if there are none.
     pub(super) fn fallback_request(&self, service: &AdmittedService<'_>) -> Option<ServiceRequest> {

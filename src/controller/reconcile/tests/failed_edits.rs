@@ -1,4 +1,4 @@
-//! Tests that a request for an unusable address takes nothing away. Each cache is new, as after a restart.
+//! Tests that a request for an unusable address takes nothing away. Most caches are new, as after a restart.
 
 use super::assignments::{assigned, pool};
 use super::*;
@@ -75,6 +75,46 @@ fn only_an_address_without_a_usable_replacement_stays() {
         web.status.load_balancer.ingress.push(Ingress { ip: Some("fd00::1".to_owned()) });
         let texts: Vec<String> = addresses(&[web]).concat().iter().map(ToString::to_string).collect();
         assert_eq!(texts.join(","), expected);
+    }
+}
+
+/// The addresses of a Service that has 10.0.0.1 and 10.0.0.2, after the same cache has seen each of these annotations.
+fn after_edits(texts: &[&str]) -> Vec<IpAddr> {
+    let mut cache = pooled(&[]);
+    for text in texts {
+        let mut web = edited("web", 1, text);
+        web.status.load_balancer.ingress.push(Ingress { ip: Some(ip(2).to_string()) });
+        cache.apply(&web);
+        // Another change can arrive before the status is written.
+        web.annotations.insert("unrelated".to_owned(), "edit".to_owned());
+        cache.apply(&web);
+    }
+    let verdict = cache.desired_for(&host()).verdicts.remove(0);
+    assert_eq!(verdict.assigned(), verdict.addresses);
+    verdict.addresses
+}
+
+#[test]
+fn an_entry_that_was_always_unusable_keeps_no_removed_address() {
+    for unusable in ["10.0.0.2100", "127.0.0.1", "10.0.0.99"] {
+        let texts = [format!("10.0.0.1,10.0.0.2,{unusable}"), format!("10.0.0.1,{unusable}")];
+        assert_eq!(after_edits(&[&texts[0], &texts[1]]), [ip(1)], "{unusable}");
+    }
+    // The first edit mistypes one address, and the second removes the other.
+    assert_eq!(after_edits(&["10.0.0.1,10.0.0.2", "10.0.0.1,10.0.0.2x", "10.0.0.2x"]), [ip(2)]);
+}
+
+#[test]
+fn a_mistyped_replacement_keeps_one_of_several_addresses() {
+    for texts in [
+        &["10.0.0.1,10.0.0.2", "10.0.0.1,10.0.0.3x"][..],
+        &["10.0.0.1,10.0.0.2", "10.0.0.1,10.0.0.99"],
+        &["10.0.0.1,10.0.0.2", "10.0.0.1,10.0.0.3x", "10.0.0.1,10.0.0.3y"],
+        &["10.0.0.1,10.0.0.2", ","],
+        &["10.0.0.1,10.0.0.2,127.0.0.1", "10.0.0.1,10.0.0.3x,127.0.0.1"],
+        &["10.0.0.1,10.0.0.2,127.0.0.1", "10.0.0.1,10.0.0.3x"],
+    ] {
+        assert_eq!(after_edits(texts), [ip(1), ip(2)], "{texts:?}");
     }
 }
 
