@@ -5,6 +5,7 @@ mod features;
 mod gateway;
 mod migration;
 mod mistakes;
+mod other_controllers;
 mod pool_options;
 mod responder;
 mod resumed;
@@ -66,6 +67,18 @@ pub(super) const SCENARIOS: &[Scenario] = &[
         description: "the same for the annotations of an IPAddressPool",
         tags: Tags::full(),
         run: Run::Cluster(pool_options::with_objects),
+    },
+    Scenario {
+        name: "82-metallb-finalizers",
+        description: "a Service that ServiceLB has left can be deleted, and one of a cloud controller waits for it",
+        tags: Tags::full(),
+        run: Run::Cluster(other_controllers::finalizers),
+    },
+    Scenario {
+        name: "82-metallb-node-addresses",
+        description: "a node's address from a pool stays without its annotation, unless ServiceLB has listed it",
+        tags: Tags::full(),
+        run: Run::Cluster(other_controllers::node_addresses),
     },
     Scenario {
         name: "82-metallb-vrf",

@@ -1,5 +1,7 @@
 //! Pool addresses survive restarts and edits, and unusable addresses are never assigned.
 
+mod restore;
+
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
@@ -143,7 +145,11 @@ pub(super) fn edits(cluster: &mut Cluster) -> Result<()> {
     expect_strict_mode_enforced(&api)?;
     web.wait_status(&[&address], TIMEOUT)?;
     vipcast.never_logged(&event("address_unbound").vip(&address))?;
-    api.delete(&format!("{POOL}/{POOL_NAME}"))
+    vipcast.terminate(TIMEOUT)?;
+    api.delete(&format!("{POOL}/{POOL_NAME}"))?;
+
+    restore::run(cluster)?;
+    expect_removed_address_freed(&api)
 }
 
 /// Addresses that another load balancer or host has, and the subnet's broadcast address, are refused or skipped.
@@ -201,6 +207,20 @@ fn expect_failed_edits_harmless(cluster: &mut Cluster, api: &Api) -> Result<()> 
     }
     drop(occupied);
     third.wait_status(&[&occupied_ip], TIMEOUT)
+}
+
+/// An entry that was always unusable does not keep an address that the owner removes from the request.
+fn expect_removed_address_freed(api: &Api) -> Result<()> {
+    let [kept_ip, removed_ip] = [POOL_LAST + 4, POOL_LAST + 5].map(lan_ip);
+    let several = Service::at(api, "several", &format!("{kept_ip},{removed_ip},{MISTYPED}"))?;
+    several.set_endpoints(MAIN_SLICE, &[ready_on("n1")])?;
+    several.wait_status(&[&kept_ip, &removed_ip], TIMEOUT)?;
+
+    several.set_address(Some(&format!("{kept_ip},{MISTYPED}")))?;
+    several.wait_status(&[&kept_ip], TIMEOUT)?;
+    let successor = Service::at(api, "successor", &removed_ip)?;
+    successor.set_endpoints(MAIN_SLICE, &[ready_on("n1")])?;
+    successor.wait_status(&[&removed_ip], TIMEOUT)
 }
 
 /// Strict mode refuses new addresses outside the pool, and sharing across namespaces without the owner's consent.

@@ -1,0 +1,111 @@
+//! A backup or a copy of a Service carries its allocation, which holds only if it suits the cluster.
+
+use anyhow::{Context, Result, ensure};
+use serde_json::{Value, json};
+
+use crate::cluster::Cluster;
+use crate::events::event;
+use crate::expect::{host_prefix, wait_warning};
+use crate::json::Lookup as _;
+use crate::parts::api::Api;
+use crate::parts::router::{RouterConfig, RouterKind};
+use crate::parts::service::{ADDRESSES, SERVICES, Service};
+use crate::support::services::mistakes::create;
+use crate::support::services::observe::wait_nodes;
+use crate::support::services::pool::{POOL, POOL_NAME};
+use crate::support::services::{KUBE_SYSTEM_SERVICES, SPARE_IP, spec};
+use crate::wait::{self, TIMEOUT};
+
+const PRODUCTION_POOL: &str = "10.90.1.1-10.90.1.9";
+/// Not the pool's first address, which a new allocation would choose.
+const PRODUCTION_IP: &str = "10.90.1.2";
+const NEXT_IP: &str = "10.90.1.3";
+const TEST_POOL: &str = "10.90.2.1-10.90.2.9";
+const TEST_IP: &str = "10.90.2.1";
+const COPY_IP: &str = "10.90.2.2";
+
+/// Starts n1 in BGP mode, where no probe protects another cluster's address, and leaves it running without a pool.
+pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
+    let router = cluster.site.router(RouterKind::Gobgpd, RouterConfig::new(RouterKind::Gobgpd))?;
+    let api = cluster.api(1)?;
+    set_pool(&api, PRODUCTION_POOL)?;
+    let spec = spec(cluster, 1, &[&router])?.flag("servicesPool", POOL_NAME);
+    let vipcast = cluster.site.vipcast(1, &spec)?;
+
+    let filler = create(&api, "filler", &[])?;
+    let shop = create(&api, "shop", &[])?;
+    shop.wait_status(&[PRODUCTION_IP], TIMEOUT * 2)?;
+    let chosen = create(&api, "chosen", &[])?;
+    chosen.wait_status(&[NEXT_IP], TIMEOUT)?;
+    chosen.patch(&json!({"spec": {"loadBalancerIP": SPARE_IP}}))?;
+    chosen.wait_status(&[SPARE_IP], TIMEOUT)?;
+    let backups = [back_up(&shop)?, back_up(&chosen)?];
+    // The EndpointSlices stay, so a restored Service can be advertised at once.
+    let delete_services = || {
+        [&filler, &shop, &chosen].into_iter().try_for_each(Service::delete)?;
+        [PRODUCTION_IP, SPARE_IP].into_iter().try_for_each(|address| wait_nodes(&router, address, &[]))
+    };
+    let restore = || backups.iter().try_for_each(|backup| api.create(SERVICES, backup));
+
+    // The same pool, which is there first or is restored last.
+    delete_services()?;
+    restore()?;
+    shop.wait_status(&[PRODUCTION_IP], TIMEOUT)?;
+    delete_services()?;
+    api.delete(&format!("{POOL}/{POOL_NAME}"))?;
+    restore()?;
+    shop.wait_status(&[PRODUCTION_IP], TIMEOUT)?;
+    set_pool(&api, PRODUCTION_POOL)?;
+
+    // An edit of the pool does not renumber the running Service.
+    set_pool(&api, TEST_POOL)?;
+    wait_warning(|| shop.events(), &format!("{PRODUCTION_IP} is no longer in a pool but stays assigned"))?;
+    shop.wait_status(&[PRODUCTION_IP], TIMEOUT)?;
+    wait_nodes(&router, PRODUCTION_IP, &[1])?;
+
+    // Another pool.
+    delete_services()?;
+    let mark = vipcast.log().mark();
+    restore()?;
+    shop.wait_status(&[TEST_IP], TIMEOUT)?;
+    let cause = format!("the earlier allocation {PRODUCTION_IP} is outside the pools or in use");
+    shop.wait_event(&format!("Normal AddressAssigned: allocated {TEST_IP} from the pool, because {cause}"), TIMEOUT)?;
+    wait_nodes(&router, SPARE_IP, &[1])?;
+    let advertised = |address: &str| event("route_advertised").field("prefix", host_prefix(address));
+    vipcast.wait_log_since(mark, &advertised(TEST_IP), TIMEOUT)?;
+    vipcast.never_logged_since(mark, &advertised(PRODUCTION_IP))?;
+
+    expect_copy_renumbered(&api, &shop)?;
+    api.delete(&format!("{POOL}/{POOL_NAME}"))
+}
+
+fn set_pool(api: &Api, range: &str) -> Result<()> {
+    let metadata = json!({"name": POOL_NAME, "namespace": "kube-system"});
+    api.apply(&json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": {"range-global": range}}))
+}
+
+/// The Service without the metadata and the ClusterIPs that the API server has set. The server discards the status.
+fn back_up(service: &Service) -> Result<Value> {
+    let mut object = service.object()?;
+    let metadata = object.get_mut("metadata").and_then(Value::as_object_mut).context("no metadata")?;
+    metadata.retain(|key, _| ["name", "labels", "annotations"].contains(&key.as_str()));
+    let spec = object.get_mut("spec").and_then(Value::as_object_mut).context("no spec")?;
+    spec.retain(|key, _| !key.starts_with("clusterIP"));
+    Ok(object)
+}
+
+/// A copy in another namespace gets an address of its own.
+fn expect_copy_renumbered(api: &Api, original: &Service) -> Result<()> {
+    api.create(KUBE_SYSTEM_SERVICES, &back_up(original)?)?;
+    let path = format!("{KUBE_SYSTEM_SERVICES}/{}", original.name);
+    let result = wait::until("the copy to get an address", TIMEOUT, || {
+        let (_, copy) = api.request("GET", &path, None)?;
+        let annotation = copy.pointer("/metadata/annotations").and_then(|annotations| annotations.get(ADDRESSES));
+        ensure!(annotation == Some(&json!(COPY_IP)), "the annotation is {annotation:?}");
+        ensure!(copy.text_at("/status/loadBalancer/ingress/0/ip") == COPY_IP, "the copy is {copy}");
+        Ok(())
+    });
+    api.delete(&path)?;
+    result?;
+    original.wait_status(&[TEST_IP], TIMEOUT)
+}
