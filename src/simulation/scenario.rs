@@ -129,6 +129,8 @@ pub(super) struct Topology {
     /// `--servicesElection`. It is always set with BGP, which elects no owner without it.
     pub(super) spreads_services: bool,
     pub(super) api_model: ApiModel,
+    /// With [`ApiModel::PerServer`], whether a write's event arrives before its response. Real servers use both orders.
+    pub(super) is_watch_first: bool,
     /// Whether the API is reached over the data link. Otherwise there is a management network.
     pub(super) is_api_in_band: bool,
     /// The round-trip time of an API request without a fault.
@@ -170,6 +172,7 @@ impl Topology {
             nodes,
             spreads_services: matches!(protocol, Protocol::Bgp),
             api_model: ApiModel::Shared,
+            is_watch_first: false,
             is_api_in_band: false,
             api_latency: Duration::from_millis(10),
             expiry_delay: Duration::ZERO,

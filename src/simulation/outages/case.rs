@@ -36,6 +36,8 @@ pub(super) const TIMERS: [(&str, Timers); 2] = [("5/3/1", Timers::Default), ("15
 pub(super) enum State {
     Calm,
     SlowEtcd(Duration),
+    /// As `SlowEtcd`, and the watch confirms each write before its response does.
+    SlowEtcdWatchFirst(Duration),
     RecentPause,
     NodeDown,
     OnlyOwnerHasSession,
@@ -47,9 +49,10 @@ pub(super) enum State {
     CheckByUrl(HealthCheck),
 }
 
-pub(super) const STATES: [(&str, State); 11] = [
+pub(super) const STATES: [(&str, State); 12] = [
     ("calm", State::Calm),
     ("etcd-takes-1.5s", State::SlowEtcd(Duration::from_millis(1500))),
+    ("etcd-1.5s-watch-1st", State::SlowEtcdWatchFirst(Duration::from_millis(1500))),
     ("after-pause-3s", State::RecentPause),
     ("one-node-down", State::NodeDown),
     ("only-owner-session", State::OnlyOwnerHasSession),
@@ -68,6 +71,7 @@ impl State {
             (Self::SlowElection(_), _) => {
                 matches!(event, Event::PowerLossOfEtcdLeader { .. } | Event::EtcdLeaderFailsElsewhere { .. })
             }
+            (Self::SlowEtcdWatchFirst(_), _) => matches!(event, Event::ServerStops { .. }),
             (Self::SessionReturns(_), _) => {
                 matches!(event, Event::ServerStops { restart_after: FOR_GOOD } | Event::ServerFreezes)
             }
@@ -93,7 +97,9 @@ impl State {
                 let follower = next_node(owner);
                 vec![(FaultKind::SessionLoss(follower), lead_time + delay), without_session(next_node(follower))]
             }
-            Self::SlowEtcd(latency) => vec![(FaultKind::SlowApi { latency }, FOR_GOOD)],
+            Self::SlowEtcd(latency) | Self::SlowEtcdWatchFirst(latency) => {
+                vec![(FaultKind::SlowApi { latency }, FOR_GOOD)]
+            }
             Self::RecentPause => vec![(FaultKind::Pause(owner), Duration::from_secs(3))],
             Self::NodeDown => vec![(FaultKind::PowerLoss(next_node(owner)), FOR_GOOD)],
             Self::OnlyOwnerHasSession => (0..NODES).filter(|node| *node != owner).map(without_session).collect(),
@@ -195,7 +201,8 @@ impl Case {
 
     pub(super) fn can_exist(&self) -> bool {
         // Services do not depend on the health check, nor on their owner's API server.
-        let concerns_api_server = matches!(self.state, State::CheckByUrl(_) | State::SessionReturns(_));
+        let concerns_api_server =
+            matches!(self.state, State::CheckByUrl(_) | State::SessionReturns(_) | State::SlowEtcdWatchFirst(_));
         if concerns_api_server && self.column.address != CONTROL_PLANE {
             return false;
         }
@@ -216,6 +223,7 @@ impl Case {
             spreads_services: has_bgp,
             has_services: self.column.address != CONTROL_PLANE,
             api_model: ApiModel::PerServer,
+            is_watch_first: matches!(self.state, State::SlowEtcdWatchFirst(_)),
             timers: self.timers,
             health_check: if let State::CheckByUrl(check) = self.state { check } else { HealthCheck::Default },
             has_fast_heartbeats: true,

@@ -190,7 +190,7 @@ impl World {
     pub(super) fn notify_watches(&mut self, selector: Selector) {
         for node in 0..self.nodes.len() {
             let mut arrival = self.now + self.api_delay(node);
-            if self.topology.api_model == ApiModel::PerServer {
+            if self.topology.api_model == ApiModel::PerServer && !self.topology.is_watch_first {
                 arrival = arrival + WATCH_CACHE_TIME;
             }
             self.schedule(arrival, Event::Watch { node, selector, revision: Some(self.store.revision()) });
