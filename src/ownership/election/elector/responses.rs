@@ -380,7 +380,11 @@ impl Elector {
             self.damping.record_fenced_renewal(now, self.session.evidence().interval);
         }
         let waited = self.session.confirm(now, write.sent, notice.group);
-        self.damping.record_write(now, waited);
+        // If the watch has confirmed this write already, its response says nothing about the store's speed.
+        let is_repeated = matches!(&self.view, View::Ours(holding) if holding.record.is_result_of(&write.record));
+        if !is_repeated {
+            self.damping.record_write(now, waited);
+        }
 
         if write.kind.term().is_some() {
             self.session.renew(now, write.sent);
