@@ -1,10 +1,13 @@
 //! Measures how the cost of Services grows with the number of Services and of nodes.
 
+mod anycast;
 mod api_load;
 mod api_meter;
 mod arp;
 mod bgp;
 mod fleet;
+mod heap;
+mod namespaces;
 mod nodes;
 mod scrape;
 mod specs;
@@ -33,10 +36,12 @@ struct Part {
     measure: fn(&mut Cluster, &Options) -> Result<()>,
 }
 
-const PARTS: [Part; 10] = [
+const PARTS: [Part; 14] = [
     Part { name: "local", measure: nodes::measure_local_services },
     Part { name: "burst", measure: nodes::measure_burst },
-    Part { name: "nodes", measure: nodes::measure_elected },
+    Part { name: "nodes-arp", measure: nodes::measure_elected },
+    Part { name: "nodes-anycast", measure: nodes::measure_anycast },
+    Part { name: "nodes-imitated", measure: anycast::measure },
     Part { name: "ecmp", measure: nodes::measure_ecmp },
     Part { name: "arp", measure: arp::measure },
     Part { name: "bgp", measure: bgp::measure },
@@ -44,6 +49,8 @@ const PARTS: [Part; 10] = [
     Part { name: "routes", measure: unrelated::measure_routes },
     Part { name: "pools", measure: unrelated::measure_pools },
     Part { name: "scrape", measure: scrape::measure },
+    Part { name: "namespaces-arp", measure: namespaces::measure_arp },
+    Part { name: "namespaces-anycast", measure: namespaces::measure_anycast },
 ];
 
 /// vipcast, or a program that it is compared with.
@@ -78,12 +85,14 @@ impl fmt::Display for Program {
 struct Options {
     /// The names of the parts to run. Without any, all run.
     parts: Vec<String>,
-    /// The numbers of Services from `--size`, in ascending order. They replace the default sizes of each part.
+    /// The numbers of objects from `--size`, in ascending order. They replace the default sizes of each part.
     sizes: Vec<u32>,
     /// The programs to compare with, from `--peer`. `None` stands for all.
     peers: Option<Vec<Program>>,
     /// The number of power losses in the part `arp`, from `--failovers`.
     failovers: Option<usize>,
+    /// The number of processes in a large cluster, from `--processes`.
+    processes: Option<u8>,
 }
 
 impl Options {
@@ -96,10 +105,12 @@ impl Options {
                 "--size" => options.add_size(args.next().unwrap_or_default())?,
                 "--failovers" => options.set_failovers(args.next().unwrap_or_default())?,
                 "--peer" => options.add_peer(args.next().unwrap_or_default())?,
-                part if part_names.contains(&part) => options.parts.push(part.to_owned()),
-                other => {
-                    bail!("invalid argument {other:?}; expected --size, --peer, --failovers or one of {part_names:?}")
-                }
+                "--processes" => options.set_processes(args.next().unwrap_or_default())?,
+                name if part_names.iter().any(|part| selects(name, part)) => options.parts.push(name.to_owned()),
+                other => bail!(
+                    "invalid argument {other:?}; expected --size, --peer, --failovers, --processes or one of \
+                     {part_names:?}"
+                ),
             }
         }
         options.sizes.sort_unstable();
@@ -120,6 +131,14 @@ impl Options {
         Ok(())
     }
 
+    fn set_processes(&mut self, text: &str) -> Result<()> {
+        let Ok(count @ 1..=nodes::MAX_NODES) = text.parse::<u8>() else {
+            bail!("invalid --processes {text:?}; expected a number from 1 to {}", nodes::MAX_NODES)
+        };
+        self.processes = Some(count);
+        Ok(())
+    }
+
     fn add_peer(&mut self, name: &str) -> Result<()> {
         // Any `--peer` replaces the default, so `none` leaves an empty list.
         let peers = self.peers.get_or_insert_default();
@@ -134,7 +153,7 @@ impl Options {
     }
 
     fn includes(&self, part: &str) -> bool {
-        self.parts.is_empty() || self.parts.iter().any(|name| name == part)
+        self.parts.is_empty() || self.parts.iter().any(|name| selects(name, part))
     }
 
     fn sizes_or(&self, default: &[u32]) -> Vec<u32> {
@@ -148,7 +167,12 @@ impl Options {
     }
 }
 
-/// Runs `bench scale [PART].. [--size N].. [--peer NAME].. [--failovers N]`, and prints one line per result.
+/// Whether an argument names a part or its group, as `nodes` does for `nodes-arp`.
+fn selects(name: &str, part: &str) -> bool {
+    name == part || part.split_once('-').is_some_and(|(group, _)| group == name)
+}
+
+/// Runs `bench scale [PART].. [OPTION]..`, and prints one line per result.
 ///
 /// # Errors
 /// If the arguments are invalid or a measurement of vipcast fails.

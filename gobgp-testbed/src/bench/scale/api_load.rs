@@ -96,13 +96,23 @@ pub(super) fn measure_load(cluster: &Cluster, window: Duration) -> Result<ApiLoa
 }
 
 /// The number of Lease watch events delivered so far.
-fn lease_watch_events(cluster: &Cluster) -> Result<f64> {
+pub(super) fn lease_watch_events(cluster: &Cluster) -> Result<f64> {
     sum_metric(cluster, &["apiserver_watch_events_total{", "\"leases\""])
 }
 
 /// The number of writes to the status of Services so far.
 pub(super) fn service_status_writes(cluster: &Cluster) -> Result<f64> {
     sum_metric(cluster, &["apiserver_request_total{", "\"services\"", "subresource=\"status\"", "\"PUT\""])
+}
+
+/// The number of access reviews so far.
+pub(super) fn access_reviews(cluster: &Cluster) -> Result<f64> {
+    sum_metric(cluster, &["apiserver_request_total{", "\"selfsubjectaccessreviews\""])
+}
+
+/// The number of requests so far that have created an Event, or tried to.
+pub(super) fn event_writes(cluster: &Cluster) -> Result<f64> {
+    sum_metric(cluster, &["apiserver_request_total{", "resource=\"events\"", "\"POST\""])
 }
 
 /// The watches that are open now.

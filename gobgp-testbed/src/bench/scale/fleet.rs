@@ -20,17 +20,19 @@ const CONCURRENCY: &str = "12";
 
 /// What a [`Request`] does with its body.
 #[derive(Clone, Copy)]
-enum Operation {
+pub(super) enum Operation {
     Create,
+    Replace,
+    Delete,
     /// A JSON merge patch (RFC 7386).
     Merge,
 }
 
 /// One request to an API server.
-struct Request {
-    operation: Operation,
-    path: String,
-    body: Value,
+pub(super) struct Request {
+    pub operation: Operation,
+    pub path: String,
+    pub body: Value,
 }
 
 fn service_name(number: u32) -> String {
@@ -118,7 +120,7 @@ fn slice_request(number: u32) -> Request {
 }
 
 /// One ready endpoint. No pod runs at its address, because no traffic is sent to the Services.
-fn ready_endpoints() -> Value {
+pub(super) fn ready_endpoints() -> Value {
     json!([{"addresses": ["10.244.0.1"], "nodeName": "n3", "conditions": {"ready": true, "serving": true}}])
 }
 
@@ -128,7 +130,7 @@ fn status_request(number: u32) -> Request {
 }
 
 /// Sends all requests, in any order, and fails if one is rejected.
-fn send_all(cluster: &Cluster, requests: impl Iterator<Item = Request>) -> Result<()> {
+pub(super) fn send_all(cluster: &Cluster, requests: impl Iterator<Item = Request>) -> Result<()> {
     // The requests are spread over all API servers, because each uses only one core.
     let apis: Vec<Api> = node_numbers().map(|node| cluster.api(node)).collect::<Result<_>>()?;
     let requests_with_servers = requests.zip(apis.iter().cycle());
@@ -150,6 +152,8 @@ fn send_all(cluster: &Cluster, requests: impl Iterator<Item = Request>) -> Resul
 fn curl_config(api: &Api, Request { operation, path, body }: &Request) -> String {
     let (method, content_type) = match operation {
         Operation::Create => ("POST", "application/json"),
+        Operation::Replace => ("PUT", "application/json"),
+        Operation::Delete => ("DELETE", "application/json"),
         Operation::Merge => ("PATCH", "application/merge-patch+json"),
     };
     let options = [

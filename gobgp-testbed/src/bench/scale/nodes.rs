@@ -6,12 +6,14 @@
 use std::thread::sleep;
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use serde_json::json;
 
 use super::api_load::{ApiLoad, count_connections, measure_idle, measure_load, open_watches, service_status_writes};
-use super::specs::{services_only, with_arp_election, with_bgp};
-use super::{Options, fleet};
+use super::specs::{services_only, with_arp_election, with_bgp, with_pool};
+use super::{Options, anycast, fleet};
+use crate::bench::statistics::Summary;
+use crate::bench::usage::{CPU_WINDOW, cpu_percents};
 use crate::bench::{TIMEOUT, service_address};
 use crate::cluster::Cluster;
 use crate::heartbeats::{self, Role};
@@ -30,12 +32,14 @@ const SETTLE_TIME: Duration = Duration::from_secs(8);
 const STARTUP_TIME: Duration = Duration::from_secs(30);
 /// The numbers of Services on three nodes, in ascending order.
 const LOCAL_SERVICE_COUNTS: [usize; 2] = [10, 100];
-/// The number of Services in the large cluster.
-const ELECTED_SERVICES: usize = 100;
-/// The number of nodes in the large cluster.
+/// The number of Services for each node of the large cluster.
+const SERVICES_PER_NODE: usize = 2;
+/// The default number of nodes in the large cluster.
 const NODE_COUNT: u8 = 50;
 /// The host number of its first node.
 const FIRST_HOST: u8 = 100;
+/// The most nodes that its subnet has room for.
+pub(super) const MAX_NODES: u8 = 150;
 /// One node in this many loses power.
 const FAILURE_STRIDE: usize = 10;
 /// The pause before each process starts, because the API servers share two cores with all of them.
@@ -144,16 +148,16 @@ pub(super) fn measure_burst(cluster: &mut Cluster, _: &Options) -> Result<()> {
     Ok(())
 }
 
-fn create_node(api: &Api, name: &str) -> Result<()> {
+pub(super) fn create_node(api: &Api, name: &str) -> Result<()> {
     api.create(NODES, &json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": name}}))?;
     Ok(())
 }
 
 /// Creates the hosts of the large cluster, `w0`, `w1` and so on, each with its Node object.
-fn add_nodes(cluster: &Cluster) -> Result<Vec<Host>> {
+fn add_nodes(cluster: &Cluster, options: &Options) -> Result<Vec<Host>> {
     let api = cluster.api(API_NODE)?;
     let mut hosts = Vec::new();
-    for index in 0..NODE_COUNT {
+    for index in 0..options.processes.unwrap_or(NODE_COUNT) {
         let name = format!("w{index}");
         create_node(&api, &name)?;
         let number = FIRST_HOST + index;
@@ -172,15 +176,15 @@ fn start_on_all(hosts: &[Host], spec: &VipcastSpec) -> Result<Vec<Process>> {
     Ok(processes)
 }
 
-/// Measures the idle API load of [`NODE_COUNT`] nodes with elected Services, and the failover of some owners.
-pub(super) fn measure_elected(cluster: &mut Cluster, _: &Options) -> Result<()> {
+/// Measures the idle API load of many nodes with elected Services, and the failover of some owners.
+pub(super) fn measure_elected(cluster: &mut Cluster, options: &Options) -> Result<()> {
     let baseline = measure_idle(cluster)?;
-    let hosts = add_nodes(cluster)?;
+    let hosts = add_nodes(cluster, options)?;
     let api = cluster.api(API_NODE)?;
     let spec = with_arp_election(services_only(cluster, API_NODE)?);
 
     let mut services = Vec::new();
-    for number in 0..ELECTED_SERVICES {
+    for number in 0..hosts.len() * SERVICES_PER_NODE {
         let node = format!("w{}", number % hosts.len());
         services.push(create_service(&api, number, TrafficPolicy::Local, &node)?);
     }
@@ -231,8 +235,8 @@ fn fail_owner(cluster: &Cluster, service: &Service, host: &Host, process: &Proce
     Ok(clock::since(failed_at))
 }
 
-/// Measures the idle API load of [`NODE_COUNT`] nodes without an election, and their writes for a new Service.
-pub(super) fn measure_ecmp(cluster: &mut Cluster, _: &Options) -> Result<()> {
+/// Measures the idle API load of many nodes without an election, and their writes for a new Service.
+pub(super) fn measure_ecmp(cluster: &mut Cluster, options: &Options) -> Result<()> {
     /// The number of Services over which the status writes are averaged.
     const NEW_SERVICES: u8 = 20;
     /// The number of the first one, which determines its name and address.
@@ -241,7 +245,7 @@ pub(super) fn measure_ecmp(cluster: &mut Cluster, _: &Options) -> Result<()> {
     const WRITE_WINDOW: Duration = Duration::from_millis(500);
 
     let baseline = measure_idle(cluster)?;
-    let hosts = add_nodes(cluster)?;
+    let hosts = add_nodes(cluster, options)?;
     let api = cluster.api(API_NODE)?;
     let spec = with_bgp(services_only(cluster, API_NODE)?);
     let processes = start_on_all(&hosts, &spec)?;
@@ -261,8 +265,29 @@ pub(super) fn measure_ecmp(cluster: &mut Cluster, _: &Options) -> Result<()> {
 
     let writes = (service_status_writes(cluster)? - writes_before) / f64::from(NEW_SERVICES);
     println!(
-        "{NODE_COUNT} nodes with ECMP: API calls/s {calls}, {events:.0} watch events/s, \
-         {writes:.2} status writes per new Service"
+        "{} nodes with ECMP: API calls/s {calls}, {events:.0} watch events/s, \
+         {writes:.2} status writes per new Service",
+        hosts.len()
+    );
+    Ok(())
+}
+
+/// Measures the idle API load and CPU use of many nodes without an election, one of which allocates from a pool.
+pub(super) fn measure_anycast(cluster: &mut Cluster, options: &Options) -> Result<()> {
+    let baseline = measure_idle(cluster)?;
+    let hosts = add_nodes(cluster, options)?;
+    let spec = with_pool(cluster, API_NODE, with_bgp(services_only(cluster, API_NODE)?), &anycast::pool_range())?;
+    let processes = start_on_all(&hosts, &spec)?;
+    anycast::allocate(&cluster.api(API_NODE)?, 0)?;
+    sleep(SETTLE_TIME + STARTUP_TIME);
+
+    let ApiLoad { calls, events } = measure_idle(cluster)?.above(&baseline);
+    let percents = cpu_percents(&Vec::from_iter(&processes), CPU_WINDOW)?;
+    let Summary { median, worst, .. } = Summary::of(percents).context("no process runs")?;
+    println!(
+        "{} nodes with anycast and a pool: API calls/s {calls}, {events:.0} watch events/s, \
+         CPU per node {median:.2} %, at most {worst:.2} %",
+        hosts.len()
     );
     Ok(())
 }
