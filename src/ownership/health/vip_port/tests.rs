@@ -1,5 +1,7 @@
 //! Tests the check against real listeners. Each scenario has a port of its own, which stands for the API port.
 
+use socket2::{Domain, Socket, Type};
+
 use super::*;
 use crate::base::publish;
 use Reachability::{LoopbackOnly, NeedsForwarding, Reachable};
