@@ -19,8 +19,6 @@ pub(crate) enum Obstacle {
     NotDiscovered,
     /// The socket cannot be set up as configured.
     Socket,
-    /// The kernel does not accept the TCP-MD5 key.
-    KeyRefused,
     /// The router is not directly connected, and the TTL does not reach it.
     OutOfReach,
     /// There is no route to the router, or it does not answer ARP or NDP.
@@ -84,7 +82,6 @@ impl Obstacle {
     pub(super) fn of_setup(error: &Error) -> Self {
         match error {
             Error::Socket { step: STEP_FIND_ROUTE | STEP_CONNECT, source, .. } => Self::of_handshake(source),
-            Error::Md5Refused(..) => Self::KeyRefused,
             _ => Self::Socket,
         }
     }
@@ -110,13 +107,7 @@ impl Obstacle {
             | Self::TimedOut
             | Self::Closed
             | Self::Received(error::CEASE_CONNECTION_REJECTED) => true,
-            Self::OtherSpeaker
-            | Self::Socket
-            | Self::KeyRefused
-            | Self::Lost
-            | Self::Stalled
-            | Self::Received(_)
-            | Self::Sent(_) => false,
+            Self::OtherSpeaker | Self::Socket | Self::Lost | Self::Stalled | Self::Received(_) | Self::Sent(_) => false,
         }
     }
 
@@ -138,7 +129,6 @@ impl Obstacle {
                 "check that this node has the peer's source address (--sourceIP, the Node annotation src-ip, or \
                  sourceAddress in a BGPPeer), interface and VRF"
             }
-            Self::KeyRefused => "remove the password here and on the router, or make the kernel accept TCP-MD5",
             Self::Unreachable => "check the peer's address, this node's route to it, and that the router is up",
             Self::Lost => "check the link to the router, and the router's log",
             Self::Stalled => "check the router's load, and the MTU of the path to it",

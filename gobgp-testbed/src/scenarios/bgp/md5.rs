@@ -194,22 +194,20 @@ fn diagnosis(line: &str) -> Option<String> {
     Some(diagnosis.to_owned())
 }
 
-/// Prints what `check` and the daemon's finding say about a peer with a password. The key is rejected before any packet
-/// is sent, so the peer's address needs no router.
+/// Prints what `check` and the daemon say about a peer with a password. The key is rejected before any packet is sent,
+/// so the peer's address needs no router.
 const FIPS_SCRIPT: &str = r#"
 ip link set lo up
 ip link add lan up type veth peer name router
 ip link set router up
 ip address add 192.168.50.11/24 dev lan
 export control_socket=/run/vipcast.sock
-$PROGRAM $CHECK_ARGS --json >/run/check.json
-$PROGRAM $ARGS >/dev/null 2>&1 &
-until $PROGRAM status --json >/run/status.json; grep -q 'no session: the kernel' /run/status.json; do sleep 1; done
-echo "seen: check: $(grep -o '[^"]*the kernel rejected[^"]*' /run/check.json)"
-echo "seen: remedy: $(grep -A 1 'no session: the kernel' /run/status.json | grep -o '"remedy": *"[^"]*' | cut -d '"' -f 4)"
+echo "seen: $($PROGRAM $CHECK_ARGS --json | grep -m 1 -o '[^"]*the kernel rejected[^"]*')"
+$PROGRAM $ARGS >/run/log 2>&1
+echo "seen: exit code $?, $(grep -m 1 -o 'FIPS mode forbids MD5' /run/log)"
 "#;
 
-/// A kernel in FIPS mode has TCP-MD5 built in, but refuses the key.
+/// A kernel in FIPS mode has TCP-MD5 built in, but refuses the key. vipcast does not start without it.
 pub(super) fn fips(site: &mut Site) -> Result<()> {
     let spec = site.spec(1, &[]).md5_peer([192, 168, 50, 1].into(), 65001, PASSWORD);
     let script = FIPS_SCRIPT.replace("$ARGS", &spec.args().join(" "));
@@ -218,10 +216,10 @@ pub(super) fn fips(site: &mut Site) -> Result<()> {
     let machine = machine::run_with_parameters(site.node(1)?, "fips=1", &script)?;
 
     let expected = [
-        "check: the kernel rejected the TCP-MD5 key for peer 192.168.50.1:179 (Operation not supported (os error 95)), \
-         so the session stays down; FIPS mode forbids MD5, so remove the password here and on the router, or boot \
-         without fips=1",
-        "remedy: remove the password here and on the router, or make the kernel accept TCP-MD5",
+        "the kernel rejected the TCP-MD5 key for peer 192.168.50.1:179 (Operation not supported (os error 95)), so the \
+         session stays down; FIPS mode forbids MD5, so remove the password here and on the router, or boot without \
+         fips=1",
+        "exit code 1, FIPS mode forbids MD5",
     ];
     machine::expect_output(&machine, &expected)
 }

@@ -51,7 +51,7 @@ pub(super) const SCENARIOS: &[Scenario] = &[
     },
     Scenario {
         name: "07-md5-fips",
-        description: "with fips=1 (Debian kernel), `check` and the finding explain why a password is refused",
+        description: "with fips=1 (Debian kernel), `check` and the daemon explain why a password is refused",
         tags: Tags::full().needs_machine(),
         run: Run::Site(md5::fips),
     },
