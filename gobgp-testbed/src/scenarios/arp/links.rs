@@ -197,7 +197,7 @@ entry() { ip -n lan neighbour show 192.168.50.75 dev wlan1 | awk '{ print $3 }';
 report() {
     wrong=02:00:00:00:00:ee
     ip -n lan neighbour replace 192.168.50.75 dev wlan1 lladdr $wrong nud stale
-    for _ in $(seq 60); do [ "$(entry)" = $wrong ] || break; sleep 1; done
+    for _ in $(seq 20); do [ "$(entry)" = $wrong ] || break; sleep 1; done
     echo "seen: $1: $(entry)"
 }
 ip link set lo up
@@ -214,9 +214,8 @@ until ip netns exec lan ping -qc 1 -W 1 192.168.50.75 >/dev/null; do kill -0 $!;
 report 'at the start'
 
 ip monitor link >/run/notifications &
-iw wlan0 scan freq 2412 >/dev/null
 # `ip` prints the wireless event as a link without an MTU.
-until grep -v mtu /run/notifications | grep -q wlan0; do sleep 0.1; done
+until grep -v mtu /run/notifications | grep -q wlan0; do iw wlan0 scan freq 2412 >/dev/null; done
 report 'after a scan'
 
 ip link set wlan0 down
@@ -227,7 +226,7 @@ report 'with a new MAC address'
 
 /// The end of a Wi-Fi scan is a link notification without the MAC address. The VIP must still be announced after it.
 pub(super) fn wifi_scan(site: &mut Site) -> Result<()> {
-    let spec = site.spec(1, &[]).without("bgp").switch("arp").flag("interface", "wlan0");
+    let spec = site.spec(1, &[]).without("bgp").switch("arp").switch("singleNode").flag("interface", "wlan0");
     let args = spec.flag("address", "192.168.50.75").args().join(" ");
     let script = WIFI_SCRIPT.replace("$ARGS", &args).replace("$PROGRAM", &paths::vipcast()?.display().to_string());
     let machine = machine::run_with_parameters(site.node(1)?, "modules=mac80211_hwsim", &script)?;
