@@ -12,16 +12,18 @@ use crate::parts::readme::repository_file;
 const PAGE: &str = "docs/reference/benchmarks.md";
 const CHART: &str = "docs/failover.svg";
 
-/// The failures as the page names them. Each gets a panel.
-const FAILURES: [&str; 2] = ["Power loss", "Process killed"];
-/// The bars of each panel, by the program's name in the page.
+/// The failure, as the page names it.
+const FAILURE: &str = "Power loss";
+/// The page's name for vipcast with `--bgpStandby`. That measurement also has BFD, which the chart must say.
+const STANDBY: &str = "vipcast with standby routes";
+/// The bars, by the program's name in the page.
 const SUBJECTS: [(Mode, &str); 7] = [
     (Mode::Arp, "vipcast"),
     (Mode::Arp, "keepalived"),
     (Mode::Arp, "kube-vip"),
     (Mode::Arp, "MetalLB"),
     (Mode::Bgp, "vipcast"),
-    (Mode::Bgp, "vipcast with standby routes"),
+    (Mode::Bgp, STANDBY),
     (Mode::Bgp, "kube-vip"),
 ];
 
@@ -29,12 +31,9 @@ const SUBJECTS: [(Mode, &str); 7] = [
 const WIDTH: f64 = 760.0;
 const MARGIN: f64 = 16.0;
 const PROGRAM_X: f64 = 56.0;
-const FIRST_PANEL_X: f64 = 250.0;
-const PANEL_WIDTH: f64 = 250.0;
-/// The length of the longest bar. The rest of its panel is for the figure.
-const LONGEST_BAR: f64 = 190.0;
-/// Keeps the bar of a few milliseconds visible.
-const SHORTEST_BAR: f64 = 1.0;
+const BAR_X: f64 = 310.0;
+/// The length of the longest bar. The rest of the width is for its figure.
+const LONGEST_BAR: f64 = 385.0;
 const BAR_HEIGHT: f64 = 13.0;
 const FIGURE_GAP: f64 = 6.0;
 /// How far a bar's top lies above the baseline of its text.
@@ -60,12 +59,12 @@ impl Mode {
     }
 }
 
-/// One program's bars.
+/// One program's bar.
 struct Row {
     mode: Mode,
     program: &'static str,
-    /// The median outage in milliseconds, for each of [`FAILURES`].
-    outages: Vec<f64>,
+    /// The median outage in milliseconds.
+    outage: f64,
 }
 
 /// Writes `docs/failover.svg`.
@@ -83,13 +82,10 @@ pub fn run() -> Result<()> {
 fn render(page: &str) -> Result<String> {
     let mut rows = Vec::new();
     for (mode, program) in SUBJECTS {
-        let mut outages = Vec::new();
-        for failure in FAILURES {
-            let outage = median_outage(page, mode, program, failure);
-            let missing = || format!("{PAGE} has no {} figure for {program}: {failure}", mode.name());
-            outages.push(outage.with_context(missing)?);
-        }
-        rows.push(Row { mode, program, outages });
+        let outage = median_outage(page, mode, program, FAILURE);
+        let outage =
+            outage.with_context(|| format!("{PAGE} has no {} figure for {program}: {FAILURE}", mode.name()))?;
+        rows.push(Row { mode, program, outage });
     }
     Ok(draw(&rows))
 }
@@ -142,13 +138,10 @@ fn parse_median(cell: &str) -> Option<f64> {
 
 /// The chart has its own background, because an image cannot tell the color of the page around it.
 fn draw(rows: &[Row]) -> String {
-    let longest = rows.iter().flat_map(|row| &row.outages).copied().fold(0.0, f64::max);
+    let longest = rows.iter().map(|row| row.outage).fold(0.0, f64::max);
     let mut body = String::new();
     let mut y = HEADING_Y;
-    draw_heading(&mut body, MARGIN, y, "Outage (shorter is better)");
-    for (panel, failure) in (0..).zip(FAILURES) {
-        draw_heading(&mut body, panel_x(panel), y, failure);
-    }
+    draw_heading(&mut body, MARGIN, y, "Outage of an elected address after a power loss (shorter is better)");
 
     for mode_rows in rows.chunk_by(|a, b| a.mode == b.mode) {
         y += MODE_GAP;
@@ -170,30 +163,25 @@ fn draw(rows: &[Row]) -> String {
     )
 }
 
-fn panel_x(panel: u8) -> f64 {
-    FIRST_PANEL_X + f64::from(panel) * PANEL_WIDTH
-}
-
 fn draw_heading(svg: &mut String, x: f64, y: f64, text: &str) {
     let _ = writeln!(svg, "<text x=\"{x}\" y=\"{y}\" font-weight=\"bold\">{text}</text>");
 }
 
-/// Draws a program's name and bars on the baseline `y`. All panels have one linear scale, which ends at `longest`.
+/// Draws a program's name and bar on the baseline `y`. The scale is linear, and ends at `longest`.
 fn draw_row(svg: &mut String, row: &Row, y: f64, longest: f64) {
     let color = if row.program.starts_with("vipcast") { VIPCAST_COLOR } else { PEER_COLOR };
-    let _ = writeln!(svg, "<text x=\"{PROGRAM_X}\" y=\"{y}\">{}</text>", row.program);
-    for (panel, &outage) in (0..).zip(&row.outages) {
-        let x = panel_x(panel);
-        let length = (LONGEST_BAR * outage / longest).max(SHORTEST_BAR);
-        let _ = writeln!(
-            svg,
-            "<rect x=\"{x}\" y=\"{}\" width=\"{length:.1}\" height=\"{BAR_HEIGHT}\" fill=\"{color}\"/>\
-             <text x=\"{:.1}\" y=\"{y}\">{}</text>",
-            y - BAR_RISE,
-            x + length + FIGURE_GAP,
-            format_outage(outage),
-        );
-    }
+    let condition = if row.program == STANDBY { " and BFD" } else { "" };
+    let _ = writeln!(svg, "<text x=\"{PROGRAM_X}\" y=\"{y}\">{}{condition}</text>", row.program);
+
+    let length = LONGEST_BAR * row.outage / longest;
+    let _ = writeln!(
+        svg,
+        "<rect x=\"{BAR_X}\" y=\"{}\" width=\"{length:.1}\" height=\"{BAR_HEIGHT}\" fill=\"{color}\"/>\
+         <text x=\"{:.1}\" y=\"{y}\">{}</text>",
+        y - BAR_RISE,
+        BAR_X + length + FIGURE_GAP,
+        format_outage(row.outage),
+    );
 }
 
 fn format_outage(millis: f64) -> String {
@@ -241,6 +229,6 @@ mod tests {
         assert_eq!(median_outage(TABLES, Mode::Bgp, "kube-vip", "Power loss"), None);
         assert_eq!(median_outage(TABLES, Mode::Arp, "MetalLB", "Power loss"), None);
         let error = render(TABLES).unwrap_err();
-        assert_eq!(error.to_string(), "docs/reference/benchmarks.md has no ARP figure for vipcast: Process killed");
+        assert_eq!(error.to_string(), "docs/reference/benchmarks.md has no ARP figure for keepalived: Power loss");
     }
 }
