@@ -4,6 +4,7 @@ use std::fs;
 use std::net::{IpAddr, Ipv4Addr};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use anyhow::Result;
 use rcgen::{
@@ -120,10 +121,16 @@ impl Pki {
     /// # Errors
     /// If a file cannot be written.
     pub fn expired_client(&self, user: &str) -> Result<KeyPairFiles> {
+        const START_OF_2020: Duration = Duration::from_secs(1_577_836_800);
+        self.client_until(user, START_OF_2020)
+    }
+
+    /// A client certificate that expires this long after the Unix epoch.
+    pub(crate) fn client_until(&self, user: &str, expiry: Duration) -> Result<KeyPairFiles> {
         let mut params = CertificateParams::default();
         params.distinguished_name.push(DnType::CommonName, user);
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
-        params.not_after = rcgen::date_time_ymd(2020, 1, 1);
+        params.not_after = rcgen::date_time_ymd(1970, 1, 1) + expiry;
         self.issue(user, params)
     }
 

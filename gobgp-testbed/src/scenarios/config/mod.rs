@@ -3,7 +3,9 @@
 mod commandline;
 mod files;
 mod flags;
+mod mounts;
 mod reload;
+mod renewal;
 mod runtime;
 
 use super::{Run, Scenario, Tags};
@@ -116,6 +118,20 @@ pub(super) const SCENARIOS: &[Scenario] = &[
         description: "replacing a VIP in ARP mode causes no packet loss on another VIP",
         tags: Tags::full().exclusive(),
         run: Run::Cluster(reload::vips::arp_mode),
+    },
+    Scenario {
+        name: "52-replaced-files",
+        description: "each file that a pod mounts singly is replaced: the process reports it, and exits only if a \
+             server rejects the previous content",
+        tags: Tags::full(),
+        run: Run::Cluster(mounts::replaced_files),
+    },
+    Scenario {
+        name: "52-replaced-kubeconfig",
+        description: "with the kubelet, a static pod restarts when the certificate of a replaced admin.conf expires, \
+             but not for a renewal in place or an API outage",
+        tags: Tags::full().one_per_cpu(),
+        run: Run::Cluster(renewal::run),
     },
     Scenario {
         name: "52-reload-often",
