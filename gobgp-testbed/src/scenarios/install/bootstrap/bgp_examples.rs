@@ -75,10 +75,11 @@ fn use_password_and_multihop(site: &mut Site, machine: &Node) -> Result<()> {
             Ok(())
         })?;
         probe.wait_reply(FIRST_NODE, clock::now(), TIMEOUT)?;
-        router.stop()?;
-        gateway.wait_gone(PREFIX, None, TIMEOUT)
+        router.stop()
     };
     expect_pings(RouterKind::Bird, bird)?;
+    // FRR's pings must not rely on the route that BIRD has passed on.
+    gateway.wait_gone(PREFIX, None, TIMEOUT)?;
     store_password(machine, &address, NEW_PASSWORD)?;
     expect_pings(RouterKind::Frr, frr)
 }
