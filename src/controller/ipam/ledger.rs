@@ -625,17 +625,29 @@ mod tests {
     fn only_the_displaced_addresses_of_a_restored_service_are_replaced() {
         let pools = config_map("10.0.0.1-10.0.0.5,fd00::1-fd00::5");
         for (earlier, expected) in [
-            ("10.9.0.3", "10.0.0.1"),
-            ("10.9.0.3,fd00::3", "10.0.0.1,fd00::3"),
+            ("10.9.0.3", "10.0.0.5"),
+            ("10.9.0.3,fd00::3", "10.0.0.5,fd00::3"),
             // The host part stays if the pool has it and it is free.
             ("10.0.0.3,fd09::3", "10.0.0.3,fd00::3"),
-            ("10.0.0.3,fd09::4", "10.0.0.3,fd00::1"),
-            ("10.0.0.3,fd09::7", "10.0.0.3,fd00::1"),
+            ("10.0.0.3,fd09::4", "10.0.0.3,fd00::5"),
+            ("10.0.0.3,fd09::7", "10.0.0.3,fd00::5"),
         ] {
             let mut cache = pooled(&[restored("other", 1, "fd00::4"), restored("web", 2, earlier)]);
             cache.set_pools(&pools);
             assert_eq!(write(&mut Ledger::default(), START, &mut cache, &pools).as_deref(), Some(expected));
         }
+    }
+
+    #[test]
+    fn a_replacement_does_not_displace_the_next_service_of_the_backup() {
+        let pools = config_map("10.0.0.1-10.0.0.9");
+        let mut cache = pooled(&[restored("first", 1, "10.9.0.3")]);
+        cache.set_pools(&pools);
+        let mut ledger = Ledger::default();
+        let replacement = write(&mut ledger, START, &mut cache, &pools).unwrap();
+        cache.apply(&restored("first", 1, &replacement));
+        cache.apply(&restored("second", 2, "10.0.0.1"));
+        assert_eq!(write(&mut ledger, START, &mut cache, &pools), None);
     }
 
     #[test]

@@ -268,6 +268,19 @@ impl Pool {
         taken: &AddressUsers,
         is_in_namespace: impl Fn(&ServiceRequest) -> bool,
     ) -> Result<Allocation, PoolError> {
+        self.allocate_in_order(SearchOrder::Configured, namespace, request, assigned, taken, is_in_namespace)
+    }
+
+    /// Like [`Self::allocate`], with a choice of the end at which the search for a free address starts.
+    pub(crate) fn allocate_in_order(
+        &self,
+        order: SearchOrder,
+        namespace: &str,
+        request: &ServiceRequest,
+        assigned: &[IpAddr],
+        taken: &AddressUsers,
+        is_in_namespace: impl Fn(&ServiceRequest) -> bool,
+    ) -> Result<Allocation, PoolError> {
         // An update of an existing allocation keeps its addresses and interface, even if the pool has changed.
         let is_update = request.address_source == AddressSource::Explicit && !assigned.is_empty();
         if is_update && assigned.len() >= request.families.len() {
@@ -276,7 +289,10 @@ impl Pool {
 
         let interface =
             if is_update { None } else { self.setting(namespace, INTERFACE).map(|(_, name)| name.to_owned()) };
-        let pool = self.for_namespace(namespace)?;
+        let mut pool = self.for_namespace(namespace)?;
+        if order == SearchOrder::Reversed {
+            pool.is_descending = !pool.is_descending;
+        }
         let is_v6_primary = request.families.first() == Some(&true);
         if pool.ranges == [BY_DHCP] && !is_update && !is_v6_primary {
             // The unspecified IPv4 address makes the Service request one from a DHCP server.
@@ -304,6 +320,13 @@ impl Pool {
         addresses.sort_by_key(|address| family_position(&request.addresses, *address));
         Ok(Allocation { addresses, interface })
     }
+}
+
+/// The order in which a pool is searched for a free address.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum SearchOrder {
+    Configured,
+    Reversed,
 }
 
 /// The result of an allocation.

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 
 use super::{Ledger, sharing_key_of};
 use crate::controller::pools::choice::{Applicant, Occupancy, choose};
-use crate::controller::pools::config_map::{AddressUsers, Allocation, Pool, PoolError};
+use crate::controller::pools::config_map::{AddressUsers, Allocation, Pool, PoolError, SearchOrder};
 use crate::controller::pools::model::Model;
 use crate::controller::pools::node_addresses::{NodePorts, NodeRefusal};
 use crate::controller::pools::renumbering::{Obstacle, Renumbering};
@@ -146,7 +146,10 @@ impl Ledger {
         let request = &verdict.request;
         let (namespace, _) = verdict.name.parts();
         let is_in_namespace = |other: &ServiceRequest| self.is_in_namespace(other, namespace);
-        let allocation = pool.allocate(namespace, request, &verdict.addresses, taken, is_in_namespace)?;
+        // The usual next address may be that of the next Service in the backup, which would be displaced in turn.
+        let order = if verdict.evidence.displaced.is_empty() { SearchOrder::Configured } else { SearchOrder::Reversed };
+        let allocation =
+            pool.allocate_in_order(order, namespace, request, &verdict.addresses, taken, is_in_namespace)?;
         let is_stored = request.address_source == AddressSource::Explicit
             && self.annotated_addresses.get(&request.uid) == Some(&allocation.addresses);
         if is_stored {

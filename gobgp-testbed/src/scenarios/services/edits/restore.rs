@@ -21,8 +21,9 @@ const PRODUCTION_POOL: &str = "10.90.1.1-10.90.1.9";
 const PRODUCTION_IP: &str = "10.90.1.2";
 const NEXT_IP: &str = "10.90.1.3";
 const TEST_POOL: &str = "10.90.2.1-10.90.2.9";
-const TEST_IP: &str = "10.90.2.1";
-const COPY_IP: &str = "10.90.2.2";
+/// A replacement comes from the far end of the pool.
+const TEST_IP: &str = "10.90.2.9";
+const COPY_IP: &str = "10.90.2.8";
 
 /// Starts n1 in BGP mode, where no probe protects another cluster's address, and leaves it running without a pool.
 pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
