@@ -20,7 +20,12 @@ pub(super) fn release_removed(request: &mut ServiceRequest, before: &ServiceRequ
         return;
     }
     let is_removed = |address: &IpAddr| before.ingress.contains(address) && !before.former_addresses.contains(address);
-    request.former_addresses = request.former_addresses.iter().copied().filter(|one| !is_removed(one)).collect();
+    // Otherwise the unusable entry is the replacement, which was added first.
+    let keeps_address =
+        request.ingress.iter().any(|address| request.addresses.contains(address) || !is_removed(address));
+    if keeps_address {
+        request.former_addresses = request.former_addresses.iter().copied().filter(|one| !is_removed(one)).collect();
+    }
 }
 
 impl ServiceCache {
