@@ -44,11 +44,11 @@ duplicate. The chart's value stays if an entry has referred to it by then. Takes
 {{- end }}
 {{- end }}
 
-{{/* Escapes $$ and $(, but no other dollar sign, which may belong to a template. Takes a list of the text and the references to keep. */}}
+{{/* Escapes $$, and $ before ( or a non-ASCII character. Any other may belong to a template. Takes a list of the text and the references to keep. */}}
 {{- define "vipcast.escape" -}}
 {{- $parts := list }}
 {{- range splitList "$$" (first .) }}
-{{- $parts = append $parts (replace "$(" "$$(" .) }}
+{{- $parts = append $parts (regexReplaceAll `\$(\(|[^[:ascii:]])` . "$$$$${1}") }}
 {{- end }}
 {{- $text := join "$$$$" $parts }}
 {{- range last . }}

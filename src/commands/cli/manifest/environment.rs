@@ -141,14 +141,32 @@ impl Environment {
 }
 
 /// The kubelet replaces `$(NAME)` by a variable and `$$` by `$`. Passwords, tokens, hooks and commands must reach the
-/// process as typed. Other values may rely on that expansion. Any other `$` stays, because it may belong to a template.
+/// process as typed. Other values may rely on that expansion.
 fn protect_from_expansion(kind: Kind, text: &str) -> String {
-    let escape = |text: &str| Vec::from_iter(text.split("$$").map(|part| part.replace("$(", "$$("))).join("$$$$");
     match kind {
         Kind::Secret => escape(text),
         Kind::SecretList => map_passwords(text, escape),
         Kind::Switch | Kind::Value | Kind::List => text.to_owned(),
     }
+}
+
+/// Doubles each `$` that the kubelet acts on. Some versions also corrupt a non-ASCII character that follows one. Any
+/// other `$` stays, because it may belong to a template.
+fn escape(text: &str) -> String {
+    let mut escaped = String::new();
+    let mut characters = text.chars().peekable();
+    while let Some(character) = characters.next() {
+        escaped.push(character);
+        if character != '$' {
+            continue;
+        }
+        if characters.next_if_eq(&'$').is_some() {
+            escaped.push_str("$$$");
+        } else if characters.peek().is_some_and(|next| *next == '(' || !next.is_ascii()) {
+            escaped.push('$');
+        }
+    }
+    escaped
 }
 
 /// The explicit options and their related defaults, with the substitutions of [`Secrets`].

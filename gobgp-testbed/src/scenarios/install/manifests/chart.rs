@@ -226,6 +226,7 @@ fn check_container(host: &Host, chart: &Path) -> Result<()> {
 fn check_escaping(host: &Host, chart: &Path) -> Result<()> {
     for (name, typed, expected) in [
         ("bgp_peerpass", "Pa$$w0rd$", "Pa$$$$w0rd$"),
+        ("bgp_peerpass", "Pa$ßwort", "Pa$$ßwort"),
         ("bgp_peerpass", "${SECRET}$SECRET", "${SECRET}$SECRET"),
         ("gain_hook_body", "$(vip_nodename) $(SECRET)", "$$(vip_nodename) $(SECRET)"),
         (
