@@ -106,8 +106,8 @@ pub(super) fn unmountable_reason(path: &Path) -> Option<String> {
 /// Whether a template may complete the path, as it does with `${DIR}`, `{{ dir }}`, `<dir>`, `__dir__` or `KUBE_DIR`.
 fn starts_with_placeholder(path: &str) -> bool {
     let first = path.split('/').next().unwrap_or(path);
-    let has_delimiter = first.starts_with(|c: char| c.is_ascii_punctuation() && !matches!(c, '.' | '~'));
+    let has_delimiter = first.starts_with(|c: char| c.is_ascii_punctuation() && !matches!(c, '.' | '~' | '_'));
     let is_constant = first.starts_with(|c: char| c.is_ascii_uppercase())
         && first.chars().all(|c| c.is_ascii_uppercase() || c.is_ascii_digit() || matches!(c, '_' | '-'));
-    has_delimiter || is_constant
+    has_delimiter || first.starts_with("__") || is_constant
 }

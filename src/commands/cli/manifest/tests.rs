@@ -926,6 +926,8 @@ fn only_what_the_kubelet_changes_is_escaped() {
         ("$$(port)", "$$$$(port)"),
         ("$$$(port)", "$$$$$$(port)"),
         ("$$$a", "$$$$$a"),
+        ("Pa$ßwort", "Pa$$ßwort"),
+        ("5$$€", "5$$$$€"),
     ] {
         let variables = written_variables(&["--peerPass", typed]);
         assert!(variables.contains(&json!({"name": "bgp_peerpass", "value": written})), "{typed}: {variables:?}");
@@ -996,7 +998,7 @@ fn a_path_may_start_with_a_placeholder() {
             let yaml = generate(spec.flag, &format!("{start}/a.conf")).unwrap().yaml;
             assert!(yaml.lines().any(|line| line.contains(" path: ") && line.contains(start)), "{}: {yaml}", spec.flag);
         }
-        for path in ["config.yaml", "Config", "CA.PEM", "./${FILE}", "pki/${FILE}", "${DIR}/../a"] {
+        for path in ["config.yaml", "Config", "CA.PEM", "_out/kubeconfig", "./${FILE}", "pki/${FILE}", "${DIR}/../a"] {
             assert!(generate(spec.flag, path).is_err(), "--{} {path}", spec.flag);
         }
     }
