@@ -30,6 +30,8 @@ const FILE_REPLACED: Code = Code::new("file_replaced");
 
 /// How often the mounts are read, if the configuration names one.
 const INTERVAL: Duration = Duration::from_secs(2);
+/// An API server that starts, or a role binding that is recreated, rejects valid credentials for a few seconds.
+const REJECTION_DELAY: Duration = Duration::from_secs(8);
 /// A router drops a wrong password silently. One that is down looks the same until its neighbour entry has expired.
 const PASSWORD_DELAY: Duration = Duration::from_secs(60);
 
@@ -77,6 +79,7 @@ impl MountedFiles {
     /// Publishes the findings. Fails once a server rejects a replaced file, which shuts the daemon down.
     pub(super) async fn follow(self, checks: Checks, api: Option<Endpoints>) -> io::Result<()> {
         let mut publisher = Publisher::new(&checks.list);
+        let mut rejections = Lasting::new(REJECTION_DELAY);
         let mut password_failures = Lasting::new(PASSWORD_DELAY);
         loop {
             let replaced = self.next_replaced().await;
@@ -91,9 +94,13 @@ impl MountedFiles {
                 let rejection = file.rejection(&checks, api.as_ref()).await;
                 rejected.extend(rejection.map(|reason| (file, reason)));
             }
-            let has_lasted = password_failures.sample(now(), rejected.iter().map(|(file, _)| &file.path));
+            let paths = rejected.iter().map(|(file, _)| &file.path);
+            let lasting_rejections = rejections.sample(now(), paths.clone());
+            let lasting_password_failures = password_failures.sample(now(), paths);
             for (file, reason) in rejected {
-                if file.purpose != Purpose::BgpPassword || has_lasted.contains(&file.path) {
+                let is_password = file.purpose == Purpose::BgpPassword;
+                let lasting = if is_password { &lasting_password_failures } else { &lasting_rejections };
+                if lasting.contains(&file.path) {
                     return Err(file.exit_error(&reason));
                 }
             }

@@ -30,7 +30,7 @@ const PASSWORD_FILE: &str = "/etc/kubernetes/bgp-password";
 const CONFIG_FILE: &str = "/etc/kubernetes/vipcast.yaml";
 const PASSWORD: &str = "sesame";
 /// Several times as long as vipcast needs to decide on an exit, except for a BGP password.
-const OBSERVATION: Duration = Duration::from_secs(8);
+const OBSERVATION: Duration = Duration::from_secs(16);
 /// vipcast waits for a minute before it blames a BGP password.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(120);
 

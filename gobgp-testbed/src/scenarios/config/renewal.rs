@@ -25,8 +25,8 @@ const API_START: Duration = Duration::from_secs(120);
 const ADMIN_CONF: &str = "/etc/kubernetes/admin.conf";
 /// The validity of the certificate that expires during the scenario.
 const LIFETIME: Duration = Duration::from_secs(45);
-/// Several times as long as vipcast needs to decide on an exit.
-const OBSERVATION: Duration = Duration::from_secs(10);
+/// Longer than vipcast needs to decide on an exit.
+const OBSERVATION: Duration = Duration::from_secs(16);
 
 /// The pod restarts when the certificate of a replaced file expires, and at no other time.
 pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
