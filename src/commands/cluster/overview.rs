@@ -45,7 +45,8 @@ pub(crate) struct Overview {
     pub(super) pools: Vec<Usage>,
     /// What could not be read.
     pub(super) warnings: Vec<String>,
-    #[serde(skip)]
+    /// Whether this is the view from a daemon's pod, which omits what its account may not read.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(super) is_limited: bool,
 }
 
