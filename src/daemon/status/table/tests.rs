@@ -18,18 +18,20 @@ fn the_example_as_a_table() {
     assert_eq!(text.lines().find(|line| line.chars().count() > WIDTH), None);
 }
 
+/// The text about the lease, after a change to the example.
+fn message(change: fn(&mut Leadership)) -> String {
+    let mut status = example();
+    let leadership = status.leadership.as_mut().unwrap();
+    leadership.fit_others.clear();
+    change(leadership);
+    let text = render(&status);
+    let (_, rest) = text.split_once("plndr-cp-lock: ").unwrap();
+    let (message, _) = rest.split_once("\nhealth").unwrap();
+    message.split_whitespace().collect::<Vec<_>>().join(" ")
+}
+
 #[test]
 fn each_role_is_described() {
-    let message = |change: fn(&mut Leadership)| {
-        let mut status = example();
-        let leadership = status.leadership.as_mut().unwrap();
-        leadership.fit_others.clear();
-        change(leadership);
-        let text = render(&status);
-        let (_, rest) = text.split_once("plndr-cp-lock: ").unwrap();
-        let (message, _) = rest.split_once("\nhealth").unwrap();
-        message.split_whitespace().collect::<Vec<_>>().join(" ")
-    };
     assert_eq!(
         message(|leadership| {
             leadership.role = Role::Follower;
