@@ -128,7 +128,7 @@ follow "$GUIDE" "docker build"
 cd "$repo"
 expect_loaded_by "$README" "docker build"
 follow "$README" "docker run"
-grep -q "image: $IMAGE" /run/applied.yaml || fail "the README's manifest does not name $IMAGE"
+grep -qE "image: (docker.io/library/)?${IMAGE##*/}$" /run/applied.yaml || fail "the README's manifest does not name $IMAGE"
 
 cd /run/workstation
 ln -s "$repo/docs" docs
