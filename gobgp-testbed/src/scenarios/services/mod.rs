@@ -228,8 +228,8 @@ pub(super) const SCENARIOS: &[Scenario] = &[
     },
     Scenario {
         name: "80-services-edits",
-        description: "pool addresses survive a replace and follow edits; conflicting, unusable and (in strict mode) \
-             out-of-pool addresses are refused",
+        description: "pool addresses survive a replace or a restore, and follow edits; conflicting, unusable and (in \
+             strict mode) out-of-pool addresses are refused",
         tags: Tags::full(),
         run: Run::Cluster(edits::edits),
     },
