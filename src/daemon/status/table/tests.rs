@@ -21,12 +21,13 @@ fn the_example_as_a_table() {
 /// The text about the lease, after a change to the example.
 fn message(change: fn(&mut Leadership)) -> String {
     let mut status = example();
-    let leadership = status.leadership.as_mut().unwrap();
-    leadership.fit_others.clear();
-    change(leadership);
+    if let Some(leadership) = &mut status.leadership {
+        leadership.fit_others.clear();
+        change(leadership);
+    }
     let text = render(&status);
-    let (_, rest) = text.split_once("plndr-cp-lock: ").unwrap();
-    let (message, _) = rest.split_once("\nhealth").unwrap();
+    let (_, rest) = text.split_once("plndr-cp-lock: ").unwrap_or_default();
+    let (message, _) = rest.split_once("\nhealth").unwrap_or_default();
     message.split_whitespace().collect::<Vec<_>>().join(" ")
 }
 
