@@ -100,7 +100,7 @@ impl MountedFiles {
             for (file, reason) in rejected {
                 let is_password = file.purpose == Purpose::BgpPassword;
                 let lasting = if is_password { &lasting_password_failures } else { &lasting_rejections };
-                if lasting.contains(&file.path) {
+                if lasting.contains(&file.path) || file.purpose.is_conclusive(&reason) {
                     return Err(file.exit_error(&reason));
                 }
             }

@@ -33,6 +33,8 @@ pub(super) enum Purpose {
 
 /// The errors of rustls for a certificate from a CA with another name, and from one with another key.
 const UNTRUSTED: [&str; 2] = ["UnknownIssuer", "BadSignature"];
+/// The TLS alerts by which a server refuses a client's certificate.
+const CERTIFICATE_ALERTS: [&str; 3] = ["alert: BadCertificate", "alert: CertificateExpired", "alert: UnknownCA"];
 
 impl Purpose {
     /// Whether this error is a rejection of the file's content. Errors are published only as text.
@@ -48,6 +50,12 @@ impl Purpose {
             Self::HookHeaders => has_any(&["HTTP 401", "HTTP 403"]),
             Self::Other => false,
         }
+    }
+
+    /// Whether this rejection need not last. With TLS 1.3, only some requests see etcd's alert. The others find the
+    /// connection closed.
+    pub(super) fn is_conclusive(self, rejection: &str) -> bool {
+        self == Self::EtcdIdentity && CERTIFICATE_ALERTS.iter().any(|alert| rejection.contains(alert))
     }
 
     /// Whether the finding reports such a rejection. With a mere warning, another server or session still works.
@@ -122,6 +130,8 @@ fn checks_api_server(health: &HealthConfig, api_port: u16) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use tokio_rustls::rustls::{AlertDescription, Error};
+
     use super::*;
     use crate::base::findings::Kind;
     use crate::protocols::bgp::md5::{Counters, Diagnosis, ProbeResult};
@@ -146,6 +156,22 @@ mod tests {
             let files = list(&config(&flags, &[]), &loader, Path::new("/k"));
             let purposes = files.into_iter().filter(|(path, _)| path == Path::new("/k")).map(|(_, purpose)| purpose);
             assert_eq!(Vec::from_iter(purposes), expected, "{flags:?}");
+        }
+    }
+
+    #[test]
+    fn only_an_alert_about_the_client_certificate_of_etcd_is_conclusive() {
+        let alert = |description| Error::AlertReceived(description).to_string();
+        for (rejection, expected) in [
+            (alert(AlertDescription::BadCertificate), true),
+            (alert(AlertDescription::CertificateExpired), true),
+            (alert(AlertDescription::UnknownCA), true),
+            // etcd cannot read its own certificate while a tool replaces it.
+            (alert(AlertDescription::InternalError), false),
+            ("permission denied; the Common Name of --etcdCert must be an etcd user".to_owned(), false),
+        ] {
+            assert!(Purpose::EtcdIdentity.is_rejection(&rejection), "{rejection}");
+            assert_eq!(Purpose::EtcdIdentity.is_conclusive(&rejection), expected, "{rejection}");
         }
     }
 
