@@ -66,8 +66,11 @@ select_latest_release() {
     local commit
     commit=$("$testbed" prerequisites | sed -n 's/^release-//p')
     build_release "$commit"
-    VIPCAST_BIN=$bin/vipcast-$commit
-    [ -x "$VIPCAST_BIN" ] || die "this checkout lacks the release $commit; run git fetch --unshallow"
+    [ -x "$bin/vipcast-$commit" ] || die "this checkout lacks the release $commit; run git fetch --unshallow"
+    # The shells of the nodes find the program by its usual name.
+    VIPCAST_BIN=$TESTBED_CACHE/released/vipcast
+    mkdir -p "${VIPCAST_BIN%/*}"
+    ln --force "$bin/vipcast-$commit" "$VIPCAST_BIN"
 }
 
 # After an interrupt, the testbed still prints while it cleans up.
