@@ -39,7 +39,7 @@ impl Release {
             Self::Format5 => "17bd208",
             Self::Format6 => "9af4179",
             Self::Format7 => "fa448e2",
-            Self::Latest => "b21bd3d",
+            Self::Latest => "f74ed11",
         }
     }
 
