@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# The gate, the full suite and the static checks; see docs/design/CONTRIBUTING.md.
+# The gate, the full suite and the static checks; see docs/CONTRIBUTING.md.
 # Sourced by gobgp-testbed/run, which defines its helpers, $repo, $cargo, $target, $testbed, $bin, $logs and $everything.
 
 readonly GATE_SEEDS=2000 FULL_SUITE_SEEDS=5000 CARGO_DENY=0.20.2

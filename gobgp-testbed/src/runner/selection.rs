@@ -143,7 +143,7 @@ mod tests {
 
     #[test]
     fn every_area_is_documented_and_has_a_scenario_in_the_gate() {
-        let guide = repository_file("docs/design/CONTRIBUTING.md").unwrap();
+        let guide = repository_file("docs/CONTRIBUTING.md").unwrap();
         let gate = select(&[]).unwrap().scenarios;
         for area in AREAS {
             let name = area.name;

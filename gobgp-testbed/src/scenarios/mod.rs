@@ -56,7 +56,7 @@ pub(crate) const AREAS: &[Area] = &[
     Area { name: "upgrade", scenarios: upgrade::SCENARIOS },
 ];
 
-/// A part of vipcast, and the scenarios that guard it. `docs/design/CONTRIBUTING.md` maps source directories to areas.
+/// A part of vipcast, and the scenarios that guard it. `docs/CONTRIBUTING.md` maps source directories to areas.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Area {
     pub(crate) name: &'static str,
