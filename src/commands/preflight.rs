@@ -5,6 +5,7 @@
 
 mod api;
 mod document;
+mod endpoint;
 mod health;
 mod host;
 mod lan;
@@ -197,6 +198,7 @@ async fn run_all_checks(config: &Config, checks: &mut Vec<Check>) {
     let end_of_host_checks = checks.len();
     checks.extend(nftables::run_checks(config, &links));
     checks.extend(vips::run_checks(config, &links, running).await);
+    checks.extend(endpoint::run_checks(config, running).await);
     // The LAN check needs the state of the lease, but the API results are listed last.
     let api = api::run_checks(config, running).await;
     checks.extend(lan::run_checks(config, &links, api.lease_state).await);

@@ -7,6 +7,7 @@ use super::auth;
 use super::credentials::{self, CredentialsError};
 use crate::base::clock;
 use crate::integrations::http::tls;
+use crate::integrations::http::url::BaseUrl;
 
 /// A certificate's validity by this host's clock. The variants have their released names: valid *for* some time, or
 /// *over*.
@@ -53,6 +54,8 @@ pub fn validity(path: &Path) -> Result<Option<Validity>, CredentialsError> {
 pub(crate) struct Location {
     /// The kubeconfig or the service account, which may replace a configured file that does not exist.
     pub(crate) path: PathBuf,
+    /// The name or address of its server.
+    pub(crate) host: Option<String>,
     /// The port of its server.
     pub(crate) port: Option<u16>,
 }
@@ -60,8 +63,10 @@ pub(crate) struct Location {
 /// Finds the credentials that apply if the kubeconfig is configured as `path`. Blocks.
 pub(crate) fn locate(path: &Path) -> Option<Location> {
     let source = credentials::find(path).ok()?;
-    let port = source.credentials().ok().map(|credentials| credentials.options.url.port());
-    Some(Location { path: source.path, port })
+    let url = source.credentials().ok().map(|credentials| credentials.options.url);
+    let host = url.as_ref().map(|url| url.host().to_owned());
+    let port = url.as_ref().map(BaseUrl::port);
+    Some(Location { path: source.path, host, port })
 }
 
 /// All times are in seconds since the Unix epoch.
