@@ -44,7 +44,8 @@ pub(in crate::commands::cli) enum Error {
     )]
     WouldLoseAddress(Vec<String>),
     #[error(
-        "no vipcast is running on this node: {} has no control socket; from a workstation, use `vipcast status --cluster`",
+        "found no vipcast on this node: {} has no control socket; with SELinux, run the command in the pod, with \
+         `kubectl -n kube-system exec POD -- /vipcast`; from a workstation, use `vipcast status --cluster`",
         .0.display()
     )]
     NoProcess(PathBuf),

@@ -51,6 +51,7 @@ pub(crate) fn run(site: &mut Site) -> Result<()> {
     let bootstrap_warnings = cluster.vipcast_warnings(PODS_AT_BOOTSTRAP)?;
     expect_own_etcd_address(&cluster)?;
     expect_firewall(site)?;
+    expect_way_through_pod(&cluster)?;
     cluster.start_web_pod("web")?;
 
     let lan_service = IpAddr::from(Net::Data.v4(FIRST_POOL_HOST));
@@ -134,6 +135,13 @@ fn expect_own_etcd_address(cluster: &Kubeadm) -> Result<()> {
         names.contains(&format!("IP Address:{},", node_address(CONTROL_PLANE))),
         "etcd's peer certificate has {names}"
     );
+    Ok(())
+}
+
+/// The worker has no control socket yet, like a host on which SELinux keeps it inside the pod.
+fn expect_way_through_pod(cluster: &Kubeadm) -> Result<()> {
+    let output = cluster.worker.run("! vipcast drain 2>&1")?;
+    ensure!(output.contains("kubectl -n kube-system exec POD -- /vipcast"), "the drain has printed {output}");
     Ok(())
 }
 
