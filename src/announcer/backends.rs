@@ -37,7 +37,7 @@ pub(crate) async fn addresses(config: &Config) -> Result<Addresses, net::Error> 
     let lan_vips: &[Vip] = if config.arp.is_some() { &config.vips } else { &[] };
     let lan_addresses: Vec<_> = lan_vips.iter().map(|vip| vip.address()).collect();
     let addresses = Addresses::open(config.interface.as_deref(), &lan_addresses).await?;
-    Ok(addresses.in_form(form))
+    Ok(addresses.in_form(form).succeeding_kube_vip(config.kube_vip_masks.clone()))
 }
 
 /// The enabled backends and their outputs.

@@ -12,6 +12,7 @@ mod desired;
 mod facts;
 mod grant;
 mod lifetimes;
+mod masks;
 mod peering;
 mod retention;
 mod role;
@@ -28,6 +29,7 @@ pub(crate) use facts::{Facts, ServiceClaims, by_address};
 pub(crate) use grant::{Grant, Tenure};
 pub use grant::{Leftovers, WITHDRAW_LEAD};
 pub(crate) use lifetimes::Lifetimes;
+pub(crate) use masks::KubeVipMasks;
 #[cfg(feature = "daemon")]
 pub(crate) use peering::Peering;
 pub(crate) use retention::{Retention, RetentionPolicy};

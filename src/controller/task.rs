@@ -328,6 +328,7 @@ impl Controller<'_> {
             vips: self.inputs.vips.clone(),
             cluster,
             probes,
+            kube_vip_masks: self.config.kube_vip_masks.clone(),
         };
         tasks.spawn("host address watch", host_watch.run(self.config.node_name.clone(), host_tx));
 

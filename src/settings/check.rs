@@ -197,6 +197,7 @@ fn assemble(reader: &mut Reader<'_>, command: Command) -> Validated<Config> {
         vip_attributes: vip_options?.attributes,
         vip_leases: vip_leases?,
         prefix_lengths: prefix_lengths?,
+        kube_vip_masks: local_modes::kube_vip_masks(reader),
         interface: interface?,
         api_port: api_port?,
         bgp: bgp?,

@@ -13,7 +13,7 @@ use super::{
 };
 use super::{FenceMode, OriginSetting};
 use crate::base::peer::PeerSettings;
-use crate::base::vip::{Attributes, ObjectName, Vip};
+use crate::base::vip::{Attributes, KubeVipMasks, ObjectName, Vip};
 
 /// The validated configuration of the daemon.
 #[derive(Clone, Debug)]
@@ -30,6 +30,8 @@ pub(crate) struct Config {
     pub(crate) vip_leases: BTreeMap<Vip, String>,
     /// The prefix lengths with which VIPs are bound.
     pub(crate) prefix_lengths: PrefixLengths,
+    /// The prefix lengths that identify the addresses that kube-vip has left.
+    pub(crate) kube_vip_masks: KubeVipMasks,
     /// The interface to bind the VIPs to. If `None`, that of their subnet or the default route is used, or else `lo`.
     pub(crate) interface: Option<String>,
     /// The API server's port behind the VIP, and on 127.0.0.1.

@@ -17,7 +17,7 @@ use crate::base::observed::{AnnouncerState, BindFailure};
 use crate::base::publish;
 use crate::base::schedule::Schedule;
 use crate::base::time::Instant;
-use crate::base::vip::{PeerHost, Vip};
+use crate::base::vip::{KubeVipMasks, PeerHost, Vip};
 use crate::controller::reconcile::admission::ClusterReserved;
 use crate::controller::reconcile::{HostState, ReservedBy};
 use crate::host::net::{GatewayCache, Link, Links};
@@ -43,6 +43,7 @@ pub(crate) struct HostWatch {
     pub(crate) vips: publish::Receiver<Vec<IpAddr>>,
     pub(crate) cluster: publish::Receiver<Option<ClusterReserved>>,
     pub(crate) probes: publish::Receiver<Probes>,
+    pub(crate) kube_vip_masks: KubeVipMasks,
 }
 
 impl HostWatch {
@@ -110,6 +111,8 @@ impl HostWatch {
         state.addresses = links.values().flat_map(Link::own).collect();
         // The interface of IPVS has the address of every Service, and none that floats.
         state.floating = links.values().filter(|link| !link.is_for_ipvs()).flat_map(Link::floating).collect();
+        // These look like VIPs too, and the same evidence decides whether they are.
+        state.floating.extend(links.values().flat_map(|link| link.kube_vip_leftovers(&self.kube_vip_masks)));
         state.interfaces = links.values().flat_map(Link::names).cloned().collect();
         self.read_ipvs(state);
     }

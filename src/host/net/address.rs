@@ -44,6 +44,7 @@ use super::routing::default_link;
 use crate::base::keyed::Set;
 use crate::base::publish;
 use crate::base::time::{Instant, Until};
+use crate::base::vip::KubeVipMasks;
 
 /// The maximum number of concurrent netlink requests.
 const MAX_IN_FLIGHT: usize = 64;
@@ -102,6 +103,7 @@ pub struct Addresses {
     /// A copy of the kernel's list. Empty until it is needed, and while an operation uses it.
     cache: Arc<Mutex<Option<AddressCache>>>,
     form: Form,
+    kube_vip_masks: KubeVipMasks,
     /// Identifies this process in the marks.
     owner: Arc<Owner>,
     /// Limits the rate of conflict probes.
@@ -165,6 +167,7 @@ impl Addresses {
             shared_deadline: publish::Sender::default(),
             cache: Arc::default(),
             form: Form::default(),
+            kube_vip_masks: KubeVipMasks::default(),
             owner: Arc::new(Owner::new()?),
             pacer: Pacer::default(),
             failures: FailureCount::default(),
@@ -177,6 +180,11 @@ impl Addresses {
     #[must_use]
     pub fn in_form(self, form: Form) -> Self {
         Self { form, ..self }
+    }
+
+    /// Recognizes the addresses that kube-vip has left with these masks.
+    pub(crate) fn succeeding_kube_vip(self, kube_vip_masks: KubeVipMasks) -> Self {
+        Self { kube_vip_masks, ..self }
     }
 
     /// How addresses are bound.
@@ -201,6 +209,7 @@ impl Addresses {
             shared_deadline: self.shared_deadline.clone(),
             cache: self.cache.clone(),
             form: self.form,
+            kube_vip_masks: self.kube_vip_masks.clone(),
             owner: self.owner.clone(),
             fenced: self.fenced.clone(),
             deferred_resets: self.deferred_resets.clone(),

@@ -19,7 +19,9 @@ use socket2::SockRef;
 use super::ip_version::IpVersion;
 use super::listed::AddressEntry;
 use super::local_route::LocalRoute;
-use super::mark::{PROTOCOL, address_of, is_host, is_never_source, is_node_address, metric, owner_of};
+use super::mark::{
+    PROTOCOL, address_of, has_foreign_lifetime, is_host, is_never_source, is_node_address, metric, owner_of,
+};
 use super::monitor::{Match, filter_accepting};
 use super::{ANCHOR, Error, dump};
 
@@ -242,6 +244,8 @@ pub(super) struct Record {
     /// Whether it is a /32 or /128.
     pub(super) is_host: bool,
     pub(super) is_deprecated: bool,
+    /// Whether its lifetime shows that neither vipcast nor kube-vip has bound it.
+    pub(super) has_foreign_lifetime: bool,
     /// Whether it belongs to a point-to-point link, which can have it once for each peer.
     has_peer: bool,
 }
@@ -267,6 +271,7 @@ impl Record {
             metric: metric(message),
             is_host: is_host(message),
             is_deprecated: message.header.flags.contains(AddressHeaderFlags::Deprecated),
+            has_foreign_lifetime: has_foreign_lifetime(message),
             has_peer: message.attributes.iter().any(is_peer),
         })
     }
@@ -279,6 +284,7 @@ impl Record {
             metric: Some(route.owner),
             is_host: true,
             is_deprecated: false,
+            has_foreign_lifetime: false,
             has_peer: false,
         }
     }

@@ -3,6 +3,8 @@
 //! [`LinkWatch`] publishes them, so that readers need no netlink request. vipcast's VIPs are left out, so binding or
 //! renewing one wakes no reader.
 
+mod leftovers;
+
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -22,7 +24,7 @@ use tokio::time::{sleep, timeout};
 
 use super::bpf::ACCEPT;
 use super::interface::{LOOPBACK_NAME, link_name};
-use super::mark::{address_of, is_host, is_never_source, owner_of};
+use super::mark::{address_of, has_kube_vip_subnet_form, is_host, is_never_source, owner_of};
 use super::monitor::ignoring_bound_vips;
 use super::{Error, drive, dump};
 use crate::base::clock::now;
@@ -64,6 +66,7 @@ pub struct Link {
     is_port: bool,
     /// Whether it resolves addresses by broadcast, unlike a loopback, dummy or tunnel interface.
     has_arp: bool,
+    is_dummy: bool,
     /// Whether it is IP over InfiniBand, whose hardware addresses have 20 bytes.
     pub(crate) is_infiniband: bool,
 }
@@ -72,7 +75,12 @@ impl Link {
     /// Creates a link with these addresses, in order of preference.
     #[must_use]
     pub fn new(name: &str, has_carrier: bool, addresses: &[IpNetwork]) -> Self {
-        let primary = |network: &IpNetwork| Address { network: *network, rank: Rank::Primary, is_vip: false };
+        let primary = |network: &IpNetwork| Address {
+            network: *network,
+            rank: Rank::Primary,
+            is_vip: false,
+            has_kube_vip_form: false,
+        };
         let addresses = Arc::new(addresses.iter().map(primary).collect());
         Self {
             name: name.to_owned(),
@@ -85,6 +93,7 @@ impl Link {
             stacked_on: None,
             is_port: false,
             has_arp: true,
+            is_dummy: false,
             is_infiniband: false,
         }
     }
@@ -102,6 +111,11 @@ impl Link {
     /// Whether it exists to hold the Service addresses of IPVS.
     pub(crate) fn is_for_ipvs(&self) -> bool {
         self.name == IPVS || self.name == KUBE_ROUTER_IPVS
+    }
+
+    /// Whether it only holds addresses and leads to no other host, as `lo` and a dummy interface do.
+    pub(crate) fn is_local_only(&self) -> bool {
+        self.name == LOOPBACK_NAME || self.is_dummy
     }
 
     /// Whether ARP and NDP can be answered on it now. The traffic of a port belongs to its bridge or bond, but a member
@@ -198,6 +212,8 @@ struct Address {
     rank: Rank,
     /// Whether it looks like another program's VIP: a deprecated host address, as kube-vip binds them.
     is_vip: bool,
+    /// Whether it is bound as kube-vip does with a subnet's prefix length. A node's own address can be too.
+    has_kube_vip_form: bool,
 }
 
 /// How suitable an address is for identifying this host, from worst to best.
@@ -231,6 +247,7 @@ fn parse_link(message: &LinkMessage) -> Option<(u32, Link)> {
     link.is_infiniband = message.header.link_layer_type == LinkLayerType::Infiniband;
     link.is_port = message.attributes.iter().any(|attribute| matches!(attribute, LinkAttribute::Controller(_)));
     let kind = kind_of(message);
+    link.is_dummy = kind == Some(&InfoKind::Dummy);
     // These link types connect pods and virtual machines.
     let is_external = !matches!(kind, Some(InfoKind::Veth | InfoKind::Tun | InfoKind::Netkit | InfoKind::Dummy));
     let is_stacked = matches!(kind, Some(InfoKind::MacVlan | InfoKind::MacVtap | InfoKind::IpVlan | InfoKind::IpVtap));
@@ -302,7 +319,7 @@ fn parse_address(message: &AddressMessage) -> Option<Address> {
         Rank::Primary
     };
     let is_vip = is_host(message) && is_deprecated;
-    Some(Address { network: network(message)?, rank, is_vip })
+    Some(Address { network: network(message)?, rank, is_vip, has_kube_vip_form: has_kube_vip_subnet_form(message) })
 }
 
 /// Watches all links.
@@ -393,7 +410,7 @@ impl Subscription {
     }
 }
 
-async fn list() -> Result<Links, Error> {
+pub(super) async fn list() -> Result<Links, Error> {
     let mut links: Links = dump::links(parse_link).await?.into_iter().collect();
     let addresses = dump::addresses(AddressFamily::Unspec).await?;
     // The kernel lists the oldest IPv4 address first, and the newest IPv6 one.

@@ -46,14 +46,16 @@ pub(super) struct AddressEntry {
     /// Whether the address is on `lo` with the metric of a process that has exited. Before Linux 5.18, only this
     /// identifies a relocated VIP.
     pub(super) is_left_on_loopback: bool,
+    /// Whether kube-vip has left the address with a subnet's prefix length.
+    pub(super) is_left_by_kube_vip: bool,
     /// If the entry is a local route instead of an address on an interface, the number of the process that owns it.
     pub(super) route_of: Option<u32>,
 }
 
 impl AddressEntry {
-    /// Whether it is a VIP on one of these interfaces, or one that an earlier process relocated to `lo`.
+    /// Whether it is a VIP on one of these interfaces, or one that is recognized wherever an earlier process left it.
     pub(super) fn is_vip_on(&self, interfaces: &BTreeSet<u32>) -> bool {
-        self.is_vip && (interfaces.contains(&self.index) || self.is_left_on_loopback)
+        self.is_vip && (interfaces.contains(&self.index) || self.is_left_on_loopback || self.is_left_by_kube_vip)
     }
 
     /// Whether a correctly bound address needs no update. Another running vipcast's address is never changed. An

@@ -12,10 +12,14 @@ use rtnetlink::packet_route::address::{
 use super::identity::is_global;
 use super::ip_version::IpVersion;
 use super::owner::Owner;
+use crate::base::time::FOREVER;
 
 /// The protocol number that marks vipcast's addresses, routes and policy rules; `ip -d address` shows `proto 0x76`.
 /// Kernels before 5.18 ignore IFA_PROTO, so only configured VIPs are removed there.
 pub(super) const PROTOCOL: u8 = 0x76;
+
+/// The seconds for which kube-vip binds the address of a host name. Its other addresses are permanent.
+const KUBE_VIP_LIFETIME: u32 = 60;
 
 /// IFA_LOCAL if present (IPv4), otherwise IFA_ADDRESS.
 pub(super) fn address_of(message: &AddressMessage) -> Option<IpAddr> {
@@ -48,6 +52,23 @@ pub(super) fn is_node_address(message: &AddressMessage) -> bool {
     let is_unmarked_vip = is_deprecated && (is_host(message) || has_metric(message));
     let is_vip = owner_of(message).is_some() || is_unmarked_vip;
     !is_vip && address_of(message).is_some_and(is_global)
+}
+
+/// Whether the address is bound as kube-vip does with a subnet's prefix length: deprecated, but permanent.
+pub(super) fn has_kube_vip_subnet_form(message: &AddressMessage) -> bool {
+    let has_flags = message.header.flags.contains(AddressHeaderFlags::Deprecated | AddressHeaderFlags::Permanent);
+    has_flags && !is_host(message) && !has_metric(message)
+}
+
+/// Whether the address has a lifetime that no VIP has, as one from SLAAC or DHCP does.
+pub(super) fn has_foreign_lifetime(message: &AddressMessage) -> bool {
+    let valid_lifetime = message.attributes.iter().find_map(|attribute| match attribute {
+        AddressAttribute::CacheInfo(lifetimes) => Some(lifetimes.ifa_valid),
+        _ => None,
+    });
+    let is_long = valid_lifetime.is_some_and(|seconds| seconds > KUBE_VIP_LIFETIME && seconds != FOREVER);
+    // Before Linux 5.18, only the metric marks vipcast's own.
+    is_long && !has_metric(message)
 }
 
 fn has_metric(message: &AddressMessage) -> bool {

@@ -8,6 +8,7 @@ use ipnetwork::IpNetwork;
 
 use super::enabled;
 use super::reader::{Reader, Validated};
+use crate::base::vip::KubeVipMasks;
 use crate::settings::options::{
     ARP_INTERVAL, ARP_TAKE, INTERFACE, MIN_ARP_INTERVAL_MILLIS, Spec, TABLE_CLEAN, TABLE_ID, TABLE_PROTOCOL,
     TABLE_TYPE, VIP_SUBNET,
@@ -90,9 +91,7 @@ pub(super) fn parse_prefix_lengths(
     let mut v4 = None;
     let mut v6 = None;
     for mask in listed(reader.text(&VIP_SUBNET).unwrap_or_default()) {
-        let digits = mask.strip_prefix('/').unwrap_or(mask);
-        let length = decimal(digits).and_then(|length| u8::try_from(length).ok());
-        match length {
+        match mask_length(mask) {
             // Without ARP, the length of a subnet has no effect.
             Some(1..V4_HOST | V6_SHORTEST..V6_HOST) if !enabled::has_arp(reader) => {
                 reader.warn(&VIP_SUBNET, format!("{mask:?}: BGP always advertises host routes, /32 and /128"));
@@ -117,6 +116,21 @@ pub(super) fn parse_prefix_lengths(
     let v4 = agreed_length(reader, v4, &v4_subnets, V4_HOST);
     let v6 = agreed_length(reader, v6, &v6_subnets, V6_HOST);
     Ok(PrefixLengths { v4: v4?, v6: v6? })
+}
+
+/// The values of `--vipSubnet` as kube-vip applies them, also without ARP. [`parse_prefix_lengths`] validates them.
+pub(super) fn kube_vip_masks(reader: &Reader<'_>) -> KubeVipMasks {
+    let mut masks = KubeVipMasks::default();
+    for mask in listed(reader.text(&VIP_SUBNET).unwrap_or_default()) {
+        masks.lengths.extend(mask_length(mask));
+        masks.has_auto |= mask == "auto";
+    }
+    masks
+}
+
+fn mask_length(mask: &str) -> Option<u8> {
+    let digits = mask.strip_prefix('/').unwrap_or(mask);
+    decimal(digits).and_then(|length| u8::try_from(length).ok())
 }
 
 /// The prefix length of one address family, on which `--vipSubnet` and the VIPs of that family must agree.

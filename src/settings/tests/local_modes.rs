@@ -32,6 +32,15 @@ fn arp_mode_uses_the_configured_prefix_lengths() {
 }
 
 #[test]
+fn the_masks_of_kube_vip_are_kept_without_arp() {
+    let masks = |text| {
+        let masks = config(&[("vipSubnet", text)], &[]).kube_vip_masks;
+        (Vec::from_iter(masks.lengths), masks.has_auto)
+    };
+    assert_eq!(["", "/24,64", "auto,64"].map(masks), [(vec![], false), (vec![24, 64], false), (vec![64], true)]);
+}
+
+#[test]
 fn a_vip_can_be_written_with_its_subnet() {
     for (written, option, addresses, v4, v6) in [
         ("192.0.2.5/24", "", "192.0.2.5", 24, 128),

@@ -4,6 +4,7 @@
 //! lease duration / renew deadline / retry period.
 
 pub(super) mod leftovers;
+pub(super) mod subnets;
 
 use std::net::IpAddr;
 use std::rc::Rc;

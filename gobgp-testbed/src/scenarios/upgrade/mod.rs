@@ -67,6 +67,18 @@ pub(super) const SCENARIOS: &[Scenario] = &[
         run: Run::Cluster(migration::leftovers::leftover_on_same_node),
     },
     Scenario {
+        name: "58-subnet-anycast",
+        description: "an anycast VIP that kube-vip left as a /24 is adopted, but no deprecated address of the node",
+        tags: Tags::full(),
+        run: Run::Cluster(migration::subnets::anycast),
+    },
+    Scenario {
+        name: "58-subnet-service",
+        description: "a Service whose addresses kube-vip left as a /24 and a /64 has one owner, and takes them along",
+        tags: Tags::full(),
+        run: Run::Cluster(migration::subnets::service),
+    },
+    Scenario {
         name: "72-fast-upgrade",
         description: "BGP: a rolling upgrade from baa83df and the rollback lose no traffic, and its \
              leader is not preempted",

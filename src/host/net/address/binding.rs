@@ -181,6 +181,11 @@ fn is_usable(
         return true;
     }
 
+    // Its prefix may not be the one to use, and the link watch learns only of its removal that it is not the node's.
+    if entry.is_left_by_kube_vip {
+        return false;
+    }
+
     // Any other entry must be safe from source address selection, and in the right position.
     let has_safe_form = entry.is_never_source || previous == Some(desired);
     has_safe_form && !topology.is_misplaced(address, entry, desired)

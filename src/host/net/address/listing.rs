@@ -10,6 +10,7 @@ use super::{Addresses, Binding, locked};
 use crate::host::net::address_cache::{self, AddressCache, Record};
 use crate::host::net::error::Error;
 use crate::host::net::interface::{LOOPBACK, list_interfaces, name_of};
+use crate::host::net::links;
 use crate::host::net::listed::{AddressEntry, AddressList, MarkedBy};
 use crate::host::net::owner::Owner;
 
@@ -58,7 +59,9 @@ impl Addresses {
     /// # Errors
     /// When the kernel refuses the dump, or one of `configured` is an address of the node itself.
     pub async fn leftovers(&self, configured: &BTreeSet<IpAddr>) -> Result<BTreeSet<IpAddr>, Error> {
-        self.find_leftovers(&address_cache::list().await?, configured).await
+        let mut records = address_cache::list().await?;
+        self.recognize_kube_vip(&mut records, configured).await?;
+        self.find_leftovers(&records, configured).await
     }
 
     /// Like [`Self::leftovers`], but considers only `configured`.
@@ -141,16 +144,39 @@ impl Addresses {
             Some(cache) => cache,
             None => AddressCache::load(self.owner.number()).await.map_err(|error| self.failures.record(error))?,
         };
-        let records = cache.select(addresses);
+        let mut records = cache.select(addresses);
         *locked(&self.cache) = Some(cache);
+        self.recognize_kube_vip(&mut records, addresses).await?;
         Ok(records)
     }
 
+    /// Marks those of `addresses` that kube-vip has left with a subnet's prefix length. That depends on the other
+    /// addresses of their links, which are listed only if there is a candidate.
+    async fn recognize_kube_vip(&self, records: &mut [Record], addresses: &BTreeSet<IpAddr>) -> Result<(), Error> {
+        let is_candidate = |record: &Record| {
+            record.is_deprecated && !record.is_host && record.metric.is_none() && addresses.contains(&record.address)
+        };
+        if !records.iter().any(is_candidate) {
+            return Ok(());
+        }
+
+        let mut leftovers = BTreeSet::new();
+        for (index, link) in &links::list().await? {
+            leftovers.extend(link.kube_vip_leftovers(&self.kube_vip_masks).map(|address| (*index, address)));
+        }
+        for record in records.iter_mut().filter(|record| is_candidate(record)) {
+            record.entry.is_left_by_kube_vip = leftovers.contains(&(record.entry.index, record.address));
+        }
+        Ok(())
+    }
+
     /// Whether the address has the form of a vipcast or kube-vip VIP. A shorter prefix than a host's is also that of
-    /// the node's own addresses, so it counts only if the address is deprecated or marked.
+    /// the node's own addresses, so it counts only if the address is marked, or deprecated as a VIP is.
     fn is_vip(&self, record: &Record) -> bool {
         let has_vip_length = record.entry.length == self.configured_length(record.address);
-        record.is_host || (has_vip_length && (record.is_deprecated || record.owner.is_some()))
+        let is_deprecated_vip = record.is_deprecated && !record.has_foreign_lifetime;
+        let has_vip_form = has_vip_length && (is_deprecated_vip || record.owner.is_some());
+        record.is_host || has_vip_form || record.entry.is_left_by_kube_vip
     }
 
     /// Completes a record's entry with what depends on the configuration and on which processes are running.
@@ -172,9 +198,10 @@ impl Addresses {
 
 #[cfg(test)]
 mod tests {
-    use rtnetlink::packet_route::address::{AddressAttribute, AddressHeaderFlags, AddressMessage};
+    use rtnetlink::packet_route::address::{AddressAttribute, AddressHeaderFlags, AddressMessage, CacheInfo};
 
     use super::*;
+    use crate::host::net::Form;
 
     // Interface indexes.
     const ETH: u32 = 2;
@@ -201,5 +228,25 @@ mod tests {
         for (index, metric) in [(LOOPBACK, Some(running.number())), (LOOPBACK, None), (OTHER_ETH, Some(exited))] {
             assert_eq!(classify(index, metric), [false; 2], "{index} {metric:?}");
         }
+    }
+
+    #[tokio::test]
+    async fn the_address_of_an_expired_prefix_is_no_vip() {
+        let form = Form { lengths: (24, 64), expires: true };
+        let addresses = Addresses::open(Some("lo"), &[]).await.unwrap().in_form(form);
+        let is_vip = |valid_lifetime, metric: Option<u32>| {
+            let mut lifetimes = CacheInfo::default();
+            lifetimes.ifa_valid = valid_lifetime;
+            let mut message = AddressMessage::default();
+            message.header.prefix_len = 64;
+            message.header.flags = AddressHeaderFlags::Deprecated;
+            message.attributes.push(AddressAttribute::Address("2001:db8::75".parse().unwrap()));
+            message.attributes.push(AddressAttribute::CacheInfo(lifetimes));
+            message.attributes.extend(metric.map(AddressAttribute::RoutePriority));
+            addresses.is_vip(&Record::of_address(&message).unwrap())
+        };
+        assert!(!is_vip(7200, None));
+        // kube-vip's address, that of its host name, and vipcast's on an old kernel.
+        assert_eq!([is_vip(u32::MAX, None), is_vip(60, None), is_vip(120, Some(7))], [true; 3]);
     }
 }

@@ -3,6 +3,7 @@ use rtnetlink::packet_route::link::{InfoKind, LinkAttribute, LinkFlags, LinkInfo
 use rtnetlink::packet_route::{AddressFamily, RouteNetlinkMessage};
 
 use super::*;
+use crate::base::vip::KubeVipMasks;
 
 fn message(family: AddressFamily, has_carrier: bool) -> LinkMessage {
     let mut message = LinkMessage::default();
@@ -183,4 +184,60 @@ fn an_infiniband_link_has_no_ethernet_address() {
     message.attributes.push(LinkAttribute::Address(vec![0x80; 20]));
     let (_, link) = parse_link(&message).unwrap();
     assert_eq!((link.is_infiniband, link.mac), (true, None));
+}
+
+const PREFERRED: AddressHeaderFlags = AddressHeaderFlags::Permanent;
+const LEFT: AddressHeaderFlags = PREFERRED.union(AddressHeaderFlags::Deprecated);
+
+/// Whether the last of these addresses counts as kube-vip's, on a link of this kind.
+fn is_leftover(kind: InfoKind, masks: &KubeVipMasks, addresses: &[(&str, AddressHeaderFlags)]) -> bool {
+    let mut link = message(AddressFamily::Unspec, true);
+    link.attributes.push(LinkAttribute::LinkInfo(vec![LinkInfo::Kind(kind)]));
+    let mut links = Links::from([parse_link(&link).unwrap()]);
+    for (text, flags) in addresses {
+        apply_notification(&mut links, &RouteNetlinkMessage::NewAddress(address(text, *flags)));
+    }
+    let last: IpNetwork = addresses.last().unwrap().0.parse().unwrap();
+    links[&7].kube_vip_leftovers(masks).any(|leftover| leftover == last.ip())
+}
+
+fn masks(lengths: &[u8]) -> KubeVipMasks {
+    KubeVipMasks { lengths: lengths.iter().copied().collect(), has_auto: false }
+}
+
+#[test]
+fn an_address_of_kube_vip_has_its_mask() {
+    let on_lan =
+        |masks: &KubeVipMasks, own, left| is_leftover(InfoKind::Veth, masks, &[(own, PREFERRED), (left, LEFT)]);
+    let auto = KubeVipMasks { has_auto: true, ..KubeVipMasks::default() };
+    assert!(on_lan(&masks(&[24]), "10.0.0.1/24", "10.0.0.75/24"));
+    assert!(on_lan(&masks(&[24]), "10.0.0.1/24", "10.88.0.40/24"));
+    assert!(on_lan(&masks(&[24, 64]), "fd00::1/64", "fd00::75/64"));
+    assert!(on_lan(&masks(&[32]), "fd00::1/64", "fd00::75/32"));
+    assert!(on_lan(&auto, "10.0.0.1/23", "10.0.0.75/23"));
+    assert!(!on_lan(&auto, "10.0.0.1/23", "10.0.0.75/24"));
+    assert!(!on_lan(&masks(&[32]), "10.0.0.1/24", "10.0.0.75/24"));
+    assert!(!on_lan(&masks(&[]), "10.0.0.1/24", "10.0.0.75/24"));
+    for left in ["10.88.0.40/24", "fd88::40/64"] {
+        assert!(is_leftover(InfoKind::Dummy, &masks(&[24, 64]), &[(left, LEFT)]), "{left}");
+    }
+}
+
+#[test]
+fn a_deprecated_address_of_the_node_is_not_taken_for_one_of_kube_vip() {
+    let cases: [&[(&str, AddressHeaderFlags)]; 7] = [
+        // It is preferred, or its prefix has expired.
+        &[("10.0.0.1/24", PREFERRED), ("10.0.0.2/24", PREFERRED | AddressHeaderFlags::Secondary)],
+        &[("fd00::1/64", PREFERRED), ("fd00::2/64", AddressHeaderFlags::Deprecated)],
+        &[("fd01::1/64", PREFERRED), ("fd00::1/64", LEFT)],
+        // The link has no other routable address of the family.
+        &[("fd00::1/64", PREFERRED), ("10.0.0.1/24", LEFT)],
+        &[("fe80::1/64", PREFERRED), ("10.0.0.1/24", PREFERRED), ("fd00::1/64", LEFT)],
+        &[("10.0.0.75/24", LEFT), ("10.0.0.1/24", LEFT)],
+        // Its removal would take the other one with it.
+        &[("10.0.0.2/24", PREFERRED | AddressHeaderFlags::Secondary), ("10.0.0.1/24", LEFT)],
+    ];
+    for addresses in cases {
+        assert!(!is_leftover(InfoKind::Veth, &masks(&[24, 64]), addresses), "{addresses:?}");
+    }
 }
