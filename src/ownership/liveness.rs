@@ -31,6 +31,8 @@ mod client;
 mod contact;
 pub(crate) mod detector;
 mod evidence;
+#[cfg(feature = "daemon")]
+mod family;
 mod guard;
 mod holdover;
 #[cfg(feature = "daemon")]

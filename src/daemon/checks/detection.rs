@@ -13,8 +13,8 @@ use crate::ownership::liveness::Evidence;
 use crate::protocols::bgp::PeerKey;
 use crate::wire::bfd::State;
 
-const HEARTBEATS_BLOCKED: Code = Code::new("heartbeats_blocked");
-const HEARTBEATS_UNAVAILABLE: Code = Code::new("heartbeats_unavailable");
+pub(super) const HEARTBEATS_BLOCKED: Code = Code::new("heartbeats_blocked");
+pub(super) const HEARTBEATS_UNAVAILABLE: Code = Code::new("heartbeats_unavailable");
 const HEARTBEATS_PAUSED: Code = Code::new("heartbeats_paused");
 const BFD_DOWN: Code = Code::new("bfd_down");
 
@@ -49,14 +49,19 @@ impl DetectionCheck {
         nodes.first()?;
         let cause =
             format!("are not acknowledged by {}, so a failover waits for the lease to expire", summarize(nodes));
-        let remedy = "allow UDP on that port between all nodes, in both directions, or set --heartbeatInterval 0";
+        let remedy = if snapshot.failover.leases.values().any(|lease| lease.has_other_family) {
+            "the nodes use different IP families; give them addresses of the same families, and restart vipcast on \
+             those that still differ"
+        } else {
+            "allow UDP on that port between all nodes, in both directions, or set --heartbeatInterval 0"
+        };
         Some(Finding::warning(HEARTBEATS_BLOCKED, Kind::Other.named("heartbeats"), cause, remedy))
     }
 
     fn check_receiver(&mut self, now: Instant, snapshot: &Snapshot, evidence: &Evidence) -> Option<Finding> {
         // The interval is zero unless the configuration asks for heartbeats. A node without sessions has its own finding.
         let is_expected = !evidence.interval.is_zero() && snapshot.condition.health == NodeHealth::Healthy;
-        let problem = if is_expected { evidence.problem.clone() } else { None };
+        let problem = if is_expected && !evidence.is_off_lan { evidence.problem.clone() } else { None };
         let Message { cause, remedy } = self.problem.sample(now, problem).pop_first()?;
         let remedy = remedy.as_deref().unwrap_or("give the node a routable address");
         let cause = format!("are not available, so a failover waits for the lease to expire: {cause}");
@@ -134,6 +139,27 @@ mod tests {
         assert_eq!(codes_after(&[(40, "")], &off), [vec![]]);
         let on = Evidence { interval: Duration::from_millis(100), ..off };
         assert_eq!(codes_after(&[(20, ""), (20, "")], &on), [vec![], vec![HEARTBEATS_UNAVAILABLE]]);
+    }
+
+    #[test]
+    fn an_interface_without_a_lan_gets_no_advice_on_heartbeats() {
+        let interval = Duration::from_millis(100);
+        let on_lo = Evidence { problem: Some("no LAN".into()), is_off_lan: true, interval, ..Evidence::default() };
+        assert_eq!(codes_after(&[(40, "")], &on_lo), [vec![]]);
+    }
+
+    #[test]
+    fn another_family_is_no_firewall() {
+        let blames_firewall = |has_other_family| {
+            let start = Instant::from_boot(Duration::ZERO);
+            let mut snapshot = Snapshot::empty(start);
+            let lease = Protection { unanswered: vec!["n2".to_owned()], has_other_family, ..Protection::default() };
+            snapshot.failover.leases.insert("lock".to_owned(), lease);
+            let mut check = DetectionCheck::new();
+            let mut times = (0..40).map(|second| start + Duration::from_secs(second));
+            times.find_map(|now| check.check_acknowledgements(now, &snapshot)).unwrap().remedy.contains("allow UDP")
+        };
+        assert_eq!([false, true].map(blames_firewall), [true, false]);
     }
 
     #[test]

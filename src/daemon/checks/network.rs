@@ -105,9 +105,15 @@ fn check_arp_subnet(links: &Links, interface: &str, vip: IpAddr) -> Option<Findi
         let cause = format!(
             "is outside the subnets of {interface}, so this node has no address of its own in the VIP's subnet"
         );
+        let first_step = if link.is_local_only() {
+            format!("ignore this if a routing daemon advertises the addresses of {interface}; otherwise")
+        } else {
+            format!(
+                "give {interface} an address in that subnet on every node, so that it can reply to the clients there; or"
+            )
+        };
         let remedy = format!(
-            "give {interface} an address in that subnet on every node, so that it can reply to the clients there; or \
-             choose an address in the LAN's subnet, change --interface (vip_interface), or add --bgp"
+            "{first_step} choose an address in the LAN's subnet, change --interface (vip_interface), or add --bgp"
         );
         return Some(Finding::warning(VIP_OUTSIDE_SUBNET, object, cause, remedy));
     };
@@ -287,6 +293,12 @@ mod tests {
             let links = Links::from([(2, Link::new("eth0", true, &[own.parse().unwrap()]))]);
             assert!(check_arp_subnet(&links, "eth0", vip).is_none());
         }
+    }
+
+    #[test]
+    fn no_address_is_advised_for_an_interface_without_a_lan() {
+        let remedy = check_arp_subnet(&links(), "lo", [10, 66, 0, 5].into()).unwrap().remedy;
+        assert!(remedy.starts_with("ignore this if a routing daemon advertises the addresses of lo;"), "{remedy}");
     }
 
     #[test]

@@ -63,6 +63,11 @@ impl Liveness {
         self.summary.subscribe()
     }
 
+    /// What all clients together need from the detector.
+    pub(super) fn interest(&self) -> Interest {
+        self.interests.get().values().fold(Interest::default(), Interest::merge)
+    }
+
     /// Waits until no leader depends on this process's acknowledgements alone.
     pub(crate) async fn released(&mut self) {
         let _ = self.evidence.wait_for(|evidence| !evidence.is_sole_successor).await;

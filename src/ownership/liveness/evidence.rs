@@ -69,6 +69,8 @@ pub(crate) struct Evidence {
     pub(crate) own: Option<Contact>,
     /// Why this process cannot receive heartbeats, if that is so.
     pub(crate) problem: Option<Message>,
+    /// Whether heartbeats use `lo` or a dummy interface in ARP mode. Neither an address nor an open port helps then.
+    pub(crate) is_off_lan: bool,
     /// The heartbeat interval.
     pub(crate) interval: Duration,
     /// The promises to this process that are in force.
@@ -242,6 +244,7 @@ impl Evidence {
 pub(crate) enum Unreachable {
     Starting,
     NoLanAddress { interface: String },
+    NoLan { interface: String },
     NoRoutableAddress,
     Bind { ip: IpAddr, cause: String },
 }
@@ -254,6 +257,9 @@ impl Unreachable {
                 format!("{interface} has no address for heartbeats"),
                 "give the node one in the VIPs' subnet",
             ),
+            Self::NoLan { interface } => {
+                Message::plain(format!("{interface} leads to no other node, so it carries no heartbeats"))
+            }
             Self::NoRoutableAddress => Message::plain(
                 "no BGP session has a routable local address for heartbeats, and the node has none on lo",
             ),

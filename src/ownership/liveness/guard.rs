@@ -57,6 +57,8 @@ pub(crate) struct Protection {
     pub(crate) reason: Option<String>,
     /// The candidates that do not acknowledge heartbeats, if the record names no successors for that reason.
     pub(crate) unanswered: Vec<String>,
+    /// Whether one of those uses the other IP family.
+    pub(crate) has_other_family: bool,
     /// Whether the leader has stopped relying on the Lease, because no successor acknowledges its heartbeats.
     pub(crate) is_fenced: bool,
     /// Whether the leader keeps serving although the Lease no longer protects it.
@@ -233,16 +235,30 @@ impl Guard {
         let successors: Vec<String> = stored_successors.map(|contact| contact.node.clone()).collect();
         let reason = if successors.is_empty() { Some(self.explain_missing_successors()) } else { None };
         let unanswered = if successors.is_empty() { self.unanswered() } else { Vec::new() };
-        Protection { successors, reason, unanswered, is_fenced: self.is_fenced(), is_holding_over, patience: None }
+        let has_other_family = unanswered.iter().any(|contact| self.is_in_other_family(contact));
+        let unanswered = unanswered.iter().map(|Contact { node, address, .. }| format!("{node} ({address})")).collect();
+        Protection {
+            successors,
+            reason,
+            unanswered,
+            has_other_family,
+            is_fenced: self.is_fenced(),
+            is_holding_over,
+            patience: None,
+        }
     }
 
-    /// The nodes that receive heartbeats without acknowledging them, each with its address.
-    fn unanswered(&self) -> Vec<String> {
-        if self.evidence.problem.is_some() || self.responsive_candidates().count() >= MAX_SUCCESSORS {
+    /// The nodes that receive heartbeats without acknowledging them, although they could.
+    fn unanswered(&self) -> Vec<Contact> {
+        let has_no_path = self.evidence.problem.is_some() || self.evidence.is_off_lan;
+        if has_no_path || self.responsive_candidates().count() >= MAX_SUCCESSORS {
             return Vec::new();
         }
-        let silent = self.targets().into_iter().filter(|target| self.promise(target).is_none());
-        silent.map(|Contact { node, address, .. }| format!("{node} ({address})")).collect()
+        self.targets().into_iter().filter(|target| self.promise(target).is_none()).collect()
+    }
+
+    fn is_in_other_family(&self, contact: &Contact) -> bool {
+        self.evidence.own.as_ref().is_some_and(|own| own.address.is_ipv4() != contact.address.is_ipv4())
     }
 
     /// The candidates that acknowledge heartbeats, best first.
@@ -331,10 +347,16 @@ impl Guard {
         if let Some(problem) = &self.evidence.problem {
             return problem.to_string();
         }
-        let Some(Contact { node, address, .. }) = self.candidates.first() else {
+        let Some(first @ Contact { node, address, .. }) = self.candidates.first() else {
             return "no other healthy node runs a vipcast with heartbeats on this network".to_owned();
         };
         match self.responsive_candidates().count() {
+            0 if self.evidence.is_off_lan => {
+                "no node acknowledges heartbeats, because the interface of the VIPs leads to no other node".to_owned()
+            }
+            0 if self.is_in_other_family(first) => {
+                format!("no node acknowledges heartbeats; {node} receives them at {address}, in the other IP family")
+            }
             0 => {
                 format!("no node acknowledges heartbeats; allow UDP to and from {address} ({node}) and the other nodes")
             }

@@ -5,7 +5,8 @@
 //! show that the node's own link works. See "Paths" in docs/design/failover.md.
 //!
 //! In ARP mode, the path is the node's own address on the interface of the VIPs, and the witness is the default
-//! gateway. The address family never changes, so that losing the address counts as a failure.
+//! gateway. The other address family never replaces a lost address, so that the loss counts as a failure. A node only
+//! [changes](super::family) to the preferred one.
 //!
 //! With BGP, heartbeats use two kinds of addresses. An *anchor* attaches the node to the data path, and is normally the
 //! local address of a session. Only routing can reach a *node address*, which is usually on `lo`. All are of one
@@ -18,8 +19,10 @@ use std::time::Duration;
 use ipnetwork::IpNetwork;
 
 use super::announce_mode::AnnounceMode;
+use super::client::Liveness;
 use super::contact::MAX_ADDRESSES;
 use super::evidence::Unreachable;
+use super::family;
 use super::rack::Rack;
 use crate::base::publish::{Receiver, Sender};
 use crate::host::net::{BEYOND_THE_GATEWAY, Identity, Link, Links, is_routable};
@@ -27,7 +30,8 @@ use crate::ownership::peering::is_on_this_host;
 use crate::protocols::bgp::{PeerKey, PeerStatus};
 use crate::settings::Config;
 
-/// How often a node without an address looks for one. Changes of the default route cause no event.
+/// How often a node without an address looks for one, or one in the other family considers a change. Changes of the
+/// default route cause no event.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 /// The maximum number of routers that serve as witnesses.
 const MAX_ROUTERS: usize = 2;
@@ -49,8 +53,17 @@ pub(super) struct DataPath {
     pub(super) rack: Rack,
     /// In ARP mode, the index of the only interface on which probes count.
     pub(super) link: Option<u32>,
+    /// Whether that interface leads to no other node.
+    pub(super) is_off_lan: bool,
     /// Destinations whose next hop is a gateway or a router.
     pub(super) witnesses: BTreeSet<IpAddr>,
+}
+
+impl DataPath {
+    /// In ARP mode, whether heartbeats use IPv6. The witnesses remember that while the node has no address.
+    fn is_v6(&self) -> Option<bool> {
+        self.witnesses.first().map(IpAddr::is_ipv6)
+    }
 }
 
 /// Keeps the [`DataPath`] up to date with the node's links and BGP sessions.
@@ -88,12 +101,42 @@ impl PathFinder {
         bgp_path(&self.links.get(), &self.peers.get(), default_source, previous)
     }
 
+    /// The path in the preferred family, if `current` is in the other one although the node has both now.
+    fn preferred_path(&self, current: &DataPath) -> Option<DataPath> {
+        let name = self.lan_interface.as_ref()?;
+        if current.is_v6()? == self.prefers_v6 {
+            return None;
+        }
+        let fresh = lan_path(&self.links.get(), name, self.prefers_v6, None);
+        (fresh.is_v6()? == self.prefers_v6).then_some(fresh)
+    }
+
+    fn should_change_family(&self, liveness: &Liveness) -> bool {
+        let Some(own) = liveness.evidence.get().own.as_ref().map(|own| own.key) else {
+            // Without a socket the node has no heartbeats to lose.
+            return true;
+        };
+        let has_successors = liveness.summary().get().leases.values().any(|lease| !lease.successors.is_empty());
+        family::should_change(own, self.prefers_v6, &liveness.interest(), has_successors)
+    }
+
     /// Publishes the path whenever the links or the sessions change.
-    pub(super) async fn run(mut self, path: Sender<DataPath>) {
+    pub(super) async fn run(mut self, path: Sender<DataPath>, liveness: Liveness) {
         loop {
             let previous = path.get();
+            let preferred = self.preferred_path(&previous);
+            let may_change_family = preferred.is_some();
+            if let Some(preferred) = preferred
+                && self.should_change_family(&liveness)
+            {
+                let family = if self.prefers_v6 { "IPv6" } else { "IPv4" };
+                tracing::info!(event = "heartbeat_family_changed", "heartbeats now use this node's {family} address");
+                path.set(preferred);
+                continue;
+            }
+
             tokio::select! {
-                () = tokio::time::sleep(RETRY_INTERVAL), if previous.addresses.is_err() => {}
+                () = tokio::time::sleep(RETRY_INTERVAL), if previous.addresses.is_err() || may_change_family => {}
                 Ok(()) = self.links.changed() => {}
                 Ok(()) = self.peers.changed() => {}
                 // No input can change any more.
@@ -125,7 +168,7 @@ fn bgp_path(links: &Links, peers: &PeerStatuses, default_source: Identity, previ
     let witnesses = select_witnesses(peers, previous);
     let rack = identify_rack(links, peers, &addresses);
     let addresses = if addresses.is_empty() { Err(Unreachable::NoRoutableAddress) } else { Ok(addresses) };
-    DataPath { addresses, anchors, link: None, witnesses, rack }
+    DataPath { addresses, anchors, link: None, is_off_lan: false, witnesses, rack }
 }
 
 /// The local addresses of the established sessions.
@@ -239,8 +282,7 @@ fn lan_path(links: &Links, name: &str, prefers_v6: bool, previous: Option<&DataP
     let networks = link.into_iter().flat_map(|(_, link)| link.subnet_addresses());
     let own_addresses: Vec<IpAddr> = networks.map(|network| network.ip()).collect();
 
-    // The witnesses remember the family while the node has no address.
-    let was_v6 = previous.and_then(|path| path.witnesses.first()).map(IpAddr::is_ipv6);
+    let was_v6 = previous.and_then(DataPath::is_v6);
     let previous_address = previous.and_then(|path| path.anchors.first().copied());
     let address = match (previous_address, was_v6) {
         // Other nodes know this address.
@@ -253,8 +295,10 @@ fn lan_path(links: &Links, name: &str, prefers_v6: bool, previous: Option<&DataP
     let is_v6 = address.map(|ip| ip.is_ipv6()).or(was_v6);
     // The witness is the default gateway of that family.
     let witnesses = BEYOND_THE_GATEWAY.into_iter().filter(|ip| Some(ip.is_ipv6()) == is_v6).collect();
+    let is_off_lan = link.is_some_and(|(_, link)| link.is_local_only());
     let addresses = match address {
         Some(address) => Ok(vec![address]),
+        None if is_off_lan => Err(Unreachable::NoLan { interface: name.to_owned() }),
         None => Err(Unreachable::NoLanAddress { interface: name.to_owned() }),
     };
     DataPath {
@@ -263,6 +307,7 @@ fn lan_path(links: &Links, name: &str, prefers_v6: bool, previous: Option<&DataP
         rack: Rack::default(),
         addresses,
         link: link.map(|(index, _)| *index),
+        is_off_lan,
         witnesses,
     }
 }
@@ -280,6 +325,7 @@ mod tests {
 
     use super::*;
     use crate::base::peer::BGP_PORT;
+    use crate::base::publish::constant;
     use crate::base::time::Instant;
     use crate::host::net::Link;
     use crate::protocols::bgp::PeerStatus;
@@ -391,5 +437,37 @@ mod tests {
     fn a_node_that_never_had_an_address_takes_either_family() {
         let empty_path = path_with(&[], None);
         assert_eq!(path_with(&[V6_NETWORK], Some(&empty_path)).addresses, Ok(only("2001:db8::1")));
+    }
+
+    #[test]
+    fn only_a_node_in_the_other_family_has_a_preferred_path() {
+        let preferred = |networks: &[&str], current: &DataPath| {
+            let networks: Vec<IpNetwork> = networks.iter().map(|text| text.parse().unwrap()).collect();
+            let finder = PathFinder {
+                lan_interface: Some(INTERFACE.to_owned()),
+                prefers_v6: false,
+                vips: Vec::new(),
+                links: constant([(INTERFACE_INDEX, Link::new(INTERFACE, true, &networks))].into()),
+                peers: constant(PeerStatuses::new()),
+            };
+            finder.preferred_path(current)
+        };
+        let both = [V6_NETWORK, "10.0.0.1/24"];
+        let early_path = path_with(&[V6_NETWORK], None);
+        let usual_path = path_with(&both, None);
+        assert_eq!(preferred(&both, &early_path), Some(usual_path.clone()));
+        assert_eq!(preferred(&[V6_NETWORK], &early_path), None);
+        assert_eq!(preferred(&both, &usual_path), None);
+        assert_eq!(preferred(&[V6_NETWORK], &usual_path), None);
+    }
+
+    #[test]
+    fn no_address_is_advised_for_an_interface_without_a_lan() {
+        let links = links(&[("lo", "127.0.0.1/8"), (INTERFACE, "fe80::1/64")]);
+        let advice = |name| {
+            let path = lan_path(&links, name, false, None);
+            (path.is_off_lan, path.addresses.unwrap_err().message().remedy.is_some())
+        };
+        assert_eq!(["lo", INTERFACE].map(advice), [(true, false), (false, true)]);
     }
 }

@@ -33,7 +33,7 @@ pub(crate) fn start(
     let settings = HeartbeatSettings { node, port: config.heartbeat_port, api_port: config.api_port, interval };
     let channels = Channels { path: path.subscribe(), interests: ends.interests, evidence: ends.evidence };
     tasks.spawn("heartbeats", thread::run(settings, channels));
-    tokio::spawn(finder.run(path));
+    tokio::spawn(finder.run(path, liveness.clone()));
     liveness
 }
 

@@ -72,6 +72,7 @@ pub(super) async fn run(settings: HeartbeatSettings, channels: Channels) -> io::
             keyring,
             detector,
             sockets: Sockets::default(),
+            is_off_lan: false,
             probe: None,
             uplink_probe: None,
             collection_paused_until: now(),
@@ -91,6 +92,8 @@ struct HeartbeatThread {
     keyring: Keyring,
     detector: Detector,
     sockets: Sockets,
+    /// That of the path on which the sockets are bound.
+    is_off_lan: bool,
     /// The neighbor probe in progress.
     probe: Option<JoinHandle<ProbeResult>>,
     /// The uplink probe in progress. It yields its start if a host answers.
@@ -151,7 +154,7 @@ impl HeartbeatThread {
         if let Some(probe) = uplink_probe {
             self.start_uplink_probe(probe);
         }
-        self.channels.evidence.set(self.detector.evidence(at));
+        self.channels.evidence.set(Evidence { is_off_lan: self.is_off_lan, ..self.detector.evidence(at) });
 
         // The thread waits only for the acknowledgements of regular heartbeats, and never at the expense of a deadline.
         let is_at_rest = !requests.is_empty() && requests.iter().all(|request| request.paths == Paths::Working);
@@ -220,6 +223,7 @@ impl HeartbeatThread {
     /// heartbeats. Returns `false` if that should be tried again.
     fn bind(&mut self) -> bool {
         let path = self.channels.path.get();
+        self.is_off_lan = path.is_off_lan;
         let desired_addresses = path.addresses.as_deref().unwrap_or_default();
         let result = self.sockets.bind(desired_addresses, self.settings.port);
 

@@ -33,6 +33,8 @@ impl Detector {
         Evidence {
             own,
             problem: self.own.as_ref().err().map(|problem| problem.message()),
+            // Only the driver knows the interface.
+            is_off_lan: false,
             interval: self.interval,
             promises,
             path: if is_unaddressed { Path::Unaddressed } else { self.prober.path() },
