@@ -8,6 +8,7 @@ use std::path::Path;
 use super::{Check, Verdict};
 use crate::base::findings::{Finding, summarize};
 use crate::controller::dataplane::connections;
+use crate::daemon::checks::heartbeat_link::HEARTBEATS_ELSEWHERE;
 use crate::daemon::checks::host::{self, read_proc_status};
 use crate::daemon::checks::network;
 use crate::daemon::control::protocol::{Command, Request};
@@ -18,6 +19,7 @@ use crate::host::net::Links;
 use crate::settings::Config;
 
 const ROOT_UID: u32 = 0;
+const SEE_STATUS: &str = "run `vipcast status` for its findings and their remedies";
 /// The name of the daemon's check in the JSON document.
 pub(super) const CONTROL_SOCKET_CHECK: &str = "control socket";
 
@@ -80,8 +82,12 @@ pub(super) fn check_daemon(path: &Path, running: Option<&NodeStatus>, checks: &[
         Some(first) => format!("{}: {} (and {} more)", first.object, first.cause, causes.len() - 1),
         None => format!("{}, as this check does", summarize(causes.iter().map(|finding| &finding.object))),
     };
-    Check::warning(name, format!("vipcast is running ({shown}), and reports {report}"))
-        .remedy("run `vipcast status` for its findings and their remedies")
+    let check = Check::warning(name, format!("vipcast is running ({shown}), and reports {report}"));
+    // The daemon may have chosen another interface at its start than this command does now.
+    match causes.iter().find(|finding| finding.code == HEARTBEATS_ELSEWHERE && !is_listed(finding)) {
+        Some(misplaced) => check.remedy(format!("for the heartbeats, {}; {SEE_STATUS}", misplaced.remedy)),
+        None => check.remedy(SEE_STATUS),
+    }
 }
 
 /// Whether the effective user is root.

@@ -6,6 +6,7 @@ mod conflicts;
 mod dual_stack;
 mod failover;
 mod fixture;
+mod heartbeats;
 mod links;
 mod renewal;
 mod with_bgp;
@@ -156,6 +157,36 @@ pub(super) const SCENARIOS: &[Scenario] = &[
         description: "a VIP on simulated Wi-Fi (Debian kernel) is announced after a scan, and with a new MAC address",
         tags: Tags::full().needs_machine(),
         run: Run::Site(links::wifi_scan),
+    },
+    Scenario {
+        name: "71-lan-two-networks",
+        description: "`status` and `check` name the Services' interface if heartbeats use another one",
+        tags: Tags::full(),
+        run: Run::Cluster(|cluster| heartbeats::restoring(cluster, heartbeats::two_networks)),
+    },
+    Scenario {
+        name: "71-lan-no-default-route",
+        description: "the same with MetalLB's objects on a node that has started without a default route",
+        tags: Tags::full(),
+        run: Run::Cluster(|cluster| heartbeats::restoring(cluster, heartbeats::no_default_route)),
+    },
+    Scenario {
+        name: "71-lan-loopback",
+        description: "in ARP mode on lo, the status advises neither an address nor a firewall rule",
+        tags: Tags::full(),
+        run: Run::Cluster(heartbeats::loopback),
+    },
+    Scenario {
+        name: "71-lan-late-ipv4",
+        description: "nodes that start before their IPv4 address has come move their heartbeats to it",
+        tags: Tags::full(),
+        run: Run::Cluster(|cluster| heartbeats::restoring(cluster, heartbeats::late_ipv4)),
+    },
+    Scenario {
+        name: "71-lan-partial-ipv6",
+        description: "an IPv6 VIP keeps its heartbeats if only some nodes get an IPv6 address",
+        tags: Tags::full(),
+        run: Run::Cluster(|cluster| heartbeats::restoring(cluster, heartbeats::partial_ipv6)),
     },
     Scenario {
         name: "71-lan-drained",
