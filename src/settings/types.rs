@@ -131,7 +131,7 @@ impl Config {
     }
 
     /// Whether there is a control-plane VIP, including one whose name is not resolved yet.
-    pub(super) const fn has_control_plane(&self) -> bool {
+    pub(crate) const fn has_control_plane(&self) -> bool {
         !self.vips.is_empty() || self.names.is_some()
     }
 

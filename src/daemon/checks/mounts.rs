@@ -2,7 +2,9 @@
 //!
 //! Such a mount keeps the previous file, and only a new container gets the new one. The process therefore ends once a
 //! server rejects the previous content. Only a replacement after the start counts, so each causes at most one restart.
+//! A process that serves only Services stays while it has an address.
 
+mod exit;
 mod files;
 mod table;
 
@@ -13,11 +15,11 @@ use std::time::Duration;
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
+use self::exit::{Rejection, RejectionTimers, must_stay};
 use self::files::Purpose;
 use self::table::Mount;
 pub(crate) use self::table::MountTable;
 use super::Checks;
-use super::lasting::Lasting;
 use super::permissions::REQUEST_TIMEOUT;
 use crate::base::clock::now;
 use crate::base::findings::{Code, Finding, Kind, Publisher};
@@ -30,10 +32,6 @@ const FILE_REPLACED: Code = Code::new("file_replaced");
 
 /// How often the mounts are read, if the configuration names one.
 const INTERVAL: Duration = Duration::from_secs(2);
-/// An API server that starts, or a role binding that is recreated, rejects valid credentials for a few seconds.
-const REJECTION_DELAY: Duration = Duration::from_secs(8);
-/// A router drops a wrong password silently. One that is down looks the same until its neighbour entry has expired.
-const PASSWORD_DELAY: Duration = Duration::from_secs(60);
 
 /// The files in use that have a mount of their own.
 pub(crate) struct MountedFiles(Vec<MountedFile>);
@@ -71,7 +69,7 @@ impl MountedFiles {
             let replaced = self.next_replaced().await;
             let reason = wait_reason.get();
             if let Some(file) = replaced.into_iter().find(|file| file.purpose.is_rejection(&reason)) {
-                return file.exit_error(&reason);
+                return exit_error(&file.path, &reason);
             }
         }
     }
@@ -79,48 +77,59 @@ impl MountedFiles {
     /// Publishes the findings. Fails once a server rejects a replaced file, which shuts the daemon down.
     pub(super) async fn follow(self, checks: Checks, api: Option<Endpoints>) -> io::Result<()> {
         let mut publisher = Publisher::new(&checks.list);
-        let mut rejections = Lasting::new(REJECTION_DELAY);
-        let mut password_failures = Lasting::new(PASSWORD_DELAY);
+        let mut timers = RejectionTimers::new();
+        let mut tolerated = Vec::new();
         loop {
             let replaced = self.next_replaced().await;
-            publisher.set(replaced.iter().map(|file| file.finding()).collect());
+            publisher.set(replaced.iter().map(|file| file.finding(&tolerated)).collect());
             // A restart would end this drain, and a drained node serves nothing.
             if checks.sources.drains.get().manual.is_some_and(|drain| !drain.persistent) {
                 continue;
             }
 
-            let mut rejected = Vec::new();
-            for file in replaced {
-                let rejection = file.rejection(&checks, api.as_ref()).await;
-                rejected.extend(rejection.map(|reason| (file, reason)));
+            let mut rejections = Vec::new();
+            for file @ MountedFile { path, purpose, .. } in replaced {
+                let reason = file.rejection(&checks, api.as_ref()).await;
+                rejections.extend(reason.map(|reason| Rejection { path: path.clone(), purpose: *purpose, reason }));
             }
-            let paths = rejected.iter().map(|(file, _)| &file.path);
-            let lasting_rejections = rejections.sample(now(), paths.clone());
-            let lasting_password_failures = password_failures.sample(now(), paths);
-            for (file, reason) in rejected {
-                let is_password = file.purpose == Purpose::BgpPassword;
-                let lasting = if is_password { &lasting_password_failures } else { &lasting_rejections };
-                if lasting.contains(&file.path) || file.purpose.is_conclusive(&reason) {
-                    return Err(file.exit_error(&reason));
+            tolerated.clear();
+            for Rejection { path, purpose, reason } in timers.proven(now(), rejections) {
+                let sources = &checks.sources;
+                if !must_stay(&checks.config.get(), &sources.facts.get(), &sources.announcer.get(), purpose) {
+                    return Err(exit_error(&path, &reason));
                 }
+                tolerated.push(path);
             }
         }
     }
 }
 
-impl MountedFile {
-    fn finding(&self) -> Finding {
-        let cause = "the node's file has been replaced or removed, but this container still has the previous one";
-        let remedy = "restart the pod, one node at a time; edit the file in place to avoid this";
-        Finding::warning(FILE_REPLACED, Kind::Setting.named(self.path.display()), cause, remedy)
-    }
+/// The container cannot tell a removal from a replacement.
+fn exit_error(path: &Path, reason: &str) -> io::Error {
+    io::Error::other(format!(
+        "{} has been replaced on the node, and the previous file does not work ({reason}); exiting so that a new \
+         container mounts the current one. If the file was only removed, the container runtime creates a directory \
+         in its place; rmdir that before you create the file",
+        path.display()
+    ))
+}
 
-    fn exit_error(&self, reason: &str) -> io::Error {
-        io::Error::other(format!(
-            "{} has been replaced on the node, and the previous file does not work ({reason}); exiting so that a new \
-             container mounts the current one",
-            self.path.display()
-        ))
+impl MountedFile {
+    /// `tolerated` has the files that a server rejects, and for which the process does not exit.
+    fn finding(&self, tolerated: &[PathBuf]) -> Finding {
+        let object = Kind::Setting.named(self.path.display());
+        let cause = "the node's file has been replaced or removed, but this container still has the previous one";
+        if tolerated.contains(&self.path) {
+            let cause = format!("{cause}, which a server rejects; vipcast keeps running so that its Services stay up");
+            return Finding::warning(
+                FILE_REPLACED,
+                object,
+                cause,
+                "make sure that the node's file works, then restart the pod, one node at a time",
+            );
+        }
+        let remedy = "restart the pod, one node at a time; edit the file in place to avoid this";
+        Finding::warning(FILE_REPLACED, object, cause, remedy)
     }
 
     /// The error that shows that the content does not work.

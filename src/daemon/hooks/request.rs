@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 
 use super::schedule::Call;
 use crate::base::files;
+use crate::base::rejections::hook_status;
 use crate::integrations::failure::{Failure, MAX_OUTPUT, secret_parts};
 use crate::integrations::http::{Client, percent_decode};
 use crate::settings::hooks::{Hooks, HttpCall};
@@ -105,7 +106,7 @@ pub(super) async fn send(hooks: &Hooks, http: &HttpCall, call: &Call, node: &str
         status if status.is_redirection() => {
             Err(Failure::new(format!("HTTP {status}; use the URL that it redirects to")))
         }
-        status => Err(Failure::with_output(format!("HTTP {status}"), &reply.body, &secrets)),
+        status => Err(Failure::with_output(hook_status(status), &reply.body, &secrets)),
     }
 }
 

@@ -13,11 +13,8 @@ use kube::core::Status;
 use super::policy::Fault;
 use super::startup::NOT_READY_REASON;
 use super::{rbac, throttle};
+use crate::base::rejections::{API_FORBIDDEN, API_UNAUTHORIZED};
 use crate::integrations::http::{error_chain, is_certificate_error, is_connect_error};
-
-/// The start of the message for a 401.
-const AUTHENTICATION_FAILED: &str =
-    "authentication failed; renew the token or client certificate (kubeadm certs renew)";
 
 /// Why an API call failed.
 #[derive(Clone, Debug, thiserror::Error, PartialEq, Eq)]
@@ -106,10 +103,13 @@ pub(super) fn status_error(status: &Status) -> CallError {
         (410, _) => Rejection::Expired,
         // The client itself creates this status in place of a 401 or 403 from a server that is starting.
         (503, NOT_READY_REASON) => return CallError::Failed(status.message.clone()),
-        (401, _) => return server_failure(status, AUTHENTICATION_FAILED),
+        (401, _) => {
+            let summary = format!("{API_UNAUTHORIZED}; renew the token or client certificate (kubeadm certs renew)");
+            return server_failure(status, &summary);
+        }
         (403, _) if !is_namespace_terminating(status) => {
             let remedy = rbac::remedy(&status.message).map(|rule| format!("; {rule}")).unwrap_or_default();
-            return CallError::Denied(describe_status(status, "not permitted") + &remedy);
+            return CallError::Denied(format!("{API_FORBIDDEN} {}: {}){remedy}", status.reason, status.message));
         }
         // These concern the server rather than the request, so another server may succeed.
         (404 | 408 | 429, _) => return server_failure(status, "the API server is unavailable or overloaded"),
@@ -127,11 +127,7 @@ fn is_namespace_terminating(status: &Status) -> bool {
 }
 
 fn server_failure(status: &Status, summary: &str) -> CallError {
-    CallError::Failed(describe_status(status, summary))
-}
-
-fn describe_status(status: &Status, summary: &str) -> String {
-    format!("{summary} ({} {}: {})", status.code, status.reason, status.message)
+    CallError::Failed(format!("{summary} ({} {}: {})", status.code, status.reason, status.message))
 }
 
 /// Appends the remedy to the message of a certificate error, and leaves any other message as it is.

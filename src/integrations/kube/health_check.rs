@@ -18,6 +18,7 @@ use super::credentials::{self, CredentialsError};
 use super::local::{self, SERVER_NAME};
 use super::startup;
 use crate::base::clock;
+use crate::base::rejections::HEALTH_CHECK_DENIED;
 use crate::base::time::Instant;
 use crate::integrations::http::response::{MAX_TEXT_BYTES, Response};
 use crate::integrations::http::tls::{TlsError, Trust};
@@ -112,7 +113,7 @@ impl HttpProber {
         if was_down_recently {
             return Err(ProbeError::Failed(format!("{} (the server has just started)", response.status)));
         }
-        let hint = "allow anonymous access to this path, or grant it to the kubeconfig's user";
+        let hint = format!("allow anonymous access to this path, or {HEALTH_CHECK_DENIED}");
         Err(ProbeError::Failed(format!("{} ({hint})", response.status)))
     }
 

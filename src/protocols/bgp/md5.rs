@@ -28,6 +28,7 @@ use std::fmt;
 
 use super::gtsm::tcp_ext_counters;
 use super::settings::PeerKey;
+use crate::base::rejections::PASSWORD_MISMATCH;
 
 /// The TcpExt counters of received segments that failed the TCP-MD5 check, for the whole network namespace.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -105,7 +106,10 @@ impl fmt::Display for Diagnosis {
                 "an unsigned SYN was refused: the port is closed, or a firewall rejects the connection"
             }
             (true, Some(ProbeResult::Silence)) => {
-                "no SYN was answered, signed or not: password mismatch, or the peer is down or filtered"
+                return write!(
+                    f,
+                    "no SYN was answered, signed or not: {PASSWORD_MISMATCH}, or the peer is down or filtered"
+                );
             }
             (true, None) => "no response: the peer has a different password or none, or is down or filtered",
             (false, _) => "no password is configured: the peer requires one, or is down or filtered",

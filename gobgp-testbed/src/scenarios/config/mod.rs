@@ -127,6 +127,12 @@ pub(super) const SCENARIOS: &[Scenario] = &[
         run: Run::Cluster(mounts::replaced_files),
     },
     Scenario {
+        name: "52-replaced-services",
+        description: "a pod without a control-plane VIP keeps its Services up when a replaced kubeconfig expires",
+        tags: Tags::full(),
+        run: Run::Cluster(mounts::services_stay),
+    },
+    Scenario {
         name: "52-replaced-kubeconfig",
         description: "with the kubelet, a static pod restarts when the certificate of a replaced admin.conf expires, \
              but not for a renewal in place or an API outage",

@@ -6,17 +6,20 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
+use crate::clock;
 use crate::cluster::Cluster;
 use crate::events::event;
-use crate::expect::start_md5_router;
+use crate::expect::{host_prefix, start_md5_router};
 use crate::lab::{VIP, management_address, node_address};
+use crate::parts::api::VIPCAST_USER;
 use crate::parts::etcd::{self, Etcd};
 use crate::parts::kubelet::Kubelet;
 use crate::parts::pki::Pki;
-use crate::parts::router::RouterKind;
+use crate::parts::router::{RouterConfig, RouterKind};
 use crate::process::Process;
 use crate::site::PREFIX;
 use crate::support::manifests::{first_document, kubelet, run};
+use crate::support::services::{SPARE_IP, ready_service};
 use crate::wait::{self, TIMEOUT};
 
 const KUBECONFIG: &str = "/etc/kubernetes/admin.conf";
@@ -42,7 +45,11 @@ struct Pod {
 
 impl Pod {
     fn generate(cluster: &Cluster, flags: &str) -> Result<Self> {
-        let line = format!("manifest pod --interface lo --address {VIP} --controlplane --leaderElection --bgp {flags}");
+        Self::with_flags(cluster, &format!("--address {VIP} --controlplane --leaderElection --bgp {flags}"))
+    }
+
+    fn with_flags(cluster: &Cluster, flags: &str) -> Result<Self> {
+        let line = format!("manifest pod --interface lo {flags}");
         let (yaml, _) = run(&cluster.site.lab.ops, &Vec::from_iter(line.split_whitespace()))?;
         Ok(Self { kubelet: kubelet(cluster, 1)?, manifest: first_document(&yaml)? })
     }
@@ -98,6 +105,36 @@ pub(super) fn replaced_files(cluster: &mut Cluster) -> Result<()> {
     let outcome = etcd.wait_healthy(etcd::START_TIMEOUT).and_then(|()| replace_other_files(cluster, &etcd, &other_pki));
     etcd.remove()?;
     outcome
+}
+
+/// A pod that serves only Services stays when its replaced kubeconfig expires, until it has no address to lose.
+pub(super) fn services_stay(cluster: &mut Cluster) -> Result<()> {
+    const LIFETIME: Duration = Duration::from_secs(15);
+    let bird = cluster.site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
+    ready_service(&cluster.api(1)?, "web", SPARE_IP.parse()?, &[])?;
+    let flags = "--services --bgp --bgppeers 10.77.0.2:65002";
+    let pod = Pod::with_flags(cluster, flags)?;
+    let file = cluster.site.node(1)?.file("expiring.conf");
+    let expiring = cluster.pki.client_until(VIPCAST_USER, clock::wall() + LIFETIME)?;
+    cluster.pki.kubeconfig(&file, "https://127.0.0.1:6443", &expiring)?;
+    let content = fs::read_to_string(file)?;
+    pod.replace(KUBECONFIG, &content)?;
+    let process = pod.kubelet.start(&pod.manifest)?;
+    let wait_for_route = |limit| bird.wait_best(&host_prefix(SPARE_IP), node_address(1), limit);
+    wait_for_route(TIMEOUT)?;
+
+    pod.replace(KUBECONFIG, &content)?;
+    let advice = event("finding").field("code", "file_replaced").mentions("which a server rejects");
+    process.wait_log(&advice.mentions("restart the pod"), LIFETIME + OBSERVATION + TIMEOUT)?;
+    wait::holds("the process to stay", OBSERVATION, || process.alive())?;
+    wait_for_route(Duration::ZERO)?;
+    process.never_logged(&event("route_withdrawn"))?;
+    process.terminate(TIMEOUT)?;
+
+    // This process gets no Service, so it has nothing to lose.
+    let process = pod.start_outdated(&[(KUBECONFIG, &content)], "authentication failed")?;
+    expect_exit_for(&process, KUBECONFIG)?;
+    process.wait_log(&event("fatal").mentions("rmdir"), TIMEOUT).map(drop)
 }
 
 fn replace_kubeconfig(cluster: &Cluster, other_pki: &Pki) -> Result<()> {

@@ -3,6 +3,10 @@
 use std::path::{Path, PathBuf};
 
 use crate::base::findings::{Code, Finding, Severity};
+use crate::base::rejections::{
+    API_FORBIDDEN, API_UNAUTHORIZED, ETCD_USER_DENIED, HEALTH_CHECK_DENIED, METAL_TOKEN_REJECTED, PASSWORD_MISMATCH,
+    hook_status,
+};
 use crate::daemon::checks::health::NODE_UNHEALTHY;
 use crate::daemon::checks::state::{
     ELASTIC_IP_FAILED, HOOK_FAILING, LEASE_FAILING, PEER_UNREACHABLE, PROVIDER_FAILING, SESSION_DOWN,
@@ -33,6 +37,8 @@ pub(super) enum Purpose {
 
 /// The errors of rustls for a certificate from a CA with another name, and from one with another key.
 const UNTRUSTED: [&str; 2] = ["UnknownIssuer", "BadSignature"];
+/// The error of rustls for any TLS alert from a server.
+const ANY_ALERT: &str = "fatal alert";
 /// The TLS alerts by which a server refuses a client's certificate.
 const CERTIFICATE_ALERTS: [&str; 3] = ["alert: BadCertificate", "alert: CertificateExpired", "alert: UnknownCA"];
 
@@ -41,13 +47,13 @@ impl Purpose {
     pub(super) fn is_rejection(self, error: &str) -> bool {
         let has_any = |parts: &[&str]| parts.iter().any(|part| error.contains(part));
         match self {
-            Self::Api => has_any(&UNTRUSTED) || has_any(&["authentication failed", "not permitted (403"]),
+            Self::Api => has_any(&UNTRUSTED) || has_any(&[API_UNAUTHORIZED, API_FORBIDDEN]),
             Self::HealthCa | Self::EtcdCa | Self::MetalCa | Self::HookCa => has_any(&UNTRUSTED),
-            Self::HealthIdentity => has_any(&["grant it to the kubeconfig's user"]),
-            Self::EtcdIdentity => has_any(&["fatal alert", "Common Name of --etcdCert"]),
-            Self::BgpPassword => has_any(&["password mismatch"]),
-            Self::MetalToken => has_any(&["the API rejected the token"]),
-            Self::HookHeaders => has_any(&["HTTP 401", "HTTP 403"]),
+            Self::HealthIdentity => has_any(&[HEALTH_CHECK_DENIED]),
+            Self::EtcdIdentity => has_any(&[ANY_ALERT, ETCD_USER_DENIED]),
+            Self::BgpPassword => has_any(&[PASSWORD_MISMATCH]),
+            Self::MetalToken => has_any(&[METAL_TOKEN_REJECTED]),
+            Self::HookHeaders => has_any(&[&hook_status(401), &hook_status(403)]),
             Self::Other => false,
         }
     }
@@ -130,7 +136,7 @@ fn checks_api_server(health: &HealthConfig, api_port: u16) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use tokio_rustls::rustls::{AlertDescription, Error};
+    use tokio_rustls::rustls::{AlertDescription, CertificateError, Error};
 
     use super::*;
     use crate::base::findings::Kind;
@@ -160,6 +166,29 @@ mod tests {
     }
 
     #[test]
+    fn a_ca_is_blamed_only_for_a_certificate_that_it_has_not_signed() {
+        for (error, expected) in [
+            (CertificateError::UnknownIssuer, true),
+            (CertificateError::BadSignature, true),
+            (CertificateError::Expired, false),
+            (CertificateError::NotValidForName, false),
+        ] {
+            let text = Error::InvalidCertificate(error).to_string();
+            for purpose in [Purpose::Api, Purpose::HealthCa, Purpose::EtcdCa, Purpose::MetalCa, Purpose::HookCa] {
+                assert_eq!(purpose.is_rejection(&text), expected, "{purpose:?} {text}");
+            }
+        }
+    }
+
+    #[test]
+    fn hook_headers_are_blamed_only_for_401_and_403() {
+        for (code, expected) in [(401, true), (403, true), (404, false), (500, false)] {
+            let text = hook_status(http::StatusCode::from_u16(code).unwrap());
+            assert_eq!(Purpose::HookHeaders.is_rejection(&text), expected, "{text}");
+        }
+    }
+
+    #[test]
     fn only_an_alert_about_the_client_certificate_of_etcd_is_conclusive() {
         let alert = |description| Error::AlertReceived(description).to_string();
         for (rejection, expected) in [
@@ -168,7 +197,7 @@ mod tests {
             (alert(AlertDescription::UnknownCA), true),
             // etcd cannot read its own certificate while a tool replaces it.
             (alert(AlertDescription::InternalError), false),
-            ("permission denied; the Common Name of --etcdCert must be an etcd user".to_owned(), false),
+            (format!("permission denied; {ETCD_USER_DENIED}"), false),
         ] {
             assert!(Purpose::EtcdIdentity.is_rejection(&rejection), "{rejection}");
             assert_eq!(Purpose::EtcdIdentity.is_conclusive(&rejection), expected, "{rejection}");

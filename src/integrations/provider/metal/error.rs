@@ -4,6 +4,8 @@ use std::time::Duration;
 
 use serde::Deserialize;
 
+use crate::base::rejections::METAL_TOKEN_REJECTED;
+
 // The `http` crate is not available without the `daemon` feature.
 const UNAUTHORIZED: u16 = 401;
 const FORBIDDEN: u16 = 403;
@@ -88,7 +90,7 @@ impl MetalError {
             UNAUTHORIZED => Self::permanent(
                 operation,
                 &format!(
-                    "the API rejected the token ({summary}); set a valid one with --metalKeyFile, --metalKey, \
+                    "{METAL_TOKEN_REJECTED} ({summary}); set a valid one with --metalKeyFile, --metalKey, \
                      --provider-config or PACKET_AUTH_TOKEN"
                 ),
             ),

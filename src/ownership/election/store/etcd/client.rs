@@ -20,6 +20,7 @@ use super::proto::{
     LeaseGrantRequest, LeaseKeepAliveRequest, LeaseKeepAliveResponse, RangeRequest, RangeResponse, TxnRequest,
     TxnResponse, WatchCreateRequest, WatchRequest, WatchResponse,
 };
+use crate::base::rejections::ETCD_USER_DENIED;
 use crate::integrations::kube::CallError;
 
 /// Why a request to etcd has failed.
@@ -148,8 +149,7 @@ pub(super) fn call_error(status: Status) -> EtcdError {
     // With authentication on, etcd reports an empty user name if the request carries no user.
     if status.code() == Code::PermissionDenied || message.contains("user name is empty") {
         return CallError::Denied(format!(
-            "{message}; the Common Name of --etcdCert must be an etcd user with access to the prefixes that \
-             `vipcast check` lists"
+            "{message}; {ETCD_USER_DENIED} with access to the prefixes that `vipcast check` lists"
         ))
         .into();
     }
