@@ -34,6 +34,8 @@ annotations! {
     ALLOCATED = "vipcast.io/allocated-ips", Parsed;
     /// The `spec.loadBalancerIP` that the owner set after the allocation.
     PINNED = "vipcast.io/pinned-ip", Parsed;
+    /// Each address that the Service arrived with and the allocator replaced, as `OLD=NEW`, separated by commas.
+    REPLACED = "vipcast.io/replaced-ips", Parsed;
     /// The labels of the IPAddressPool as JSON, if an advertisement selects it by them. They outlast the pool.
     POOL_LABELS = "vipcast.io/pool-labels", Parsed;
     /// The namespaces that may share a Service's addresses in strict mode, separated by commas, or `*`.

@@ -6,6 +6,7 @@
 //! | Step | Module |
 //! |---|---|
 //! | Admit or refuse each requested address | [`addresses`], [`reserved`], [`sharing`], [`on_nodes`], [`node_lists`] |
+//! | Displace an allocation that a Service has brought from elsewhere | [`arrivals`] |
 //! | Leave a Service its former addresses if it does not get the requested ones | [`failed_edits`] |
 //! | Choose the lease and the interface, and derive claims and demands | [`serving`], [`interfaces`], [`advertised`] |
 //! | Derive the *verdict*, from which the status and the Events are written | [`verdict`], [`allocation`], [`status`] |
@@ -16,6 +17,7 @@ mod addresses;
 pub(super) mod admission;
 mod advertised;
 mod allocation;
+mod arrivals;
 mod failed_edits;
 mod features;
 mod interfaces;
@@ -264,7 +266,7 @@ impl ServiceCache {
         self.options.apply(name, object, &self.config, &mut request);
 
         if let Some(before) = self.services.request(name) {
-            failed_edits::release_removed(&mut request, before);
+            failed_edits::release_removed(object, &mut request, before);
         }
         // With invalid BGP options, the routes keep their previous attributes.
         if request.attributes.is_none() {

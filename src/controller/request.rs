@@ -31,6 +31,7 @@ use std::net::IpAddr;
 
 use ipnetwork::IpNetwork;
 
+pub(super) use self::addresses::names_family;
 use self::addresses::{address_texts, former_addresses, missing_family_warning, override_warning, parse_addresses};
 use self::dhcp::extract_dhcp_requests;
 use self::evidence::Mark;
@@ -205,11 +206,11 @@ impl ServiceRequest {
 /// Parses a Service. Returns `None` if vipcast does not manage it.
 #[must_use]
 pub(crate) fn read(object: &ServiceObject, config: &ServicesConfig) -> Option<ServiceRequest> {
-    let ServiceObject { annotations, spec, status, .. } = object;
+    let ServiceObject { annotations, spec, .. } = object;
     if !spec.is_load_balancer() || !config.class.has(spec.load_balancer_class.as_deref()) {
         return None;
     }
-    let is_status_ours = status.conditions.iter().any(|condition| condition.kind == ASSIGNED);
+    let is_status_ours = object.is_status_ours();
     if object.is_deleted || object.is_enabled(IGNORE) {
         return cleanup_request(object, is_status_ours);
     }

@@ -15,6 +15,7 @@ use kube::api::Api;
 use super::ledger::{Ledger, PoolErrors, Reservation, search};
 use super::recording::{AllocationWrite, WriteOutcome};
 use super::source::PoolSource;
+use crate::base::annotations::ADDRESSES;
 use crate::base::clock::{Timer, now, sleep_until};
 use crate::base::labels::Labels;
 use crate::base::publish;
@@ -294,17 +295,13 @@ impl Allocator {
                 Some(Renumbering { old, new: Ok(new) }) if allocation.addresses.contains(&new) => {
                     ("Renumbered", format!("replaced {old} with {new}, which has the prefix of the pool"))
                 }
-                Some(_) | None if displaced.is_empty() => {
-                    ("AddressAssigned", format!("allocated {names} from the pool"))
-                }
-                Some(_) | None => {
-                    let earlier = displaced.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
-                    let cause = format!("the earlier allocation {earlier} is outside the pools or in use");
-                    ("AddressAssigned", format!("allocated {names} from the pool, because {cause}"))
-                }
+                Some(_) | None => ("AddressAssigned", format!("allocated {names} from the pool")),
             };
             self.writer.notice(Notice::normal(verdict.subject(), reason, text));
             self.report_pool_warnings(verdict);
+        }
+        if let Some(text) = replacement_warning(verdict, allocation) {
+            self.writer.notice(Notice::warning(verdict.subject(), "AddressReplaced", text));
         }
     }
 
@@ -315,6 +312,25 @@ impl Allocator {
             self.writer.notice(Notice::warning(verdict.subject(), REFUSED, warning.to_string()));
         }
     }
+}
+
+/// Names the displaced addresses that the allocation lacks, and the command that requests them again.
+fn replacement_warning(verdict: &ServiceVerdict, allocation: &Allocation) -> Option<String> {
+    let mut lost = verdict.evidence.displaced.to_vec();
+    lost.retain(|address| !allocation.addresses.contains(address));
+    if lost.is_empty() {
+        return None;
+    }
+    let list = |addresses: &[IpAddr]| addresses.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
+    let (namespace, name) = verdict.name.parts();
+    Some(format!(
+        "the Service came with {}, which is outside its pool or held in another namespace, and now has {}; to get it \
+         back, make sure that nothing else uses it, and run: kubectl -n {namespace} annotate --overwrite service \
+         {name} {ADDRESSES}={}",
+        list(&lost),
+        list(&allocation.addresses),
+        list(&verdict.request.addresses),
+    ))
 }
 
 /// Enters the result of a write in the ledger.

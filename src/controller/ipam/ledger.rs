@@ -661,11 +661,12 @@ mod tests {
     #[test]
     fn a_copy_does_not_block_the_address_of_its_original() {
         let pools = config_map("10.0.0.1-10.0.0.2");
-        let mut cache = pooled(&[restored("web", 1, "10.0.0.1"), restored("copy", 2, "10.0.0.1")]);
+        let copy = |address| ServiceObject { namespace: "b".to_owned(), ..restored("copy", 2, address) };
+        let mut cache = pooled(&[restored("web", 1, "10.0.0.1"), copy("10.0.0.1")]);
         cache.set_pools(&pools);
         let mut ledger = Ledger::default();
         assert_eq!(write(&mut ledger, START, &mut cache, &pools).as_deref(), Some("10.0.0.2"));
-        cache.apply(&restored("copy", 2, "10.0.0.2"));
+        cache.apply(&copy("10.0.0.2"));
         cache.remove(&name("web"));
         cache.apply(&pending("new", 3));
         assert_eq!(write(&mut ledger, START, &mut cache, &pools).as_deref(), Some("10.0.0.1"));

@@ -13,7 +13,9 @@ use kube::api::DynamicObject;
 use serde_json::{Value, json};
 
 use super::ledger::is_same_request;
-use crate::base::annotations::{ADDRESSES, ALLOCATED, ALLOCATED_FROM, INTERFACE, PINNED, POOL_LABELS, VIP_HOST};
+use crate::base::annotations::{
+    ADDRESSES, ALLOCATED, ALLOCATED_FROM, INTERFACE, PINNED, POOL_LABELS, REPLACED, VIP_HOST,
+};
 use crate::controller::pools::Pools;
 use crate::controller::pools::config_map::Allocation;
 use crate::controller::pools::model::Model;
@@ -82,14 +84,15 @@ impl AllocationWrite {
                 let has_request =
                     self.verdict.request.address_source != AddressSource::None && !self.verdict.lists_nodes();
                 let has_foreign_addresses = has_request && record.is_none();
-                if !is_unchanged || has_foreign_addresses {
+                // The status may have confirmed an address since the verdict.
+                let displaced = &self.verdict.evidence.displaced;
+                let is_confirmed =
+                    |address: &IpAddr| record.as_ref().is_some_and(|one| one.confirmed.contains(address));
+                if !is_unchanged || has_foreign_addresses || displaced.iter().any(is_confirmed) {
                     return false;
                 }
                 set_annotations(service, &self.allocation, record.and_then(|record| record.pinned));
-                // A backup names the owner of the displaced address. The new one would pass for announced.
-                if self.verdict.addresses.is_empty() && !self.verdict.evidence.displaced.is_empty() {
-                    service.metadata.annotations.get_or_insert_default().remove(VIP_HOST);
-                }
+                self.record_replacements(service);
             }
             Pools::Objects(model) => {
                 let Some(current) = pooled::read(&current.object, current.labels, &self.config) else { return false };
@@ -100,6 +103,25 @@ impl AllocationWrite {
             }
         }
         true
+    }
+
+    /// Notes which displaced addresses the allocation replaces.
+    fn record_replacements(&self, service: &mut DynamicObject) {
+        let displaced = &self.verdict.evidence.displaced;
+        let annotations = service.metadata.annotations.get_or_insert_default();
+        // A backup names the owner of the displaced address. The new one would pass for announced.
+        if self.verdict.addresses.is_empty() && !displaced.is_empty() {
+            annotations.remove(VIP_HOST);
+        }
+
+        let mut pairs = Vec::new();
+        for old in displaced {
+            let new = self.allocation.addresses.iter().find(|new| new.is_ipv6() == old.is_ipv6());
+            pairs.extend(new.map(|new| format!("{old}={new}")));
+        }
+        if !pairs.is_empty() {
+            annotations.insert(REPLACED.to_owned(), pairs.join(","));
+        }
     }
 
     fn matches_request(&self, request: &ServiceRequest, pool_request: Option<&PoolRequest>) -> bool {

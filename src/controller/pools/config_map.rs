@@ -96,6 +96,11 @@ impl Pool {
         self.for_namespace(namespace).is_ok_and(|pool| pool.spans(address))
     }
 
+    /// Whether the pool that applies to a namespace is valid, and does not contain an address.
+    pub(crate) fn excludes(&self, namespace: &str, address: IpAddr) -> bool {
+        self.for_namespace(namespace).is_ok_and(|pool| !pool.spans(address))
+    }
+
     /// Whether there are pools, all of them are valid, and none contains an address.
     pub(crate) fn lacks(&self, address: IpAddr) -> bool {
         let Some(ranges) = self.ranges.get_or_init(|| self.parse_all_ranges()) else { return false };

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use super::arrivals::Origin;
 use super::results::Evaluation;
 use super::sharing::{AddressUsage, AddressUsages, Holders, Occupants};
 use super::{ReservedBy, ServiceCache, node_lists};
@@ -41,8 +42,10 @@ pub(super) struct AdmittedService<'a> {
     pub(super) on_nodes: Vec<IpAddr>,
     /// The addresses of nodes in its status, if that is a [node list](node_lists).
     pub(super) listed_nodes: Vec<IpAddr>,
-    /// The unconfirmed addresses of its allocation that are outside the pools or in use. The allocator replaces them.
+    /// The addresses that it has [arrived](super::arrivals) with, and that the allocator replaces.
     pub(super) displaced: Vec<IpAddr>,
+    /// The addresses that it has arrived with, and that another Service in its namespace has.
+    pub(super) inherited: Vec<IpAddr>,
     /// The requested addresses that another Service had first.
     pub(super) joined: Vec<IpAddr>,
     /// Those of them whose holder is in another namespace.
@@ -122,6 +125,7 @@ impl ServiceCache {
                 on_nodes: Vec::new(),
                 listed_nodes: self.listed_nodes(name, request),
                 displaced: Vec::new(),
+                inherited: Vec::new(),
                 joined,
                 guest_at,
                 addresses: Vec::with_capacity(request.addresses.len()),
@@ -152,8 +156,12 @@ impl ServiceCache {
             if !service.listed_nodes.is_empty() && service.request.ingress.contains(&address) {
                 continue;
             }
-            let is_unconfirmed = self.is_unconfirmed(service.name, address);
-            if is_unconfirmed && !self.could_allocate(service.name, address, occupants.users(address)) {
+            let users = occupants.users(address);
+            let origin = self.origin(service.name, address, users);
+            if origin == Origin::Namespace {
+                service.inherited.push(address);
+            }
+            if origin == Origin::Elsewhere && !self.could_allocate(service, address, users) {
                 service.displaced.push(address);
                 continue;
             }
@@ -173,15 +181,16 @@ impl ServiceCache {
             if let Some(refusal) = self.first_refusal(service, address, reserved_by, occupants) {
                 let remedy = self.admission.remedy(reserved_by, service.request);
                 service.refusals.push(Message::new(format!("{address} {refusal}"), remedy));
-                // A reservation also clears the status of a running Service, and may be one node's mistake.
-                if is_unconfirmed && reserved_by.is_none() {
+                // A reservation may be one node's mistake.
+                let is_held = !users.is_empty() || !self.admission.foreign_users(address).is_empty();
+                if origin == Origin::Elsewhere && is_held && reserved_by.is_none() {
                     service.displaced.push(address);
                 }
                 continue;
             }
 
             // An address that is kept or shared has been counted against the limit already.
-            if occupants.users(address).is_empty() {
+            if users.is_empty() {
                 if let Some(index) = replaceable.iter().position(|former| former.is_ipv6() == address.is_ipv6()) {
                     replaceable.remove(index);
                 } else if *free_slots == 0 {

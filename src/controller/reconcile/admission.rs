@@ -88,6 +88,11 @@ impl Admission {
         self.foreign_addresses.put(name, Vec::new())
     }
 
+    /// The Services to which another load balancer has assigned an address.
+    pub(super) fn foreign_users(&self, address: IpAddr) -> &[ObjectName] {
+        self.foreign_addresses.by_address.get(&address)
+    }
+
     /// The subnets that have a network and a broadcast address. Point-to-point subnets have neither.
     fn broadcast_subnets(&self) -> impl Iterator<Item = &IpNetwork> {
         self.subnets.iter().filter(|subnet| {
@@ -201,7 +206,7 @@ impl Admission {
         if self.is_network_address(address) {
             return Some("is the network address of a node's subnet".to_owned());
         }
-        let other = self.foreign_addresses.by_address.get(&address).first()?;
+        let other = self.foreign_users(address).first()?;
         Some(format!("is assigned to {other} by another load balancer"))
     }
 }

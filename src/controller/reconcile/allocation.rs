@@ -11,23 +11,6 @@ use crate::controller::pools::renumbering::Renumbering;
 use crate::controller::request::{AddressSource, ServiceRequest};
 
 impl ServiceCache {
-    /// Whether an address is only an allocation that the Service has not used here, as after a restore. That cannot be
-    /// judged without status updates, or without pools.
-    pub(super) fn is_unconfirmed(&self, name: &ObjectName, address: IpAddr) -> bool {
-        let is_listed = self.records.get(name).is_some_and(|record| record.unconfirmed.contains(&address));
-        is_listed && self.config.writes_status && self.admission.pool.has_pools()
-    }
-
-    /// Whether the ConfigMap could have given a Service an address that these other `users` have. A user that requests
-    /// the address may have joined the Service before the backup.
-    pub(super) fn could_allocate(&self, name: &ObjectName, address: IpAddr, users: &[&ObjectName]) -> bool {
-        let pool = &self.admission.pool;
-        let (namespace, _) = name.parts();
-        let mut records = users.iter().filter_map(|user| self.records.get(*user));
-        let is_allocated = records.any(|record| record.pinned != Some(address));
-        !pool.lacks(address) && (!is_allocated || pool.may_share(namespace))
-    }
-
     /// A warning for each address that a Service keeps although no pool object contains it.
     pub(super) fn pool_warnings(&self, addresses: &[IpAddr]) -> Vec<Message> {
         let Some(pooled) = &self.pooled else { return Vec::new() };

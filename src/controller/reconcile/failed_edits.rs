@@ -8,11 +8,12 @@ use std::net::IpAddr;
 use super::ServiceCache;
 use super::addresses::AdmittedService;
 use crate::base::message::Message;
+use crate::base::vip::ObjectName;
 use crate::controller::request::evidence::Mark;
-use crate::controller::request::{MAX_ADDRESSES, ServiceRequest};
+use crate::controller::request::{MAX_ADDRESSES, ServiceObject, ServiceRequest, names_family};
 
 /// Lets go of the addresses that an edit has only removed. An entry that was unusable `before` replaces none of them.
-pub(super) fn release_removed(request: &mut ServiceRequest, before: &ServiceRequest) {
+pub(super) fn release_removed(object: &ServiceObject, request: &mut ServiceRequest, before: &ServiceRequest) {
     let has_new_address = request.addresses.iter().any(|address| !before.addresses.contains(address));
     let has_new_error = request.errors.iter().any(|error| !before.errors.contains(error));
     let has_become_invalid = request.has_invalid_address && !before.has_invalid_address;
@@ -20,12 +21,18 @@ pub(super) fn release_removed(request: &mut ServiceRequest, before: &ServiceRequ
         return;
     }
     let is_removed = |address: &IpAddr| before.ingress.contains(address) && !before.former_addresses.contains(address);
-    // Otherwise the unusable entry is the replacement, which was added first.
-    let keeps_address =
-        request.ingress.iter().any(|address| request.addresses.contains(address) || !is_removed(address));
-    if keeps_address {
-        request.former_addresses = request.former_addresses.iter().copied().filter(|one| !is_removed(one)).collect();
+    let mut remaining = request.ingress.clone();
+    remaining.retain(|address| request.addresses.contains(address) || !is_removed(address));
+    if remaining.is_empty() {
+        return;
     }
+
+    // If a family has only unusable entries left, they are the replacement, which was added first.
+    let awaits_replacement =
+        |is_v6: bool| names_family(object, is_v6) && remaining.iter().all(|address| address.is_ipv6() != is_v6);
+    let mut former = request.former_addresses.to_vec();
+    former.retain(|address| !is_removed(address) || awaits_replacement(address.is_ipv6()));
+    request.former_addresses = former.into();
 }
 
 impl ServiceCache {
@@ -52,6 +59,7 @@ impl ServiceCache {
         // A new address replaces the former ones of its family, whatever else is wrong.
         let mut kept = request.former_addresses.to_vec();
         kept.retain(|former| granted.iter().all(|new| new.is_ipv6() != former.is_ipv6()));
+        kept.retain(|former| !self.may_be_reallocated(service.name, *former));
         kept.truncate(MAX_ADDRESSES.saturating_sub(request.addresses.len()));
         if kept.is_empty() {
             return None;
@@ -67,5 +75,12 @@ impl ServiceCache {
         let position = |address: &IpAddr| request.ingress.iter().position(|listed| listed == address);
         fallback.addresses.sort_by_key(|address| position(address).unwrap_or(usize::MAX));
         Some(fallback)
+    }
+
+    /// Whether the allocator may have replaced a former address. It replaces none that is in the Service's pool.
+    fn may_be_reallocated(&self, name: &ObjectName, former: IpAddr) -> bool {
+        let Some(record) = self.records.get(name) else { return false };
+        let (namespace, _) = name.parts();
+        !record.pins_family(former.is_ipv6()) && !self.admission.pool.offers(namespace, former)
     }
 }

@@ -215,11 +215,25 @@ impl ServiceVerdict {
         // The verdict has no evidence about an address that is on its way out, and the Service may ask for it again.
         marks.extend(self.request.marks.iter().filter(|mark| !self.addresses.contains(&mark.address())));
         let listed = marks.iter().copied().find(|mark| matches!(mark, Mark::Listed(_)));
-        marks.retain(|mark| ingress.contains(&mark.address()));
+        marks.retain(|mark| ingress.contains(&mark.address()) && !matches!(mark, Mark::Confirmed(_)));
+        marks.extend([false, true].into_iter().filter_map(|is_v6| self.confirmation(is_v6, ingress)));
         // With MetalLB's objects, one mark outlasts a node list. Nothing else shows that the finalizer is ServiceLB's.
         if self.pool_request.is_some() && self.request.has_cleanup_finalizer {
             marks.extend(listed);
         }
         marks
+    }
+
+    /// The mark that stands in for the allocated address of a family while `ingress` lacks it.
+    fn confirmation(&self, is_v6: bool, ingress: &[IpAddr]) -> Option<Mark> {
+        let is_of_family = |address: &IpAddr| address.is_ipv6() == is_v6;
+        // Another controller's addresses are no evidence.
+        let is_own = |address: &IpAddr| self.request.is_status_ours || self.addresses.contains(address);
+        if ingress.iter().any(|address| is_of_family(address) && is_own(address)) {
+            return None;
+        }
+        let mut stored = self.request.marks.iter().copied();
+        let earlier = stored.find(|mark| matches!(mark, Mark::Confirmed(address) if is_of_family(address)));
+        earlier.or_else(|| self.evidence.confirmed.iter().copied().find(is_of_family).map(Mark::Confirmed))
     }
 }

@@ -137,6 +137,7 @@ impl ServiceCache {
             on_nodes: service.on_nodes.as_slice().into(),
             listed_nodes: service.listed_nodes.as_slice().into(),
             displaced: service.displaced.as_slice().into(),
+            confirmed: self.confirmed_addresses(service),
         }
     }
 

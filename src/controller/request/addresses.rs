@@ -106,14 +106,24 @@ pub(super) fn parse_addresses(texts: &[String], families: &[bool], errors: &mut 
     addresses
 }
 
+/// Whether an entry of the request looks like an address of this family, even if it is invalid.
+pub(in crate::controller) fn names_family(object: &ServiceObject, is_v6: bool) -> bool {
+    let text = object.annotation(ADDRESSES).or_else(|| object.spec.requested_address());
+    let looks_like_v6 = |entry: &str| entry.contains(':') && !entry.contains('.');
+    listed(text.unwrap_or_default()).any(|entry| looks_like_v6(entry) == is_v6)
+}
+
 /// The addresses in the status that the owner has tried to replace with the `requested` ones.
 pub(super) fn former_addresses(object: &ServiceObject, requested: &[IpAddr], record: Option<&Record>) -> Box<[IpAddr]> {
     // Nothing renews a DHCP lease that is no longer requested.
     let leased: Vec<IpAddr> = LEASED.iter().filter_map(|key| object.annotation(key)?.parse().ok()).collect();
     let is_usable = |address: IpAddr| is_valid_vip(address) && object.spec.has_family(address.is_ipv6());
-    // Of an allocation, the owner replaces only the family of `loadBalancerIP`. Other changes are the allocator's.
+    // The owner replaces an allocated address by `loadBalancerIP`, or by editing both annotations.
     let is_owners_edit = |address: IpAddr| {
-        record.is_none_or(|record| record.pinned.is_some_and(|pinned| pinned.is_ipv6() == address.is_ipv6()))
+        record.is_none_or(|record| {
+            let has_replacement = record.confirmed.iter().any(|new| new.is_ipv6() == address.is_ipv6());
+            has_replacement || record.pins_family(address.is_ipv6())
+        })
     };
 
     let mut former = object.ingress();

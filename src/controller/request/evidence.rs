@@ -12,9 +12,9 @@ const UNANNOUNCED: &str = "unannounced.vipcast.io";
 const JOINED: &str = "joined.vipcast.io";
 const ON_NODE: &str = "node.vipcast.io";
 const LISTED: &str = "listed.vipcast.io";
+const CONFIRMED: &str = "confirmed.vipcast.io";
 
-/// A status condition about one address. Each kind withholds a privilege, so a status without any, as earlier releases
-/// wrote it, keeps its meaning.
+/// A status condition about one address. A status without any, as earlier releases wrote it, keeps its meaning.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Mark {
     /// No node has announced the address yet, so the first one has to probe it.
@@ -25,6 +25,8 @@ pub(crate) enum Mark {
     OnNode(IpAddr),
     /// A Node had the address when another controller listed it, so the status is no request even if that Node is gone.
     Listed(IpAddr),
+    /// The allocated address belongs to this cluster, although the status lacks it. A backup loses this mark.
+    Confirmed(IpAddr),
 }
 
 impl Mark {
@@ -40,13 +42,18 @@ impl Mark {
             JOINED => Some(Self::Joined(address)),
             ON_NODE => Some(Self::OnNode(address)),
             LISTED => Some(Self::Listed(address)),
+            CONFIRMED => Some(Self::Confirmed(address)),
             _ => None,
         }
     }
 
     #[cfg(feature = "daemon")]
     pub(crate) const fn address(self) -> IpAddr {
-        let (Self::Unannounced(address) | Self::Joined(address) | Self::OnNode(address) | Self::Listed(address)) = self;
+        let (Self::Unannounced(address)
+        | Self::Joined(address)
+        | Self::OnNode(address)
+        | Self::Listed(address)
+        | Self::Confirmed(address)) = self;
         address
     }
 
@@ -62,6 +69,7 @@ impl Mark {
             Self::Joined(_) => format!("{JOINED}/{name}"),
             Self::OnNode(_) => format!("{ON_NODE}/{name}"),
             Self::Listed(_) => format!("{LISTED}/{name}"),
+            Self::Confirmed(_) => format!("{CONFIRMED}/{name}"),
         }
     }
 }
@@ -79,6 +87,8 @@ pub(crate) struct Evidence {
     pub(crate) listed_nodes: Box<[IpAddr]>,
     /// The addresses of an earlier allocation that the allocator has to replace.
     pub(crate) displaced: Box<[IpAddr]>,
+    /// The allocated addresses that belong to this cluster, whether or not the Service can use them now.
+    pub(crate) confirmed: Box<[IpAddr]>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -100,6 +110,7 @@ mod tests {
             (Mark::Joined([10, 0, 0, 1].into()), "joined.vipcast.io/10.0.0.1"),
             (Mark::OnNode([10, 0, 0, 1].into()), "node.vipcast.io/10.0.0.1"),
             (Mark::Listed([10, 0, 0, 1].into()), "listed.vipcast.io/10.0.0.1"),
+            (Mark::Confirmed([10, 0, 0, 1].into()), "confirmed.vipcast.io/10.0.0.1"),
             (Mark::Unannounced("fd00:a::".parse().unwrap()), "unannounced.vipcast.io/fd00-a-0-0-0-0-0-0"),
         ];
         for (mark, text) in cases {

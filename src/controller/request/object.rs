@@ -5,7 +5,7 @@ use std::net::IpAddr;
 
 use serde::{Deserialize, Deserializer};
 
-use super::family_name;
+use super::{ASSIGNED, family_name};
 use crate::base::vip::ObjectName;
 
 /// The protocols that have ports, with their IANA numbers.
@@ -51,6 +51,11 @@ impl ServiceObject {
     /// Whether an annotation is `true`.
     pub(super) fn is_enabled(&self, key: &str) -> bool {
         self.annotation(key) == Some("true")
+    }
+
+    /// Whether vipcast wrote the addresses in the status.
+    pub(super) fn is_status_ours(&self) -> bool {
+        self.status.conditions.iter().any(|condition| condition.kind == ASSIGNED)
     }
 
     /// The distinct addresses in the status, in its order.

@@ -2,7 +2,8 @@
 
 use std::net::IpAddr;
 
-use crate::base::annotations::{ADDRESSES, ALLOCATED, PINNED};
+use crate::base::annotations::{ADDRESSES, ALLOCATED, PINNED, REPLACED};
+use crate::controller::request::evidence::Mark;
 use crate::controller::request::{ServiceObject, ServiceRequest, has_family};
 use crate::settings::{listed, virtual_ip};
 
@@ -13,8 +14,11 @@ pub(crate) struct Record {
     pub(crate) addresses: Vec<IpAddr>,
     /// The address that the owner requests in `spec.loadBalancerIP`.
     pub(crate) pinned: Option<IpAddr>,
-    /// The allocated addresses that the status has not had yet. They may have come with a backup or a copy.
-    pub(crate) unconfirmed: Vec<IpAddr>,
+    /// The addresses of the families in which the Service has had an address in this cluster. The others may have come
+    /// with a backup or a copy.
+    pub(crate) confirmed: Vec<IpAddr>,
+    /// The addresses that it arrived with and that were replaced. They return if the backup is applied again.
+    replaced: Vec<IpAddr>,
 }
 
 impl Record {
@@ -36,16 +40,58 @@ impl Record {
         let earlier_pin = annotations.get(PINNED).map(String::as_str).and_then(parse_address);
         let spec_address = spec.load_balancer_ip.as_deref().and_then(parse_address);
         let pinned = spec_address.filter(|address| !addresses.contains(address) || earlier_pin == Some(*address));
-        let ingress = object.ingress();
-        let mut unconfirmed = addresses.clone();
-        unconfirmed.retain(|address| pinned != Some(*address) && !ingress.contains(address));
-        Some(Self { addresses, pinned, unconfirmed })
+        let replaced = replaced_addresses(object);
+        let mut record = Self { addresses, pinned, confirmed: Vec::new(), replaced };
+        record.read_confirmations(object);
+        Some(record)
     }
 
-    /// Keeps what an `earlier` version of the Service has confirmed, because a conflict clears the status.
+    /// Confirms the addresses for which the status has evidence.
+    fn read_confirmations(&mut self, object: &ServiceObject) {
+        let ingress = object.ingress();
+        let is_status_ours = object.is_status_ours();
+        // The API server has cleared the addresses, because the Service had another type.
+        if is_status_ours && ingress.is_empty() {
+            self.confirmed.clone_from(&self.addresses);
+        }
+        // Another controller's address shows nothing about the allocation.
+        for address in ingress {
+            if is_status_ours || self.addresses.contains(&address) {
+                self.confirm_family_of(address);
+            }
+        }
+        for mark in Mark::all_of(object) {
+            if let Mark::Confirmed(address) = mark {
+                self.confirm_family_of(address);
+            }
+        }
+    }
+
+    /// Notes that the Service has had the address `used`. An edit that replaces it is the owner's, and no arrival.
+    fn confirm_family_of(&mut self, used: IpAddr) {
+        for &address in &self.addresses {
+            let is_edit = address.is_ipv6() == used.is_ipv6() && !self.replaced.contains(&address);
+            if (address == used || is_edit) && !self.confirmed.contains(&address) {
+                self.confirmed.push(address);
+            }
+        }
+    }
+
+    /// Keeps what an `earlier` version of the Service has confirmed, because another program may clear the status.
     pub(crate) fn keep_confirmations(&mut self, earlier: &Self) {
-        self.unconfirmed
-            .retain(|address| earlier.unconfirmed.contains(address) || !earlier.addresses.contains(address));
+        for &address in &earlier.confirmed {
+            self.confirm_family_of(address);
+        }
+    }
+
+    /// Whether an address is only an allocation that the Service may have arrived with.
+    pub(crate) fn is_unconfirmed(&self, address: IpAddr) -> bool {
+        self.addresses.contains(&address) && self.pinned != Some(address) && !self.confirmed.contains(&address)
+    }
+
+    /// Whether the owner requests the address of this family in `spec.loadBalancerIP`.
+    pub(crate) fn pins_family(&self, is_v6: bool) -> bool {
+        self.pinned.is_some_and(|pinned| pinned.is_ipv6() == is_v6)
     }
 
     /// The addresses after applying `spec.loadBalancerIP` and `spec.ipFamilies`.
@@ -77,6 +123,13 @@ impl Record {
         let mut refused_addresses = request.addresses.iter().filter(|address| !accepted.contains(address));
         is_outdated && refused_addresses.all(|address| displaced.contains(address) || is_replaceable(address))
     }
+}
+
+/// The first address of each `OLD=NEW`. An owner who substitutes OLD for NEW in the whole object has asked for OLD.
+fn replaced_addresses(object: &ServiceObject) -> Vec<IpAddr> {
+    let entries = listed(object.annotation(REPLACED).unwrap_or_default());
+    let pairs = entries.filter_map(|entry| entry.split_once('='));
+    pairs.filter(|(old, new)| old != new).filter_map(|(old, _)| parse_address(old)).take(2).collect()
 }
 
 /// `None` for anything but a valid VIP, which excludes the unspecified address that requests DHCP.

@@ -234,6 +234,12 @@ pub(super) const SCENARIOS: &[Scenario] = &[
         run: Run::Cluster(edits::edits),
     },
     Scenario {
+        name: "80-services-keeping",
+        description: "a pool address survives a rename, a change of type, a restart and an export, and follows sed",
+        tags: Tags::full(),
+        run: Run::Cluster(edits::keeping::run),
+    },
+    Scenario {
         name: "80-services-rolling",
         description: "a Service stays reachable through a rolling restart and a killed node",
         tags: Tags::full(),

@@ -122,6 +122,32 @@ fn a_mistyped_replacement_keeps_one_of_several_addresses() {
 }
 
 #[test]
+fn each_family_is_judged_alone() {
+    let mut other = edited("other", 2, "10.0.0.2,fd00::2");
+    other.status.load_balancer.ingress.push(Ingress { ip: Some("fd00::2".to_owned()) });
+    for (added, last, expected) in [
+        ("10.0.0.2", "fd00::1,10.0.0.2", "10.0.0.1,fd00::1"),
+        ("10.0.0.3x", "fd00::1,10.0.0.3x", "10.0.0.1,fd00::1"),
+        ("10.0.0.3:80", "fd00::1,10.0.0.3:80", "10.0.0.1,fd00::1"),
+        ("fd00::2", "10.0.0.1,fd00::2", "10.0.0.1,fd00::1"),
+        ("fd00::3x", "10.0.0.1,fd00::3x", "10.0.0.1,fd00::1"),
+        // The owner removes a family.
+        ("10.0.0.2", "10.0.0.1,10.0.0.2", "10.0.0.1"),
+        ("10.0.0.3x", "10.0.0.1,10.0.0.3x", "10.0.0.1"),
+        ("fd00::3x", "fd00::1,fd00::3x", "fd00::1"),
+    ] {
+        let mut cache = pooled(std::slice::from_ref(&other));
+        for text in [&format!("10.0.0.1,fd00::1,{added}"), last] {
+            let mut web = edited("web", 1, text);
+            web.status.load_balancer.ingress.push(Ingress { ip: Some("fd00::1".to_owned()) });
+            cache.apply(&web);
+        }
+        let addresses = cache.desired_for(&host()).verdicts.remove(0).addresses;
+        assert_eq!(Vec::from_iter(addresses.iter().map(ToString::to_string)).join(","), expected, "{last}");
+    }
+}
+
+#[test]
 fn services_can_swap_and_rotate_their_addresses() {
     let first = edited("first", 1, "10.0.0.2");
     assert_eq!(addresses(&[first.clone(), edited("second", 2, "10.0.0.2")]), [[ip(1)], [ip(2)]]);

@@ -2,7 +2,9 @@
 
 use super::assignments::{assigned, pool};
 use super::*;
-use crate::base::annotations::{ALLOCATED, PINNED, VIP_HOST};
+use crate::base::annotations::{ALLOCATED, IGNORE, PINNED, REPLACED, VIP_HOST};
+use crate::controller::request::evidence::Mark;
+use crate::controller::request::{ASSIGNED, Ingress, StatusCondition};
 
 const RANGE: (&str, &str) = ("range-global", "10.0.0.1-10.0.0.9");
 
@@ -44,24 +46,153 @@ fn an_allocation_outside_the_pools_is_replaced_and_never_claimed() {
         assert_eq!(outcome(&mut cache(&[restored(50, 80)], data)), (vec![], true), "{data:?}");
     }
 
-    // The backup is applied to a Service that exists, or replaces one while the watch is down.
-    let other_uid = ServiceObject { uid: "earlier".to_owned(), ..assigned(restored(50, 80)) };
-    for earlier in [assigned(restored(1, 80)), other_uid] {
-        let mut cache = cache(&[earlier], &[RANGE]);
-        cache.apply(&restored(50, 80));
-        assert_eq!(outcome(&mut cache), (vec![], true));
+    // The backup replaces a Service while the watch is down.
+    let mut recreated = cache(&[ServiceObject { uid: "earlier".to_owned(), ..assigned(restored(50, 80)) }], &[RANGE]);
+    recreated.apply(&restored(50, 80));
+    assert_eq!(outcome(&mut recreated), (vec![], true));
+
+    // Another controller writes the status first.
+    let mut overwritten = restored(50, 80);
+    overwritten.status.load_balancer.ingress.push(Ingress { ip: Some(ip(60).to_string()) });
+    assert_eq!(outcome(&mut cache(&[overwritten], &[RANGE])), (vec![], true));
+}
+
+fn annotated(mut service: ServiceObject, key: &str, value: &str) -> ServiceObject {
+    service.annotations.insert(key.to_owned(), value.to_owned());
+    service
+}
+
+fn of_other_class(mut service: ServiceObject) -> ServiceObject {
+    service.spec.load_balancer_class = Some("other".to_owned());
+    service
+}
+
+/// The Service after the write of its status, which the cache has asked for.
+fn written(cache: &mut ServiceCache, service: &ServiceObject) -> ServiceObject {
+    let verdict = cache.reconcile(&host()).desired.verdicts[&service.full_name()].clone();
+    let ingress = verdict.new_ingress().unwrap_or_else(|| service.ingress());
+    let mut kinds: Vec<String> = verdict.marks(&ingress).into_iter().map(Mark::condition_type).collect();
+    if !ingress.is_empty() {
+        kinds.push(ASSIGNED.to_owned());
+    }
+    let mut service = service.clone();
+    service.status.load_balancer.ingress = ingress.iter().map(|one| Ingress { ip: Some(one.to_string()) }).collect();
+    service.status.conditions = kinds.into_iter().map(|kind| StatusCondition { kind }).collect();
+    service
+}
+
+/// A Service that runs at 10.0.0.`old`, after `new` was substituted for it in the annotations and the spec.
+fn substituted(old: u8, new: u8) -> ServiceObject {
+    ServiceObject { status: assigned(restored(old, 80)).status, ..restored(new, 80) }
+}
+
+#[test]
+fn an_allocation_that_another_namespace_holds_is_replaced() {
+    let chosen = assigned(ServiceObject { namespace: "b".to_owned(), ..object("chosen", 3, 5, 80, "Cluster") });
+    for (user, port) in [(original("b"), 80), (original("b"), 81), (of_other_class(original("b")), 81), (chosen, 80)] {
+        let mut cache = cache(&[user.clone(), restored(5, port)], &[RANGE]);
+        assert_eq!(outcome(&mut cache), (vec![], true), "{user:?}");
+    }
+    let mut same_port = cache(&[original("b"), restored(5, 80)], &[RANGE, ("allow-share-global", "true")]);
+    assert_eq!(outcome(&mut same_port), (vec![], true));
+}
+
+#[test]
+fn a_copy_in_the_same_namespace_waits_and_takes_the_address_over() {
+    let shrunk = ("range-global", "10.0.0.8-10.0.0.9");
+    for data in [&[RANGE][..], &[RANGE, ("strict", "true")], &[shrunk]] {
+        for user in [original("a"), of_other_class(original("a")), assigned(object("chosen", 3, 5, 80, "Cluster"))] {
+            let mut waiting = cache(&[user.clone(), restored(5, 80)], data);
+            assert_eq!(outcome(&mut waiting), (vec![], false), "{data:?} {user:?}");
+            let copy = written(&mut waiting, &restored(5, 80));
+            assert_eq!(outcome(&mut cache(&[copy], data)), (vec![ip(5)], false), "{data:?} {user:?}");
+        }
+    }
+    assert_eq!(outcome(&mut cache(&[original("a"), restored(5, 81)], &[RANGE])), (vec![ip(5)], false));
+}
+
+#[test]
+fn an_arrival_waits_for_any_other_obstacle() {
+    let mut broadcast = cache(&[restored(7, 80)], &[RANGE]);
+    broadcast.set_attachments([("10.0.0.0/29".parse().unwrap(), "eth0".into())].into());
+    assert_eq!(outcome(&mut broadcast), (vec![], false));
+    let mistyped_pool = [("range-global", "10.0.0.1-10.0.0.9x"), ("strict", "true")];
+    assert_eq!(outcome(&mut cache(&[restored(5, 80)], &mistyped_pool)), (vec![], false));
+}
+
+#[test]
+fn the_first_holder_keeps_an_address_that_another_namespace_has_joined() {
+    let mut cache = cache(&[original("b"), restored(5, 81)], &[RANGE, ("allow-share-b", "true")]);
+    assert_eq!(outcome(&mut cache), (vec![ip(5)], false));
+}
+
+#[test]
+fn a_substitution_moves_a_running_service() {
+    for (old, new) in [(1, 50), (1, 2), (50, 51), (50, 1)] {
+        assert_eq!(outcome(&mut cache(&[substituted(old, new)], &[RANGE])), (vec![ip(new)], false), "{old} {new}");
     }
 }
 
 #[test]
-fn an_allocation_that_is_in_use_is_replaced() {
-    let mut foreign = original("a");
-    foreign.spec.load_balancer_class = Some("other".to_owned());
-    let chosen = assigned(object("chosen", 3, 5, 80, "Cluster"));
-    for (user, port) in [(original("a"), 80), (original("b"), 80), (original("b"), 81), (foreign, 81), (chosen, 80)] {
-        let mut cache = cache(&[user.clone(), restored(5, port)], &[RANGE]);
-        assert_eq!(outcome(&mut cache), (vec![], true), "{user:?}");
+fn a_substitution_of_an_unusable_address_leaves_the_former_one() {
+    for (user, new) in [(original("a"), 5), (original("b"), 5), (original("b"), 99)] {
+        assert_eq!(outcome(&mut cache(&[user, substituted(1, new)], &[RANGE])), (vec![ip(1)], false), "{new}");
     }
+}
+
+#[test]
+fn a_backup_that_is_applied_again_is_replaced_again() {
+    let again = annotated(substituted(9, 50), REPLACED, "10.0.0.50=10.0.0.9");
+    let mut running = cache(&[assigned(restored(9, 80))], &[RANGE]);
+    running.apply(&again);
+    assert_eq!(outcome(&mut running), (vec![], true));
+    // The allocator can give the Service its address back.
+    assert_eq!(running.reconcile(&host()).desired.verdicts[&name("web")].assigned(), [ip(0); 0]);
+    let cleared = written(&mut running, &again);
+    assert_eq!(outcome(&mut cache(&[cleared], &[RANGE])), (vec![], true));
+
+    let asked_back = annotated(substituted(9, 50), REPLACED, "10.0.0.50=10.0.0.50");
+    assert_eq!(outcome(&mut cache(&[asked_back], &[RANGE])), (vec![ip(50)], false));
+}
+
+#[test]
+fn a_service_that_returns_from_another_type_keeps_its_address() {
+    // The API server clears the addresses, and leaves the conditions.
+    let mut returned = assigned(restored(50, 80));
+    returned.status.load_balancer.ingress.clear();
+    assert_eq!(outcome(&mut cache(&[returned], &[RANGE])), (vec![ip(50)], false));
+}
+
+#[test]
+fn a_cleared_status_keeps_the_confirmation_through_a_restart() {
+    let running = assigned(restored(5, 80));
+    let shrunk = [("range-global", "10.0.0.8-10.0.0.9")];
+    let ignored = annotated(running.clone(), IGNORE, "true");
+    for objects in [vec![ignored], vec![running, original("b")]] {
+        let mut cleared = written(&mut cache(&objects, &shrunk), &objects[0]);
+        assert_eq!((cleared.ingress(), Mark::all_of(&cleared)), (vec![], [Mark::Confirmed(ip(5))].into()));
+        cleared.annotations.remove(IGNORE);
+
+        let mut blocked = cache(&[cleared.clone(), original("b")], &shrunk);
+        assert_eq!(outcome(&mut blocked), (vec![], false));
+        assert_eq!(Mark::all_of(&written(&mut blocked, &cleared)), Mark::all_of(&cleared));
+
+        let mut free = cache(std::slice::from_ref(&cleared), &shrunk);
+        assert_eq!(outcome(&mut free), (vec![ip(5)], false));
+        assert_eq!(Mark::all_of(&written(&mut free, &cleared)), [].into());
+    }
+}
+
+#[test]
+fn the_status_of_one_family_does_not_confirm_the_other() {
+    let mut web = restored(5, 80);
+    web.annotations.extend([ADDRESSES, ALLOCATED].map(|key| (key.to_owned(), "10.0.0.5,fd09::5".to_owned())));
+    let data = [("range-global", "10.0.0.1-10.0.0.9,fd00::1-fd00::9")];
+    let mut cache = cache(std::slice::from_ref(&web), &data);
+    let half_served = written(&mut cache, &web);
+    assert_eq!(half_served.ingress(), [ip(5)]);
+    cache.apply(&half_served);
+    assert_eq!(outcome(&mut cache), (vec![ip(5)], true));
 }
 
 #[test]
@@ -86,7 +217,9 @@ fn an_address_that_the_owner_chose_is_served_outside_the_pools() {
     pinned.annotations.insert(PINNED.to_owned(), ip(50).to_string());
     let mut annotated = restored(1, 80);
     annotated.annotations.insert(ADDRESSES.to_owned(), ip(50).to_string());
-    for web in [pinned, annotated, object("web", 1, 50, 80, "Cluster")] {
+    let mut kept = restored(50, 80);
+    kept.annotations.remove(ALLOCATED);
+    for web in [pinned, annotated, kept, object("web", 1, 50, 80, "Cluster")] {
         assert_eq!(outcome(&mut cache(&[web], &[RANGE])), (vec![ip(50)], false));
     }
 }

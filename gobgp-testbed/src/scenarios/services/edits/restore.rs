@@ -3,6 +3,7 @@
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
+use super::wait_allocated;
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::expect::{host_prefix, wait_warning};
@@ -13,9 +14,10 @@ use crate::parts::service::{ADDRESSES, SERVICES, Service};
 use crate::support::services::mistakes::create;
 use crate::support::services::observe::wait_nodes;
 use crate::support::services::pool::{POOL, POOL_NAME};
-use crate::support::services::{KUBE_SYSTEM_SERVICES, SPARE_IP, spec};
+use crate::support::services::{KUBE_SYSTEM_SERVICES, SPARE_IP, run_as_admin, spec};
 use crate::wait::{self, TIMEOUT};
 
+const ALLOCATED: &str = "vipcast.io/allocated-ips";
 const PRODUCTION_POOL: &str = "10.90.1.1-10.90.1.9";
 /// Not the pool's first address, which a new allocation would choose.
 const PRODUCTION_IP: &str = "10.90.1.2";
@@ -69,24 +71,58 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
     let mark = vipcast.log().mark();
     restore()?;
     shop.wait_status(&[TEST_IP], TIMEOUT)?;
-    let cause = format!("the earlier allocation {PRODUCTION_IP} is outside the pools or in use");
-    shop.wait_event(&format!("Normal AddressAssigned: allocated {TEST_IP} from the pool, because {cause}"), TIMEOUT)?;
+    shop.wait_event(&format!("Normal AddressAssigned: allocated {TEST_IP} from the pool"), TIMEOUT)?;
+    let command = wait_replacement_warning(&shop)?;
     wait_nodes(&router, SPARE_IP, &[1])?;
     let advertised = |address: &str| event("route_advertised").field("prefix", host_prefix(address));
     vipcast.wait_log_since(mark, &advertised(TEST_IP), TIMEOUT)?;
+    // The backup is applied a second time.
+    substitute(&shop, PRODUCTION_IP)?;
+    wait_allocated(&shop, &[TEST_IP])?;
     vipcast.never_logged_since(mark, &advertised(PRODUCTION_IP))?;
 
     expect_copy_renumbered(&api, &shop)?;
+
+    // Both steps that keep the old address: the Event's command afterwards, and an edit of the backup beforehand.
+    run_as_admin(cluster, &command)?;
+    shop.wait_status(&[PRODUCTION_IP], TIMEOUT)?;
+    wait_nodes(&router, PRODUCTION_IP, &[1])?;
+    shop.delete()?;
+    wait_nodes(&router, PRODUCTION_IP, &[])?;
+    let [mut edited_backup, _] = backups;
+    let annotations = edited_backup.pointer_mut("/metadata/annotations").and_then(Value::as_object_mut);
+    annotations.context("no annotations")?.remove(ALLOCATED).context("no allocation")?;
+    api.create(SERVICES, &edited_backup)?;
+    shop.wait_status(&[PRODUCTION_IP], TIMEOUT)?;
+    wait_nodes(&router, PRODUCTION_IP, &[1])?;
+    shop.delete()?;
     api.delete(&format!("{POOL}/{POOL_NAME}"))
 }
 
-fn set_pool(api: &Api, range: &str) -> Result<()> {
+/// Returns the command with which the Warning offers to get the old address back.
+fn wait_replacement_warning(service: &Service) -> Result<String> {
+    let start = format!("Warning AddressReplaced: the Service came with {PRODUCTION_IP},");
+    wait::until("the Warning about the replacement", TIMEOUT, || {
+        let events = service.events()?;
+        let warning = events.iter().find(|event| event.starts_with(&start));
+        let (_, command) = warning.and_then(|text| text.split_once("run: ")).with_context(|| format!("{events:#?}"))?;
+        Ok(command.to_owned())
+    })
+}
+
+/// Replaces the address in the two annotations and the spec.
+pub(super) fn substitute(service: &Service, address: &str) -> Result<()> {
+    let annotations = json!({ADDRESSES: address, ALLOCATED: address});
+    service.patch(&json!({"metadata": {"annotations": annotations}, "spec": {"loadBalancerIP": address}}))
+}
+
+pub(super) fn set_pool(api: &Api, range: &str) -> Result<()> {
     let metadata = json!({"name": POOL_NAME, "namespace": "kube-system"});
     api.apply(&json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": {"range-global": range}}))
 }
 
 /// The Service without the metadata and the ClusterIPs that the API server has set. The server discards the status.
-fn back_up(service: &Service) -> Result<Value> {
+pub(super) fn back_up(service: &Service) -> Result<Value> {
     let mut object = service.object()?;
     let metadata = object.get_mut("metadata").and_then(Value::as_object_mut).context("no metadata")?;
     metadata.retain(|key, _| ["name", "labels", "annotations"].contains(&key.as_str()));
