@@ -11,7 +11,8 @@ use super::{Run, Scenario, Tags};
 pub(super) const SCENARIOS: &[Scenario] = &[
     Scenario {
         name: "14-readme",
-        description: "the API server accepts the README and k3s manifests, and the BGP example works with GoBGP, BIRD and FRR",
+        description: "the API server accepts the README and k3s manifests, and the BGP example works with GoBGP, BIRD \
+             and FRR, and prints the README's samples",
         tags: Tags::gate(),
         run: Run::Cluster(readme::static_pod),
     },
@@ -157,6 +158,13 @@ pub(super) const SCENARIOS: &[Scenario] = &[
              stop it; a second router and a new VIP lose no ping",
         tags: Tags::full().exclusive(),
         run: Run::Site(bootstrap::changes::run),
+    },
+    Scenario {
+        name: "56-slips",
+        description: "slips in the manual's procedure for static pods lose no ping: a lost digit of the VIP, a new \
+             router's filter, a rollback after an early stop, and repeated steps",
+        tags: Tags::full().exclusive(),
+        run: Run::Site(bootstrap::changes::slips::run),
     },
     Scenario {
         name: "56-bgp-examples",

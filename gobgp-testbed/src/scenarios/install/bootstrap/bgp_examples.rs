@@ -7,7 +7,7 @@ use anyhow::{Context, Result, bail, ensure};
 
 use super::FIRST_NODE;
 use super::machines::{PING_INTERVAL, blocks, start_machines};
-use super::procedures::store_password;
+use super::procedures::{PasswordBlocks, expect_stop, store_password};
 use crate::clock;
 use crate::host::Host;
 use crate::lab::{FAR_HOST, MIDDLE, Net, VIP, node_address};
@@ -56,7 +56,10 @@ fn use_password_and_multihop(site: &mut Site, machine: &Node) -> Result<()> {
 
     let install = blocks(PAGE, MULTIHOP, "sh")?.concat();
     ensure!(store_password(machine, &address, "").is_err(), "an empty password was stored");
-    ensure!(machine.run(&install).is_err(), "the pod was installed without its password");
+    let output = expect_stop(machine, &format!("exec </dev/null\n{}", PasswordBlocks::read()?.store_on_node))?;
+    ensure!(output.contains("password: is empty"), "Ctrl-D at the prompt has printed {output}");
+    let output = expect_stop(machine, &install)?;
+    ensure!(output.contains(&format!("bgp-{address}")), "without the password, the block has printed {output}");
     store_password(machine, &address, PASSWORD)?;
     machine.run(&install)?;
 
@@ -109,7 +112,7 @@ fn use_annotations(site: &mut Site, machine: &Node) -> Result<()> {
     Ok(())
 }
 
-fn usual_config(kind: RouterKind) -> Result<String> {
+pub(super) fn usual_config(kind: RouterKind) -> Result<String> {
     let page = repository_file("docs/configure/routers.md")?;
     let title = if kind == RouterKind::Frr { "FRR" } else { "BIRD 2" };
     first_block(&page, title).map(str::to_owned).with_context(|| format!("no configuration for {title}"))

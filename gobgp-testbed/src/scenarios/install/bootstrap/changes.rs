@@ -1,12 +1,14 @@
 //! The changes of docs/operate/changes.md to static pods, on two kubeadm nodes that use BGP.
 
+pub(in crate::scenarios::install) mod slips;
+
 use std::net::Ipv4Addr;
 
 use anyhow::{Context, Result, bail, ensure};
 
-use super::guides::{self, CONTROL_PLANE};
+use super::guides::CONTROL_PLANE;
 use super::machines::{PING_INTERVAL, blocks, init_with, start_machines};
-use super::procedures::{self, CHANGES, STATIC_PODS};
+use super::procedures::{self, STATIC_PODS};
 use super::{FIRST_NODE, SECOND_NODE};
 use crate::clock;
 use crate::expect::print_timing;
@@ -119,11 +121,12 @@ impl Changes {
     /// `check` does not probe a router that has a session, so only the wait for the new pod finds a wrong AS.
     fn stop_at_follower(&self) -> Result<()> {
         let [follower, _] = self.in_order()?;
-        let result = procedures::follow(follower, STATIC_PODS, &options(&VIP.to_string(), &first_peer()));
-        let error = result.err().context("the procedure has accepted a wrong AS")?;
-        ensure!(error.to_string().contains("is not ready (state"), "it has failed for another reason: {error}");
+        let commands = procedures::commands(STATIC_PODS, &options(&VIP.to_string(), &first_peer()))?;
+        let output = procedures::expect_stop(follower, &commands)?;
+        let is_explained = output.contains("is not ready (state") && output.ends_with("the new pod is not ready\n");
+        ensure!(is_explained, "the procedure has failed for another reason: {output}");
 
-        guides::undo(follower, CHANGES, STATIC_PODS)?;
+        follower.run(&procedures::rollback()?)?;
         wait::until("the previous pod to be ready", POD_TIMEOUT, || follower.run("vipcast status --ready")).map(drop)
     }
 
@@ -136,9 +139,11 @@ impl Changes {
         site.router(ROUTER, RouterConfig { asn: NEW_AS, ..RouterConfig::new(ROUTER) })?;
 
         procedures::follow(follower, STATIC_PODS, &options)?;
+        let ready = clock::now();
         let number = if std::ptr::eq(follower, &raw const self.first) { FIRST_NODE } else { SECOND_NODE };
         let returned = probe.wait_reply(number, stopped, TIMEOUT)?;
         print_timing("outage for another AS", probe.longest_gap(stopped, returned)?);
+        print_timing("from the first ready pod to the first reply", returned.saturating_sub(ready));
         without_loss(probe, || procedures::follow(leader, STATIC_PODS, &options).map(drop))
     }
 

@@ -1,22 +1,33 @@
 //! Runs the procedures of docs/operate/changes.md on a kubeadm node.
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 
 use super::machines::blocks;
 use crate::parts::node::Node;
 
 pub(super) const CHANGES: &str = "docs/operate/changes.md";
 pub(super) const STATIC_PODS: &str = "Static pods";
-pub(super) const SERVICES: &str = "Services";
+/// The line break tells this title from a longer one.
+pub(super) const SERVICES: &str = "Services\n";
 /// The router of the manual's examples.
 pub(super) const EXAMPLE_ROUTER: &str = "10.77.0.1";
 
 /// Both steps of a procedure with these options. As in a terminal, the second runs even if the first has failed.
 pub(super) fn commands(procedure: &str, options: &str) -> Result<String> {
-    let [prepare, apply] = &blocks(CHANGES, procedure, "sh")?[..] else { bail!("expected two steps") };
-    let (first_line, prepare) = prepare.split_once('\n').context("the first step has one line")?;
-    let (indentation, _example) = first_line.split_once("set -- ").context("the first line has no options")?;
-    Ok(format!("set +e; exec 2>&1\n{indentation}set -- {options}\n{prepare}\n{apply}"))
+    let [prepare, apply, ..] = &blocks(CHANGES, procedure, "sh")?[..] else { bail!("expected two steps") };
+    ensure!(prepare.trim_start().starts_with("set -- OPTIONS\n"), "the first line has no place for the options");
+    Ok(format!("set +e; exec 2>&1\n{}\n{apply}", prepare.replace("OPTIONS", options)))
+}
+
+/// The block that rolls a static pod back.
+pub(super) fn rollback() -> Result<String> {
+    let [_, _, rollback] = &blocks(CHANGES, STATIC_PODS, "sh")?[..] else { bail!("expected three blocks") };
+    Ok(rollback.clone())
+}
+
+/// Runs commands that must fail, and returns their output. Unlike an error, that does not quote the commands.
+pub(super) fn expect_stop(node: &Node, commands: &str) -> Result<String> {
+    node.run(&format!("! (\n{commands}\n) 2>&1")).context("the commands have not stopped")
 }
 
 /// Follows a procedure with these options, and returns its output.

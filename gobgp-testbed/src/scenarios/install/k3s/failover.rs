@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
-use super::guide::Mode;
+use super::guide::{self, Mode};
 use super::pods::CONTROL_PLANE_PODS;
 use super::rig::{FIRST_SERVER, Rig};
 use crate::clock;
@@ -74,13 +74,14 @@ pub(crate) fn run(cluster: &mut Cluster) -> Result<()> {
     Ok(())
 }
 
-/// Replaces the manifest on the running cluster. No ping may be lost.
+/// Changes the timers on the running cluster, as the manual does. No ping may be lost.
 fn roll_out(rig: &mut Rig<'_>, probe: &Probe) -> Result<()> {
     let owner = wait_owner(rig, probe)?;
     println!("{}", rig.run(owner, "vipcast status")?);
-    let [_, _, install_manifest] = Mode::Arp.steps("Existing cluster")?;
+    let change = guide::change_to_defaults()?;
     let start = clock::now();
-    rig.run(FIRST_SERVER, &install_manifest)?;
+    let output = rig.run(FIRST_SERVER, &change)?;
+    ensure!(output.contains("name: vip_leaseduration"), "the difference does not name the variable: {output}");
     wait_owner(rig, probe)?;
     let lost = probe.lost(start)?;
     print_timing("longest gap in the rollout", probe.longest_gap(start, clock::now())?);

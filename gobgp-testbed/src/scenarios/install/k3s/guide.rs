@@ -51,6 +51,13 @@ impl Mode {
     }
 }
 
+/// Both steps that change `kube-vip-ds`, for ARP without further options.
+pub(super) fn change_to_defaults() -> Result<String> {
+    let steps = blocks("docs/operate/changes.md", "k3s, RKE2", "sh")?.concat();
+    let variables = format!("vipAddress={} vipInterface={}", lan::vip(), Net::Data.device());
+    Ok(steps.replace("vipAddress=VIP vipInterface=INTERFACE", &variables).replace("OPTIONS", ""))
+}
+
 /// The call in the script's own comment.
 fn bgp_example() -> Result<String> {
     let script = repository_file("docs/examples/k3s.sh")?;
