@@ -1,5 +1,7 @@
 //! Runs the manifests and router configurations printed in the documentation.
 
+mod samples;
+
 use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
@@ -9,13 +11,12 @@ use crate::cluster::Cluster;
 use crate::expect::{LO, VIP_ADDRESS, wait_leader_route};
 use crate::host::{Host, capture};
 use crate::http_status::{CONFLICT, CREATED};
-use crate::lab::node_numbers;
 use crate::parts::api::Api;
 use crate::parts::readme::install_pages;
 use crate::parts::router::{RouterConfig, RouterKind};
 use crate::paths;
 use crate::site::PREFIX;
-use crate::support::manifests::{collection, documents, kubelet, make_account, run};
+use crate::support::manifests::{collection, documents, make_account, run};
 use crate::support::markdown::leading_arguments;
 use crate::wait::{self, TIMEOUT};
 
@@ -33,7 +34,7 @@ pub(super) fn static_pod(cluster: &mut Cluster) -> Result<()> {
 
     // The README's router has the address and the AS of the lab's GoBGP. Each kind takes that place in turn.
     let host = cluster.site.router_host(RouterKind::Gobgpd)?;
-    let _pods: Vec<_> = node_numbers().map(|number| kubelet(cluster, number)?.start(pod)).collect::<Result<_>>()?;
+    let _pods = samples::start_and_compare(cluster, pod)?;
     for kind in [RouterKind::Gobgpd, RouterKind::Bird, RouterKind::Frr] {
         let conf = RouterConfig { asn: RouterKind::Gobgpd.asn(), ..RouterConfig::new(kind) };
         let router = cluster.site.router_on(&host, kind, conf)?;
