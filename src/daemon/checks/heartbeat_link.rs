@@ -152,7 +152,8 @@ mod tests {
     fn services_on_another_link_get_its_name_and_the_offer_of_a_restart() {
         let found = finding(&services_config(), "eth0", &["eth1", "eth1", "none"]).unwrap();
         let message = "use eth0, but the Services are announced on eth1, so they miss a failure there; set --interface \
-                       (vip_interface) to eth1; if vipcast started before eth1 had the default route, a restart is enough";
+                       (vip_interface) to eth1; if vipcast started before eth1 had the default route, a restart is \
+                       enough";
         assert_eq!((found.severity, found.message().as_str()), (Severity::Warning, message));
     }
 

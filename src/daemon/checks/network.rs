@@ -109,7 +109,8 @@ fn check_arp_subnet(links: &Links, interface: &str, vip: IpAddr) -> Option<Findi
             format!("ignore this if a routing daemon advertises the addresses of {interface}; otherwise")
         } else {
             format!(
-                "give {interface} an address in that subnet on every node, so that it can reply to the clients there; or"
+                "give {interface} an address in that subnet on every node, so that it can reply to the clients \
+                 there; or"
             )
         };
         let remedy = format!(

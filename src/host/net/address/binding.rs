@@ -181,7 +181,7 @@ fn is_usable(
         return true;
     }
 
-    // Its prefix may not be the one to use, and the link watch learns only of its removal that it is not the node's.
+    // Its prefix length may be wrong, and the link watch would list it as the node's own until it is removed.
     if entry.is_left_by_kube_vip {
         return false;
     }
