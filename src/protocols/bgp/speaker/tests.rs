@@ -19,6 +19,7 @@ use crate::wire::bgp::{Capability, Family, Notification, Open, Outgoing, Session
 
 mod changes;
 mod declared;
+mod expiry;
 mod failures;
 mod graceful_shutdown;
 mod incoming;
@@ -160,14 +161,14 @@ impl Running {
 
     /// Waits until the status of a peer satisfies a condition.
     fn wait(&self, peer: &PeerSettings, wanted: impl Fn(&PeerStatus) -> bool) -> PeerStatus {
-        let deadline = clock::now() + TIMEOUT;
-        loop {
-            let status = self.handle.status().get()[&peer.key()].clone();
-            if wanted(&status) {
-                return status;
-            }
-            assert!(clock::now() < deadline, "still {status:?}");
-            thread::yield_now();
+        let key = peer.key();
+        let mut statuses = self.handle.status();
+        let waiting = statuses.wait_for(|statuses| wanted(&statuses[&key]));
+        // The speaker's runtime may hang on purpose.
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
+        match runtime.block_on(async { tokio::time::timeout(TIMEOUT, waiting).await }) {
+            Ok(statuses) => statuses.unwrap()[&key].clone(),
+            Err(_) => panic!("still {:?}", self.handle.status().get()[&key]),
         }
     }
 

@@ -1,84 +1,8 @@
-//! Session failures, lease expiry and reconnection.
+//! Session failures and reconnection.
 
 use super::*;
-use crate::base::vip::{Deadline, GrantKey};
 use crate::protocols::bgp::fsm::CONNECT_TIMEOUT;
-use crate::protocols::bgp::watchdog;
 use crate::protocols::bgp::{Mismatch, Obstacle};
-
-/// Discards the remaining data and returns how the stream ends.
-fn end_of(script: &Script) -> Result<u64, ErrorKind> {
-    std::io::copy(&mut &script.stream, &mut std::io::sink()).map_err(|error| error.kind())
-}
-
-#[test]
-fn an_expired_route_causes_a_reset_and_a_reconnect() {
-    let listener = listen();
-    let peer = settings(&listener);
-    let until = clock::now() + Duration::from_millis(500);
-    let running = Running::start(vec![peer.clone()], routes(Until::At(until)));
-    let script = Script::with_route(&listener);
-    assert_eq!(end_of(&script), Err(ErrorKind::ConnectionReset));
-    assert!(clock::now() >= until);
-    let status = running.wait(&peer, |status| status.last_error.is_some());
-    assert_eq!(status.last_error.unwrap(), "the lease expired before the withdrawal was delivered: connection reset");
-    // The new session does not advertise the expired route.
-    let again = Script::establish(&listener);
-    again.expect(&end_of_rib_v4());
-    again.expect(&end_of_rib_v6());
-    drop(again);
-    running.stop("");
-}
-
-#[test]
-fn a_peer_that_does_not_read_is_reset_on_lease_expiry() {
-    let listener = listen();
-    socket2::SockRef::from(&listener).set_recv_buffer_size(4096).unwrap();
-    let peer = settings(&listener);
-    let running = Running::start(vec![peer.clone()], RouteSet::default());
-    let script = Script::establish(&listener);
-    script.expect(&end_of_rib_v4());
-    script.expect(&end_of_rib_v6());
-    // More data than the peer's receive buffer holds, so the withdrawals are queued behind it.
-    let announcement = Announcement { deadline: Deadline::Shared(GrantKey::All), ..Announcement::new(Until::Forever) };
-    let prefixes = (0..4000_u32).map(|i| IpNetwork::from(IpAddr::V4(Ipv4Addr::from_bits(0x0a40_0000 + i))));
-    let mut many: RouteSet = prefixes.map(|prefix| (prefix, announcement.clone())).collect();
-    let until = clock::now() + Duration::from_secs(3);
-    many.deadlines = [(GrantKey::All, Until::At(until))].into_iter().collect();
-    running.routes.send(many);
-    while rustix::io::ioctl_fionread(&script.stream).unwrap() == 0 {
-        assert!(clock::now() < until, "nothing was sent");
-    }
-    // The grant disappears with its routes, which keep their deadline.
-    running.routes.send(RouteSet::default());
-    let status = running.wait(&peer, |status| !status.established());
-    assert!(status.since >= until && status.outstanding.is_empty());
-    assert_eq!(end_of(&script), Err(ErrorKind::ConnectionReset));
-    running.handle.stop("", clock::now());
-    running.join();
-}
-
-#[test]
-fn the_watchdog_resets_an_expired_session_while_the_runtime_hangs() {
-    let listener = listen();
-    let peer = settings(&listener);
-    let until = clock::now() + Duration::from_secs(2);
-    let running = Running::start(vec![peer.clone()], routes(Until::At(until)));
-    let script = Script::with_route(&listener);
-    let (release, hang) = std::sync::mpsc::sync_channel::<()>(0);
-    running.runtime.spawn(async move { hang.recv().is_ok() });
-    assert_eq!(end_of(&script), Err(ErrorKind::ConnectionReset));
-    assert!(clock::now() >= until + watchdog::GRACE);
-    release.send(()).unwrap();
-    let status = running.wait(&peer, |status| status.last_error.is_some());
-    assert_eq!(
-        status.last_error.unwrap(),
-        "the lease expired while vipcast was unresponsive: connection reset by the watchdog"
-    );
-    assert!(status.outstanding.is_empty());
-    running.handle.stop("", clock::now());
-    running.join();
-}
 
 #[test]
 fn a_connection_that_completes_while_the_runtime_hangs_is_kept() {

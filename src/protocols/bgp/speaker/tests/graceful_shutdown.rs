@@ -1,5 +1,6 @@
 //! Graceful shutdown (RFC 8326).
 
+use super::expiry::{end_lease, end_of, leased};
 use super::*;
 
 /// [`announced`] with the community GRACEFUL_SHUTDOWN.
@@ -50,12 +51,13 @@ fn routes_removed_during_the_period_are_withdrawn_immediately() {
 #[test]
 fn lease_expiry_during_the_period_resets_the_session() {
     let listener = listen();
-    let until = clock::now() + Duration::from_secs(2);
-    let running = Running::start(vec![graceful(&listener, TIMEOUT * 2)], routes(Until::At(until)));
+    let peer = graceful(&listener, TIMEOUT * 2);
+    let running = Running::start(vec![peer.clone()], leased([vip()]));
     let script = Script::with_route(&listener);
     running.handle.stop("maintenance", clock::now() + TIMEOUT);
     script.expect(&marked());
-    assert_eq!(script.recv(), Err(ErrorKind::ConnectionReset));
+    let until = end_lease(&running, &peer, || ());
+    assert_eq!(end_of(&script), Err(ErrorKind::ConnectionReset));
     assert!(clock::now() >= until);
     running.join();
 }
