@@ -1,14 +1,15 @@
 //! Runs kube-proxy on a node to forward Service traffic.
 
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::path::Path;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 
 use super::pods::POD_NETWORK;
 use crate::host::Host;
 use crate::paths;
 use crate::process::Process;
+use crate::wait::{self, TIMEOUT};
 
 /// kube-proxy's `--proxy-mode`.
 #[derive(Debug, Clone, Copy)]
@@ -32,6 +33,23 @@ pub fn start(node: &Host, address: Ipv4Addr, kubeconfig: &Path) -> Result<Proces
 /// If its health check fails or does not answer.
 pub fn expect_healthy(node: &Host) -> Result<()> {
     node.exec("curl", &["-fsS", "--max-time", "2", "http://127.0.0.1:10256/healthz"]).map(drop)
+}
+
+/// Waits until kube-proxy on each node forwards `address` to a Service's endpoints. Only for nftables mode.
+///
+/// kube-proxy learns the address from the Service's status, and updates its rules at most once a second. It is healthy
+/// meanwhile, so a node can announce the address before it has the rules. One node's rules imply nothing about another's.
+pub(crate) fn wait_rules(nodes: &[Host], address: IpAddr) -> Result<()> {
+    let family = if address.is_ipv4() { "ip" } else { "ip6" };
+    for node in nodes {
+        wait::until(&format!("kube-proxy's rules for {address} on {}", node.name()), TIMEOUT, || {
+            // A Service without endpoints is in another map.
+            let map = node.exec("nft", &["list", "map", family, "kube-proxy", "service-ips"])?;
+            ensure!(map.split_whitespace().any(|word| word.parse() == Ok(address)), "it has {map}");
+            Ok(())
+        })?;
+    }
+    Ok(())
 }
 
 pub(super) fn start_in(mode: ProxyMode, node: &Host, address: Ipv4Addr, kubeconfig: &Path) -> Result<Process> {

@@ -75,6 +75,7 @@ pub(super) fn traffic(cluster: &mut Cluster) -> Result<()> {
     web.set_backends(MAIN_SLICE, apiserver::PORT, backend_address, &[ready_on("n2"), ready_on("n3")])?;
     let vipcasts = start_bgp_nodes(cluster, &[1, 2, 3], &[&bird])?;
     wait_nodes(&bird, &address, &[1, 2, 3])?;
+    kubeproxy::wait_rules(&cluster.site.lab.nodes, VIP_ADDRESS)?;
 
     // kube-proxy picks a backend at random for each request.
     let mut responders = BTreeSet::new();

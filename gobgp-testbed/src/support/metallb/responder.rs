@@ -19,6 +19,7 @@ use crate::outcome::timing;
 use crate::parts::api::NODES;
 use crate::parts::arp::Observer;
 use crate::parts::egress::{AnnounceMode, EgressFixture};
+use crate::parts::kubeproxy;
 use crate::parts::metallb::{Crds, Installation, collection, object};
 use crate::parts::pods::{Pod, set_ready_endpoints};
 use crate::parts::responders::{Responders, longest};
@@ -133,13 +134,8 @@ impl Fixture {
         for number in node_numbers() {
             fixture.start_vipcast(cluster, number, program)?;
         }
-        for node in &cluster.site.lab.nodes {
-            wait::until("kube-proxy's rules", TIMEOUT, || {
-                let rules = node.exec("nft", &["list", "table", "ip", "kube-proxy"])?;
-                ensure!(rules.contains(&WEB.to_string()), "{} lacks them", node.name());
-                Ok(())
-            })?;
-        }
+        kubeproxy::wait_rules(&cluster.site.lab.nodes, WEB.into())?;
+        kubeproxy::wait_rules(&cluster.site.lab.nodes, WEB6.into())?;
         fixture.connect(WEB.into())?;
         fixture.connect(WEB6.into())?;
         Ok(fixture)

@@ -11,11 +11,11 @@ use crate::cluster::Cluster;
 use crate::expect::{MAIN_SLICE, neighbor_host, print_timing};
 use crate::lab::management_address;
 use crate::outcome::timing;
-use crate::parts::metallb;
 use crate::parts::responders::{Responders, longest};
 use crate::parts::router::Router;
 use crate::parts::service::{Service, ready_on};
 use crate::parts::tcp_traffic::{self, TcpProbe};
+use crate::parts::{kubeproxy, metallb};
 use crate::process::Process;
 use crate::support::metallb::wait_routes;
 use crate::support::services::start_kube_proxy;
@@ -126,6 +126,7 @@ impl Traffic {
 
         wait_routes(router, BGP_CLUSTER, &[1, 2, 3])?;
         for flow in &flows {
+            kubeproxy::wait_rules(&cluster.site.lab.nodes, flow.address.into())?;
             flow.probe.wait_server(BACKEND_NAME, clock::now(), TIMEOUT)?;
         }
         let responders = Responders::watch(&mut cluster.site, L2_ADDRESSES.to_vec())?;
