@@ -165,9 +165,11 @@ build_prerequisites() {
     done
 }
 
-# run_unit_tests [TARGETS..]: some tests wait for timers, so several share a CPU.
+# run_unit_tests [TARGETS..]: some tests wait for timers, so several share a CPU. Those that need root are ignored by
+# default. They get a process of their own, because each program that they start briefly keeps other tests' sockets open.
 run_unit_tests() {
-    RUST_TEST_THREADS=${RUST_TEST_THREADS:-$((4 * $(nproc)))} "$cargo" test --locked "${everything[@]}" "$@"
+    local -x RUST_TEST_THREADS=${RUST_TEST_THREADS:-$((4 * $(nproc)))}
+    "$cargo" test --locked "${everything[@]}" "$@" && "$cargo" test --locked "${everything[@]}" --lib -- --ignored
 }
 
 # ---- static checks -------------------------------------------------------------------------------------------------
@@ -266,8 +268,8 @@ print_count() {
 
 print_test_count() {
     print_count tests "$1" '
-        /^test result: / { passed += $4; failed += $6; ignored += $8 }
-        END { if (passed) print passed " passed, " failed " failed, " ignored " ignored" }'
+        /^test result: / { passed += $4; failed += $6 }
+        END { if (passed) print passed " passed, " failed " failed" }'
 }
 
 print_scenario_count() {

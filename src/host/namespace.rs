@@ -1,0 +1,127 @@
+//! Network namespaces for the tests that change links, addresses and routes, or open raw sockets.
+//!
+//! These tests need root, so they are marked `#[ignore]`, and the gate runs them. Each moves only its own thread into a
+//! new namespace. The threads and programs that it starts afterwards inherit that, so it must use a single-threaded
+//! runtime. The kernel removes the namespace when they have ended.
+
+use std::fs::{self, File};
+use std::os::fd::{AsFd, AsRawFd};
+use std::process::Command;
+use std::sync::{RwLock, RwLockWriteGuard};
+use std::time::Duration;
+
+use rustix::thread::{LinkNameSpaceType, UnshareFlags, move_into_link_name_space};
+
+/// The timeout for immediate events, generous enough for a busy machine.
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// Is held for reading while any test runs a program.
+static PROGRAMS: RwLock<()> = RwLock::new(());
+
+/// Moves this thread into a new network namespace, which has only the loopback interface.
+pub(crate) fn isolate() {
+    #[expect(deprecated, reason = "only unsharing descriptors is unsound; the replacement is an unsafe function")]
+    rustix::thread::unshare(UnshareFlags::NEWNET).expect("the test needs root");
+    // A new namespace copies some of the host's settings.
+    for scope in ["all", "default"] {
+        sysctl(&format!("ipv4/conf/{scope}/rp_filter"), "0");
+        sysctl(&format!("ipv4/conf/{scope}/arp_ignore"), "0");
+        sysctl(&format!("ipv6/conf/{scope}/accept_dad"), "0");
+        sysctl(&format!("ipv6/conf/{scope}/accept_ra"), "0");
+    }
+    ip("link set lo up");
+}
+
+/// Writes a setting below `/proc/sys/net`.
+pub(crate) fn sysctl(path: &str, value: &str) {
+    fs::write(format!("/proc/sys/net/{path}"), value).unwrap();
+}
+
+/// Runs a program that must succeed, and returns its output.
+pub(crate) fn run(program: &str, arguments: &str) -> String {
+    let _running = PROGRAMS.read().unwrap();
+    let output = Command::new(program).args(arguments.split(' ')).output().unwrap();
+    assert!(output.status.success(), "{program} {arguments}: {}", String::from_utf8_lossy(&output.stderr));
+    String::from_utf8(output.stdout).unwrap()
+}
+
+/// Keeps all tests from running programs. A new child process briefly has a copy of every socket, so only then does
+/// closing a socket free its address at once.
+pub(crate) fn pause_programs() -> RwLockWriteGuard<'static, ()> {
+    PROGRAMS.write().unwrap()
+}
+
+pub(crate) fn ip(arguments: &str) -> String {
+    run("ip", arguments)
+}
+
+/// Awaits an event that must come.
+pub(crate) async fn expect<T>(what: &str, event: impl Future<Output = T>) -> T {
+    tokio::time::timeout(TIMEOUT, event).await.unwrap_or_else(|_| panic!("timed out waiting for {what}"))
+}
+
+/// Polls for a state of the kernel.
+pub(crate) async fn until(what: &str, mut is_reached: impl FnMut() -> bool) {
+    let polling = async {
+        while !is_reached() {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    };
+    expect(what, polling).await;
+}
+
+/// Another host, to which this thread's namespace can be cabled.
+pub(crate) struct Neighbor(File);
+
+impl Neighbor {
+    pub(crate) fn new() -> Self {
+        let thread = std::thread::spawn(|| {
+            isolate();
+            own_namespace()
+        });
+        Self(thread.join().unwrap())
+    }
+
+    /// Does something in its namespace. A socket stays in the namespace in which it was opened.
+    pub(crate) fn enter<T>(&self, action: impl FnOnce() -> T) -> T {
+        let home = own_namespace();
+        move_into_link_name_space(self.0.as_fd(), Some(LinkNameSpaceType::Network)).unwrap();
+        let result = action();
+        move_into_link_name_space(home.as_fd(), Some(LinkNameSpaceType::Network)).unwrap();
+        result
+    }
+
+    pub(crate) fn ip(&self, arguments: &str) -> String {
+        self.enter(|| ip(arguments))
+    }
+
+    /// The name of its namespace for `ip`.
+    pub(crate) fn path(&self) -> String {
+        format!("/proc/{}/fd/{}", std::process::id(), self.0.as_raw_fd())
+    }
+
+    /// Adds a link that has this name at both ends, and waits until it works. This end is `fe80::1`, and the
+    /// neighbor's `fe80::2`.
+    pub(crate) async fn cable(&self, name: &str) {
+        ip(&format!("link add {name} type veth peer name {name} netns {}", self.path()));
+        let set_up = |address| {
+            ip(&format!("link set {name} addrgenmode none"));
+            ip(&format!("link set {name} up"));
+            ip(&format!("address add {address}/64 dev {name} nodad"));
+        };
+        set_up("fe80::1");
+        self.enter(|| set_up("fe80::2"));
+        until("the link to be up", || is_up(name) && self.enter(|| is_up(name))).await;
+    }
+}
+
+/// Whether the kernel has noticed the link's carrier, after which it sends packets on it.
+pub(crate) fn is_up(name: &str) -> bool {
+    ip(&format!("link show {name}")).contains("state UP")
+        && ip(&format!("-6 route show table local dev {name}")).contains("ff00::/8")
+}
+
+fn own_namespace() -> File {
+    File::open("/proc/thread-self/ns/net").unwrap()
+}
