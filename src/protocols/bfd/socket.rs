@@ -154,6 +154,11 @@ impl Listener {
         &self.socket
     }
 
+    /// Whether it is bound to the interface that has this name now, and not to a deleted one.
+    pub(super) fn is_on(&self, interface: &str) -> bool {
+        self.socket.device().is_ok_and(|name| name.as_deref() == Some(interface.as_bytes()))
+    }
+
     /// Receives the next queued packet.
     pub(super) fn receive(&self) -> io::Result<datagram::Datagram> {
         datagram::receive(&self.socket, self.version)
@@ -166,3 +171,6 @@ fn socket_address(ip: IpAddr, port: u16, scope: u32) -> SockAddr {
         IpAddr::V6(v6) => SocketAddrV6::new(v6, port, 0, scope).into(),
     }
 }
+
+#[cfg(test)]
+mod tests;

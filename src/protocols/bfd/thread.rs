@@ -348,6 +348,9 @@ impl RunningSession {
 
     /// Sends a packet, opening the sockets if needed. A failed send is not retried, as the next packet is due soon.
     fn send(&mut self, packet: &Packet, listeners: &mut Listeners) -> Result<(), SocketError> {
+        if self.sender.is_none() {
+            self.close_outdated_listener(listeners);
+        }
         if !listeners.contains_key(&self.endpoint) {
             let listener = self.endpoint.open_listener().map_err(|error| self.bind_error(error))?;
             listeners.insert(self.endpoint.clone(), listener);
@@ -378,6 +381,15 @@ impl RunningSession {
             }
         }
         Err(SocketError::Send { remote: self.path.remote, source })
+    }
+
+    /// Closes the receive socket if its interface has been deleted. It would receive nothing from a new one of that name.
+    /// A send error does not reveal this, because it is the same as for an unreachable peer.
+    fn close_outdated_listener(&self, listeners: &mut Listeners) {
+        let Some(interface) = &self.path.interface else { return };
+        if listeners.get(&self.endpoint).is_some_and(|listener| !listener.is_on(interface)) {
+            listeners.remove(&self.endpoint);
+        }
     }
 
     fn bind_error(&self, source: io::Error) -> SocketError {

@@ -3,6 +3,7 @@ use std::num::NonZeroU32;
 
 use super::*;
 use crate::base::clock;
+use crate::host::namespace::{Neighbor, ip, isolate};
 use crate::protocols::bfd::HopMode;
 use crate::wire::bfd::{Packet, decode};
 
@@ -127,13 +128,21 @@ async fn a_timeout_is_a_failure_and_foreign_packets_are_discarded() {
     assert_eq!((status.view.state, status.up_count), (State::Down, 0));
     peer.socket.set_ttl(255).unwrap();
 
-    // A packet for another session is discarded.
-    let strange = Packet { your_discriminator: NonZeroU32::new(first.my_discriminator.get() ^ 1), ..peer.packet };
-    peer.socket.send_to(&strange.encode(), peer.to).unwrap();
+    // The session cannot time out until the peer promises faster packets.
+    peer.packet.desired_min_tx = 60_000_000;
     peer.send(State::Init);
     let status = wait(&mut handle, "Up", is(State::Up)).await;
     assert_eq!(status.discard_reason, None);
-    assert_eq!(status.view.detection_time, Some(Duration::from_millis(300)));
+
+    // A packet for another session is discarded.
+    let strange = Packet { your_discriminator: NonZeroU32::new(first.my_discriminator.get() ^ 1), ..peer.packet };
+    peer.socket.send_to(&strange.encode(), peer.to).unwrap();
+    let status = wait(&mut handle, "ignored packet", |status| status.discard_reason.is_some()).await;
+    assert_eq!(status.discard_reason.as_deref(), Some("Your Discriminator matches no session with this peer"));
+    assert_eq!(status.view.state, State::Up);
+
+    peer.packet.desired_min_tx = 100_000;
+    peer.send(State::Up);
     let received_at = clock::now();
     let status = wait(&mut handle, "Down", is(State::Down)).await;
     assert_eq!((status.failures, status.last_failure), (1, Some(Cause::Expired(Duration::from_millis(300)))));
@@ -208,4 +217,59 @@ async fn a_second_session_with_the_same_endpoints_is_rejected() {
     wait(&mut two, "no error", |status| status.error.is_none()).await;
     let next = std::iter::repeat_with(|| peer.receive()).find(|next| next.my_discriminator != first.my_discriminator);
     assert_eq!(next.unwrap().state, State::Down);
+}
+
+#[tokio::test]
+async fn sessions_share_a_port_follow_their_paths_and_release_it() {
+    let service = Service::start().unwrap();
+    let [own, moved, first, second] = [(); 4].map(|()| own_address());
+    let [mut silent, mut answering] = [first, second].map(|theirs| Scripted::new(theirs, own));
+    let mut handles = [first, second].map(|theirs| handle(&service, path(own, theirs)));
+    silent.receive();
+    answering.receive();
+    answering.packet.desired_min_tx = 60_000_000;
+    answering.send(State::Init);
+    wait(&mut handles[1], "Up", is(State::Up)).await;
+    assert_eq!(handles[0].status().up_count, 0);
+
+    for (handle, theirs) in handles.iter().zip([first, second]) {
+        handle.set_path(path(moved, theirs));
+    }
+    let deadline = clock::now() + Duration::from_secs(20);
+    while silent.socket.recv_from(&mut [0; 100]).unwrap().1.ip() != moved || UdpSocket::bind((own, 3784)).is_err() {
+        assert!(clock::now() < deadline, "the old path is still in use");
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs root"]
+async fn a_session_recovers_on_a_recreated_interface() {
+    isolate();
+    let router = Neighbor::new();
+    let service = Service::start().unwrap();
+    let [own, theirs] = ["10.0.0.1", "10.0.0.2"].map(|address| address.parse().unwrap());
+    let mut handle = handle(&service, Path { interface: Some("eth0".to_owned()), ..path(own, theirs) });
+    for up_count in 1..=2 {
+        router.cable("eth0").await;
+        ip("address add 10.0.0.1/24 dev eth0");
+        router.ip("address add 10.0.0.2/24 dev eth0");
+        let mut peer = router.enter(|| Scripted::new(theirs, own));
+        peer.receive();
+        peer.send(State::Init);
+        wait(&mut handle, "Up", |status| status.up_count == up_count).await;
+        ip("link del eth0");
+        wait(&mut handle, "Down", is(State::Down)).await;
+    }
+}
+
+#[test]
+fn the_thread_has_real_time_priority_where_that_is_permitted() {
+    let is_permitted = thread::spawn(scheduling::set_realtime_priority).join().unwrap().is_ok();
+    let _service = Service::start().unwrap();
+    let is_real_time = std::fs::read_dir("/proc/self/task").unwrap().flatten().any(|task| {
+        // The 41st field is the policy, and 2 is SCHED_RR.
+        let stat = std::fs::read_to_string(task.path().join("stat")).unwrap_or_default();
+        stat.contains("(bfd)") && stat.split(' ').nth(40) == Some("2")
+    });
+    assert_eq!(is_real_time, is_permitted);
 }
