@@ -70,3 +70,25 @@ fn the_loopback_address_is_an_address_of_this_host() {
     };
     assert!(local_addresses().unwrap().contains(&loopback));
 }
+
+#[test]
+fn a_connection_needs_the_whole_key_until_it_is_removed() {
+    // The keys differ only in their last byte.
+    let [key, other] = ["a", "b"].map(|last| SecretString::from("k".repeat(MAX_KEY_LENGTH - 1) + last));
+    for address in ["127.0.0.1:0", "[::1]:0"] {
+        let listener = TcpListener::bind(address).unwrap();
+        let end = listener.local_addr().unwrap();
+        let connects = |key: Option<&SecretString>, millis| {
+            let socket = socket2::Socket::new(socket2::Domain::for_address(end), socket2::Type::STREAM, None).unwrap();
+            if let Some(key) = key {
+                set_md5_key(&socket, end.ip(), key).unwrap();
+            }
+            socket.connect_timeout(&end.into(), std::time::Duration::from_millis(millis)).is_ok()
+        };
+        set_md5_key(&listener, end.ip(), &key).unwrap();
+        assert!(connects(Some(&key), 20_000), "{address}");
+        assert!(!connects(Some(&other), 200) && !connects(None, 200), "{address}");
+        remove_md5_key(&listener, end.ip()).unwrap();
+        assert!(connects(None, 20_000), "{address}");
+    }
+}

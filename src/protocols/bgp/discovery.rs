@@ -326,3 +326,6 @@ fn configure_socket(socket: &Socket, interface: &str, index: u32) -> io::Result<
     socket.join_multicast_v6(&ndp::ALL_ROUTERS, index)?;
     datagram::enable_hop_limit(socket, IpVersion::V6)
 }
+
+#[cfg(test)]
+mod tests;

@@ -550,3 +550,6 @@ fn set_key(socket: &Socket, peer: &PeerSettings) -> Result<(), Error> {
     let Some((address, password)) = validated_key(peer)? else { return Ok(()) };
     sockopt::set_md5_key(socket, address, password).map_err(|error| Error::Md5Refused(peer.key(), error))
 }
+
+#[cfg(test)]
+mod tests;

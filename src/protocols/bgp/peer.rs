@@ -747,3 +747,6 @@ impl Peer {
         self.fsm.handle_both(now, &Input::Stop(cease));
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -176,3 +176,6 @@ fn classify_error(error: &io::Error) -> Reach {
         _ => Reach::Failed(error.to_string()),
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -230,3 +230,6 @@ pub(super) async fn connect_result(stream: &TcpStream) -> io::Result<()> {
         None => stream.peer_addr().map(|_| ()),
     }
 }
+
+#[cfg(test)]
+mod tests;

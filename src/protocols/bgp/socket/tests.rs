@@ -42,3 +42,11 @@ async fn a_source_address_of_another_host_is_named() {
     assert!(error.to_string().contains(": 192.0.2.12: "), "{error}");
     assert!(crate::protocols::bgp::Obstacle::of_setup(&error).remedy(false).contains("src-ip"));
 }
+
+#[test]
+fn a_link_local_peer_has_the_scope_of_the_source_interface() {
+    let source = LocalEnd::Interface("lo".to_owned());
+    let peer = "[fe80::2]:179".parse().unwrap();
+    let target = Target { peer, password: None, ttl: 1, lowest_ttl: None, source, vrf: None };
+    assert_eq!(target.remote().unwrap().as_socket().unwrap().to_string(), "[fe80::2%1]:179");
+}

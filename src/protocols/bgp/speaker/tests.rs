@@ -17,12 +17,15 @@ use crate::protocols::bgp::fsm::StateName;
 use crate::protocols::bgp::settings::{LocalEnd, PeerSettings};
 use crate::wire::bgp::{Capability, Family, Notification, Open, Outgoing, Session, encode};
 
+mod bfd;
 mod changes;
+mod conflicts;
 mod declared;
 mod expiry;
 mod failures;
 mod graceful_shutdown;
 mod incoming;
+mod links;
 mod passwords;
 mod restart;
 mod sessions;
@@ -96,6 +99,10 @@ fn peer_open() -> Vec<u8> {
     ];
     let open = Open { asn: 65000, hold_time: 90, id: Ipv4Addr::new(10, 0, 0, 254), capabilities };
     encode(&Outgoing::Open(open), &Session::default())
+}
+
+fn notification(code: (u8, u8)) -> Vec<u8> {
+    encode(&Outgoing::Notification(Notification::plain(code)), &Session::default())
 }
 
 fn cease(text: &str) -> Vec<u8> {

@@ -123,3 +123,11 @@ fn the_thread_ends_with_the_last_handle() {
         thread::yield_now();
     }
 }
+
+#[test]
+fn a_wakeup_is_consumed_so_that_the_thread_does_not_spin() {
+    let wakeup = Arc::new(eventfd(1, EventfdFlags::NONBLOCK).unwrap());
+    let thread = WatchdogThread { registrations: sync_channel(1).1, connections: Vec::new(), wakeup };
+    thread.sleep();
+    assert!(!take_count(&thread.wakeup));
+}

@@ -234,9 +234,12 @@ fn a_rejection_is_forgotten_after_a_timeout_or_a_session() {
     }
 }
 
+/// Ends an established session at the given time.
+type Ending = fn(&mut Fsm, Instant);
+
 /// Fails twice, comes up, stays up for `up`, and returns the delay after that.
-fn delay_after_a_session_of(up: Duration) -> Duration {
-    let mut fsm = in_state(Config { hold_time: 0, ..config() }, Connect);
+fn delay_after_a_session_of(up: Duration, end: Ending) -> Duration {
+    let mut fsm = in_state(config(), Connect);
     fsm.handle(T0, Input::Down("refused".into()));
     let _ = delays(&mut fsm, T0, 1);
     let start = fsm.next_deadline().unwrap();
@@ -244,19 +247,38 @@ fn delay_after_a_session_of(up: Duration) -> Duration {
     fsm.handle(start, Input::Connected);
     fsm.handle(start, Input::Received(Message::Open(peer_open())));
     fsm.handle(start, Input::Received(Message::Keepalive));
-    fsm.handle(start + up, Input::Received(Message::Notification(peer_cease())));
+    end(&mut fsm, start + up);
+    assert_eq!(fsm.state().name(), Idle);
     fsm.next_deadline().unwrap() - (start + up)
 }
 
 #[test]
-fn only_a_stable_session_resets_the_back_off() {
+fn only_a_stable_session_resets_the_back_off_however_it_ends() {
+    let endings: [Ending; 7] = [
+        |fsm, at| fsm.handle(at, Input::Down("closed".into())),
+        |fsm, at| fsm.handle(at, Input::Received(Message::Notification(peer_cease()))),
+        |fsm, at| fsm.handle(at, Input::Received(Message::Open(peer_open()))),
+        |fsm, at| fsm.handle(at, Input::Malformed(Notification::plain((1, 1)))),
+        |fsm, at| fsm.handle(at, Input::Reset(Reset::BfdDown)),
+        // The hold timer.
+        |fsm, at| fsm.handle_timeout(at),
+        // The send hold timer.
+        |fsm, at| {
+            fsm.handle(at.saturating_sub(HOLD), Input::Blocked);
+            fsm.handle(at, Input::Received(Message::Keepalive));
+            fsm.handle_timeout(at);
+        },
+    ];
     let mut jitter = Jitter::new(config().seed);
-    // Two attempts failed before.
-    let _ = jitter.of(secs(1));
-    let _ = jitter.of(secs(1));
-    let mut again = jitter.clone();
-    assert_eq!(delay_after_a_session_of(STABLE_AFTER.saturating_sub(TICK)), jitter.of(secs(1)));
-    assert_eq!(delay_after_a_session_of(STABLE_AFTER), again.of(Duration::from_millis(250)));
+    // Two failed attempts and the keepalive timer have consumed a random value each.
+    for _ in 0..3 {
+        jitter.of(secs(1));
+    }
+    let expected = (jitter.clone().of(secs(1)), jitter.of(Duration::from_millis(250)));
+    for (index, end) in endings.into_iter().enumerate() {
+        let after_flap = delay_after_a_session_of(STABLE_AFTER.saturating_sub(TICK), end);
+        assert_eq!((after_flap, delay_after_a_session_of(STABLE_AFTER, end)), expected, "ending {index}");
+    }
 }
 
 #[test]

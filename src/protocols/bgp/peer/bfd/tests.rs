@@ -5,52 +5,21 @@ use crate::base::clock;
 use crate::base::publish;
 use crate::base::vip::PeerHost;
 use crate::protocols::bfd::BfdSettings;
+use crate::protocols::bgp::RouteSet;
 use crate::protocols::bgp::fsm::Input;
+use crate::protocols::bgp::peer::Peer;
 use crate::protocols::bgp::peer::status::Statuses;
 use crate::protocols::bgp::peer::stop::StopCause;
-use crate::protocols::bgp::peer::{DesiredPeer, Peer, PeerContext, PeerStatus, StatusWriter};
-use crate::protocols::bgp::settings::{Connect, Passwords};
-use crate::protocols::bgp::socket::Target;
-use crate::protocols::bgp::watchdog::Watchdog;
-use crate::protocols::bgp::{HostAddresses, RouteSet, fsm};
+use crate::protocols::bgp::peer::tests::peer_with;
+use crate::protocols::bgp::settings::Connect;
 
 /// An unresponsive loopback peer with BFD in strict mode.
 fn strict_peer(connect: Connect, source: LocalEnd) -> (Peer, Statuses) {
     let host = IpAddr::V4(Ipv4Addr::LOCALHOST);
     let interval = Duration::from_millis(300);
     let bfd = BfdSettings { tx: interval, rx: interval, multiplier: 3, strict: true };
-    let settings =
-        PeerSettings { bfd: Some(bfd), connect, ..PeerSettings::new(PeerHost::Address(host), 179, Some(65000)) };
-    let key = settings.key();
-    let statuses = Statuses::new([(key.clone(), PeerStatus::unknown(clock::now(), false))].into());
-    let context = PeerContext {
-        routes: publish::channel(RouteSet::default()).1,
-        passwords: publish::channel(Passwords::new()).1,
-        addresses: publish::channel(HostAddresses::new()).1,
-        stop: publish::channel(None).1,
-        desired: publish::channel(DesiredPeer { settings: settings.clone(), exit_reason: None }).1,
-        draining: publish::channel(false).1,
-        status: StatusWriter::new(statuses.clone(), key),
-        watchdog: Watchdog::start().unwrap(),
-        bfd: Some(Service::start().unwrap()),
-        incoming: (connect != Connect::Active).then(|| tokio::sync::mpsc::channel(1).1),
-        listener: None,
-        graceful_restart: None,
-    };
-    let fsm_config = fsm::Config {
-        local_as: 65001,
-        router_id: Ipv4Addr::new(10, 0, 0, 1),
-        peer_as: Some(65000),
-        hold_time: 90,
-        keepalive: Duration::from_secs(30),
-        families: settings.families.clone(),
-        require_families: false,
-        extended_next_hop: false,
-        seed: 1,
-    };
-    let target =
-        Target { peer: SocketAddr::new(host, 179), password: None, ttl: 1, lowest_ttl: None, source, vrf: None };
-    (Peer::new(fsm_config, target, settings, context).unwrap(), statuses)
+    let settings = PeerSettings::new(PeerHost::Address(host), 179, Some(65000));
+    peer_with(PeerSettings { bfd: Some(bfd), connect, source, ..settings }, publish::constant(RouteSet::default()))
 }
 
 fn bfd_source(peer: &Peer) -> Option<IpAddr> {
@@ -128,4 +97,16 @@ fn bfd_is_multihop_if_bgp_is() {
     assert_eq!(mode(Hops::Security(1), false, true), HopMode::Single);
     assert_eq!(mode(Hops::Security(2), false, true), HopMode::Multihop(254));
     assert_eq!(mode(Hops::Multihop, false, true), HopMode::Multihop(15));
+}
+
+#[test]
+fn bfd_leaves_through_the_interface_or_the_vrf_of_bgp() {
+    let [local, remote] = ["[fe80::1%7]:50000", "[fe80::2%7]:179"].map(|end| end.parse::<SocketAddr>().unwrap());
+    let plain = PeerSettings::new(PeerHost::Address(remote.ip()), 179, Some(65000));
+    let in_vrf = PeerSettings { vrf: Some("red".to_owned()), ..plain.clone() };
+    let bound = PeerSettings { source: LocalEnd::Interface("lo".to_owned()), ..in_vrf.clone() };
+    for (settings, interface) in [(plain, None), (in_vrf, Some("red")), (bound, Some("lo"))] {
+        let path = path_between(local, remote, &settings, false);
+        assert_eq!((path.scope, path.interface.as_deref()), (7, interface));
+    }
 }

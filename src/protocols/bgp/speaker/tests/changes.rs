@@ -9,12 +9,8 @@ use crate::protocols::bgp::{Attributes, Connect};
 use crate::protocols::bgp::{Changes, Error};
 use crate::wire::bgp::{Communities, Community};
 
-fn notification(code: (u8, u8)) -> Vec<u8> {
-    encode(&Outgoing::Notification(Notification::plain(code)), &Session::default())
-}
-
 impl Running {
-    fn set(&self, peers: Vec<PeerSettings>) -> Result<Changes, Error> {
+    pub(super) fn set(&self, peers: Vec<PeerSettings>) -> Result<Changes, Error> {
         self.runtime.block_on(self.handle.set_peers(config(peers)))
     }
 
@@ -317,5 +313,69 @@ fn a_thousand_changes_leave_no_task_behind() {
         assert!(clock::now() < deadline, "{} tasks, {before} before", tasks());
         thread::yield_now();
     }
+    running.stop("");
+}
+
+#[test]
+fn settings_that_change_in_place_also_apply_to_later_sessions() {
+    let listener = listen();
+    let peer = PeerSettings { connect_retry: Some(TIMEOUT * 10), ..settings(&listener) };
+    let running = Running::start(vec![peer.clone()], routes(Until::Forever));
+    let script = Script::with_route(&listener);
+    let communities = Communities::default().with(Community::GRACEFUL_SHUTDOWN);
+    let attributes = Attributes { communities, ..Attributes::default() };
+    let peer = PeerSettings { connect_retry: None, ..peer };
+    running.set(vec![PeerSettings { attributes, ..peer.clone() }]).unwrap();
+    script.expect(&graceful_shutdown::marked());
+    drop(script);
+    running.wait(&peer, |status| status.state == StateName::OpenSent);
+    let script = Script::establish(&listener);
+    for frame in [graceful_shutdown::marked(), end_of_rib_v4(), end_of_rib_v6()] {
+        script.expect(&frame);
+    }
+
+    let graceful = PeerSettings { graceful_shutdown: Some(TIMEOUT * 10), ..peer };
+    running.set(vec![graceful.clone()]).unwrap();
+    script.expect(&announced());
+    running.set(vec![]).unwrap();
+    script.expect(&graceful_shutdown::marked());
+    // A peer that returns with another session does not wait for the end of the period.
+    running.set(vec![PeerSettings { require_families: true, graceful_shutdown: None, ..graceful }]).unwrap();
+    script.expect(&withdrawn());
+    drop((script, listener));
+    running.stop("");
+}
+
+#[test]
+fn a_session_whose_source_becomes_a_vip_is_reset() {
+    let listener = listen();
+    let peer = settings(&listener);
+    let running = Running::start(vec![peer.clone()], routes(Until::Forever));
+    let script = Script::with_route(&listener);
+    drop(listener);
+    running.set(vec![PeerSettings { avoid_source: vec![Ipv4Addr::LOCALHOST.into()], ..peer }]).unwrap();
+    script.expect(&notification((6, 6)));
+    drop(script);
+    running.stop("");
+}
+
+#[test]
+fn a_passive_peer_is_accepted_after_a_change_and_rejected_after_its_removal() {
+    let peer = PeerSettings { connect: Connect::Passive, ..settings(&listen()) };
+    let stays = PeerSettings { host: PeerHost::Address(Ipv4Addr::new(127, 0, 0, 9).into()), ..peer.clone() };
+    let running = Running::start(vec![peer.clone(), stays.clone()], routes(Until::Forever));
+    let old = Script::dial(end_v4(&running));
+    old.come_up();
+
+    // The router reconnects before it closes the old connection.
+    running.set(vec![PeerSettings { require_families: true, ..peer }, stays.clone()]).unwrap();
+    old.expect(&notification((6, 6)));
+    let new = Script::dial(end_v4(&running));
+    drop(old);
+    new.come_up();
+
+    running.set(vec![stays]).unwrap();
+    Script::dial(end_v4(&running)).expect(&notification((6, 5)));
+    drop(new);
     running.stop("");
 }

@@ -105,10 +105,18 @@ fn a_session_of_the_flags_gains_and_loses_names_without_a_reset() {
     ];
     assert_eq!(running.declare(&flags, &peers), problems);
     // Both communities, and a link bandwidth of 375,000 bytes per second from AS 65001.
-    script.expect(&update(
+    let named = update(
         "0000 002A 40010100 4002 06 0201 0000FDE9 4003 04 7F000001 C008 08 00010001 00010002 \
          C010 08 0004 FDE9 48B71B00 18 0A6200",
-    ));
+    );
+    script.expect(&named);
+
+    // The next session has the names too.
+    drop(script);
+    let script = Script::establish(&listener);
+    for frame in [named, announced(), end_of_rib_v4(), end_of_rib_v6()] {
+        script.expect(&frame);
+    }
 
     assert_eq!(running.declare(&flags, &[]), [""; 0]);
     script.expect(&update("0004 18 0A6200 0000"));

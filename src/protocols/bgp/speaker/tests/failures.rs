@@ -298,3 +298,18 @@ fn the_status_has_the_cause_of_a_rejected_open() {
         running.stop("");
     }
 }
+
+#[test]
+fn a_router_that_rejects_the_families_is_offered_only_that_of_its_address() {
+    let listener = listen();
+    let running = Running::start(vec![settings(&listener)], RouteSet::default());
+    let strict = Script::accept(&listener);
+    strict.expect(&our_open());
+    strict.send(&notification((2, 7)));
+    let capabilities =
+        vec![Capability::Multiprotocol(Family::Ipv4Unicast), Capability::RouteRefresh, Capability::FourOctetAs(65001)];
+    let open = Open { asn: 65001, hold_time: 90, id: Ipv4Addr::new(10, 0, 0, 1), capabilities };
+    Script::accept(&listener).expect(&encode(&Outgoing::Open(open), &Session::default()));
+    drop((strict, listener));
+    running.stop("");
+}

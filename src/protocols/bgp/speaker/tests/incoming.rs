@@ -16,10 +16,6 @@ fn incoming_peer(connect: Connect, listener: &TcpListener) -> PeerSettings {
     PeerSettings { connect, ..settings(listener) }
 }
 
-fn notification(code: (u8, u8)) -> Vec<u8> {
-    encode(&Outgoing::Notification(Notification::plain(code)), &Session::default())
-}
-
 /// The speaker's listen address on the loopback interface.
 pub(super) fn end_of(running: &Running) -> SocketAddr {
     let port = running.handle.listen_addresses()[0].port();
@@ -68,7 +64,7 @@ impl Script {
 
 impl Running {
     /// Blocks the speaker's thread during `events`, so that it finds all of them pending at once.
-    fn while_paused<T>(&self, events: impl FnOnce() -> T) -> T {
+    pub(super) fn while_paused<T>(&self, events: impl FnOnce() -> T) -> T {
         let (report_pause, paused) = mpsc::sync_channel(1);
         let (resume, resumed) = mpsc::sync_channel(1);
         self.runtime.spawn(async move {
@@ -196,6 +192,7 @@ fn an_idle_connection_does_not_block_the_peer() {
     idle.expect(&our_open());
     let script = Script::dial(end_of(&running));
     script.come_up();
+    idle.expect(&notification(error::CEASE_COLLISION));
     assert_eq!(running.wait(&peer, PeerStatus::established).established_count, 1);
     drop((idle, script));
     running.stop("");

@@ -96,6 +96,9 @@ fn a_session_lost_during_a_change_comes_back_with_whichever_password_the_peer_ha
     drop(script);
     // The new password is tried first and times out.
     let script = Script::with_route(&listener);
-    drop(script);
+    // That session probes the new one again.
+    set_key(&listener, "new");
+    script.expect(&frame(3, "06 06"));
+    drop((script, listener));
     running.stop("");
 }

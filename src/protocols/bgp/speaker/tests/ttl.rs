@@ -1,7 +1,7 @@
 //! Sessions with ttl-security (GTSM, RFC 5082).
 
 use super::*;
-use crate::protocols::bgp::Hops;
+use crate::protocols::bgp::{Connect, Hops};
 use socket2::SockRef;
 
 fn secured(listener: &TcpListener) -> PeerSettings {
@@ -37,4 +37,31 @@ fn a_lower_ttl_times_out_with_a_diagnosis() {
          not use ttl-security, or is not directly connected, or its port is closed (a reset has the default TTL)"
     );
     running.stop("");
+}
+
+#[test]
+fn an_accepted_connection_drops_segments_with_a_lower_ttl() {
+    for address in ["127.0.0.1:0", "[::1]:0"] {
+        let unused = TcpListener::bind(address).unwrap();
+        let local = unused.local_addr().unwrap().ip();
+        let peer = PeerSettings { connect: Connect::Passive, hops: Hops::Security(2), ..settings(&unused) };
+        let running = Running::start(vec![peer], RouteSet::default());
+        let port = running.handle.listen_addresses()[0].port();
+
+        for (ttl, answer) in [(254, Ok(KEEPALIVE.to_vec())), (253, Err(ErrorKind::TimedOut))] {
+            let script = Script { stream: TcpStream::connect((local, port)).unwrap() };
+            script.stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+            let socket = SockRef::from(&script.stream);
+            if local.is_ipv4() { socket.set_ttl_v4(ttl) } else { socket.set_unicast_hops_v6(ttl) }.unwrap();
+            script.expect(&our_open());
+            if answer.is_err() {
+                // The kernel acknowledges what it accepts, however slow the speaker is.
+                socket.set_tcp_user_timeout(Some(Duration::from_millis(500))).unwrap();
+            }
+            script.send(&peer_open());
+            assert_eq!(script.recv(), answer, "{address}, TTL {ttl}");
+        }
+        running.handle.stop("", clock::now());
+        running.join();
+    }
 }

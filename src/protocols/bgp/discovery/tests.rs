@@ -1,0 +1,88 @@
+use std::collections::BTreeSet;
+
+use super::*;
+use crate::host::namespace::{Neighbor, expect, ip, isolate, sysctl};
+use crate::protocols::bgp::socket::interface_index;
+
+/// A raw socket on the neighbor's eth0, which receives what a router does.
+fn router_socket(neighbor: &Neighbor) -> IcmpSocket {
+    neighbor.enter(|| {
+        let index = interface_index("eth0").unwrap();
+        let socket = Socket::new(Domain::IPV6, Type::RAW.nonblocking(), Some(Protocol::ICMPV6)).unwrap();
+        socket.bind_device(Some(b"eth0")).unwrap();
+        socket.join_multicast_v6(&ndp::ALL_ROUTERS, index).unwrap();
+        socket.set_multicast_hops_v6(255).unwrap();
+        socket.set_recv_hoplimit_v6(true).unwrap();
+        #[expect(deprecated, reason = "a Socket owns its descriptor; the replacement is an unsafe function")]
+        let socket = AsyncFd::new(socket).unwrap();
+        IcmpSocket { socket, index }
+    })
+}
+
+/// Waits until the router has received a valid message of each of these types from the node.
+async fn expect_messages(router: &IcmpSocket, types: &[u8]) {
+    let mut missing = BTreeSet::from_iter(types);
+    while !missing.is_empty() {
+        for datagram in expect("the node's messages", IcmpSocket::receive(Some(router))).await.unwrap() {
+            if datagram.from.ip().to_string() == "fe80::1" && ndp::decode(datagram.bytes(), datagram.hops).is_some() {
+                missing.remove(&datagram.bytes()[0]);
+            }
+        }
+    }
+}
+
+async fn look_up(discovery: &Discovery) -> Result<String, String> {
+    let outcome = expect("the lookup", discovery.start_lookup().outcome()).await;
+    outcome.map(|address| address.to_string()).map_err(|error| error.to_string())
+}
+
+#[tokio::test]
+#[ignore = "needs root"]
+async fn a_router_is_solicited_and_told_of_the_node_and_other_links_do_not_count() {
+    isolate();
+    let [neighbor, other] = [(); 2].map(|()| Neighbor::new());
+    neighbor.cable("eth0").await;
+    other.cable("eth1").await;
+    other.ip("address del fe80::2/64 dev eth1");
+    other.ip("address add fe80::3/64 dev eth1 nodad");
+    for router in [&neighbor, &other] {
+        router.enter(|| sysctl("ipv6/conf/all/forwarding", "1"));
+    }
+    let router = router_socket(&neighbor);
+
+    let [first, second] = ["eth0", "eth1"].map(|name| Discovery::start(name).unwrap());
+    let found = tokio::join!(look_up(&first), look_up(&second));
+    assert_eq!(found, (Ok("fe80::2".to_owned()), Ok("fe80::3".to_owned())));
+    expect_messages(&router, &[ndp::ROUTER_SOLICITATION, ndp::ROUTER_ADVERTISEMENT]).await;
+
+    // Periodic advertisements would take too long for this many answers.
+    for _ in 0..4 {
+        let to = SocketAddrV6::new(ndp::ALL_ROUTERS, 0, 0, router.index);
+        router.socket.get_ref().send_to(&ndp::router_solicitation(), &to.into()).unwrap();
+        let answer = expect_messages(&router, &[ndp::ROUTER_ADVERTISEMENT]);
+        tokio::time::timeout(ADVERTISE_INTERVAL * 3 / 4, answer).await.expect("the solicitation is not answered");
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs root"]
+async fn a_router_is_preferred_to_a_host_and_found_again_on_a_new_link() {
+    isolate();
+    let neighbor = Neighbor::new();
+    let discovery = Discovery::start("eth0").unwrap();
+    assert_eq!(look_up(&discovery).await, Err("interface eth0 does not exist; waiting for it".to_owned()));
+
+    // A neighbor that does not forward answers only the echo request to all nodes.
+    neighbor.cable("eth0").await;
+    assert_eq!(look_up(&discovery).await.as_deref(), Ok("fe80::2"));
+
+    ip("link del eth0");
+    neighbor.cable("eth0").await;
+    let router = Neighbor::new();
+    router.enter(|| sysctl("ipv6/conf/default/forwarding", "1"));
+    neighbor.ip(&format!("link add link eth0 name uplink netns {} type macvlan", router.path()));
+    router.ip("link set uplink addrgenmode none");
+    router.ip("link set uplink up");
+    router.ip("address add fe80::3/64 dev uplink nodad");
+    assert_eq!(look_up(&discovery).await.as_deref(), Ok("fe80::3"));
+}

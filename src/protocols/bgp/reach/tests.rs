@@ -1,0 +1,63 @@
+use std::io::{Read, Write};
+use std::net::{Ipv4Addr, TcpListener};
+use std::thread;
+
+use super::*;
+use crate::base::vip::PeerHost;
+use crate::host::net::tcp_sockets::{self, Selector};
+use crate::protocols::bgp::LocalEnd;
+use crate::wire::bgp::Open;
+
+const TIMEOUT: Duration = Duration::from_secs(20);
+
+fn config() -> SpeakerConfig {
+    let router_id = Ipv4Addr::new(10, 0, 0, 1);
+    SpeakerConfig { local_as: 65001, router_id, hold_time: TIMEOUT, keepalive: TIMEOUT, listen_port: 0, peers: vec![] }
+}
+
+fn router() -> (TcpListener, PeerSettings) {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let end = listener.local_addr().unwrap();
+    (listener, PeerSettings::new(PeerHost::Address(end.ip()), end.port(), Some(65000)))
+}
+
+/// Attempts a connection to a router that sends an OPEN from this AS. Returns what the router has received.
+async fn attempt(probe: Probe, asn: u32) -> Vec<u8> {
+    let (listener, peer) = router();
+    let config = config();
+    let mut reaching = Box::pin(reach(&peer, &config, probe, TIMEOUT));
+    // The first poll connects. The OPEN is then there before the attempt waits for it.
+    assert!(futures::future::poll_immediate(&mut reaching).await.is_none());
+    let (mut stream, from) = listener.accept().unwrap();
+    let open = Open { asn, hold_time: 90, id: Ipv4Addr::new(10, 0, 0, 254), capabilities: Vec::new() };
+    stream.write_all(&encode(&Outgoing::Open(open), &Session::default())).unwrap();
+
+    // The daemon must not take the attempt for another speaker's session.
+    let sockets = tcp_sockets::list(Selector::RemotePort(peer.port)).unwrap();
+    let own = sockets.iter().find(|socket| socket.local == from).unwrap();
+    assert_eq!(own.send_buffer, Some(10_006));
+
+    let router = thread::spawn(move || {
+        let mut received = Vec::new();
+        stream.read_to_end(&mut received).unwrap();
+        received
+    });
+    assert_eq!(reaching.await.unwrap(), Reach::Answers { from, asn: Some(asn) });
+    router.join().unwrap()
+}
+
+#[tokio::test]
+async fn only_the_intended_router_gets_an_open_and_none_a_keepalive() {
+    assert_eq!(attempt(Probe::Connect, 65000).await, [0; 0]);
+    assert_eq!(attempt(Probe::Open, 65002).await, [0; 0]);
+    let open = Outgoing::Open(router().1.fsm_config(&config(), 0).open());
+    assert_eq!(attempt(Probe::Open, 65000).await, encode(&open, &Session::default()));
+}
+
+#[tokio::test]
+async fn a_vip_is_no_source_for_an_attempt() {
+    let (_listener, peer) = router();
+    let vip = "127.0.0.2".parse().unwrap();
+    let peer = PeerSettings { source: LocalEnd::Address(vip), avoid_source: vec![vip], ..peer };
+    assert!(matches!(reach(&peer, &config(), Probe::Connect, TIMEOUT).await, Err(Error::SourceIsVip(..))));
+}
