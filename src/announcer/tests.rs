@@ -1,4 +1,9 @@
-//! Runs the announcer against a fake kernel that records its calls.
+//! Runs the announcer against a fake kernel that records its calls. The submodules use the real one.
+
+mod lan;
+mod node;
+mod routing;
+mod speaker;
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -8,6 +13,8 @@ use std::time::Duration;
 use futures::channel::mpsc;
 
 use super::binder::Outcomes;
+use super::job::Job;
+use super::operation::{JobError, Operation, Request};
 use super::{Announcer, Backend, Binder, Directive, Directives};
 use crate::base::clock::now;
 use crate::base::keyed::Map;
@@ -214,8 +221,9 @@ async fn binds_then_announces_and_unbinds_only_after_delivery() {
 
 #[tokio::test]
 async fn expired_ownership_withdraws_and_unbinds() {
-    let mut harness = start(holder(Duration::from_millis(400)), BTreeSet::new(), false);
+    let mut harness = start(holder(Duration::from_secs(60)), BTreeSet::new(), false);
     harness.announced(true).await;
+    harness.facts.send(holder(Duration::from_millis(400)));
     harness.announced(false).await;
     harness.bound(false).await;
     assert_eq!(harness.kernel.calls(), ["bind 192.0.2.1", "unbind 192.0.2.1"]);
@@ -223,7 +231,7 @@ async fn expired_ownership_withdraws_and_unbinds() {
 
 #[tokio::test]
 async fn an_address_that_cannot_be_bound_is_never_announced() {
-    let mut harness = start(holder(Duration::from_millis(300)), BTreeSet::new(), true);
+    let mut harness = start(holder(Duration::from_secs(60)), BTreeSet::new(), true);
     within_deadline("attempt", async {
         while harness.kernel.calls().is_empty() {
             tokio::task::yield_now().await
@@ -496,9 +504,20 @@ async fn a_slow_job_does_not_delay_the_renewal_of_the_shared_lifetime() {
     harness.kernel.calls.lock().unwrap().clear();
     harness.removals.unbounded_send(None).unwrap();
     harness.called("bind 192.0.2.1").await;
-    harness.kernel.calls.lock().unwrap().clear();
-    harness.facts.send(with_services(100, Duration::from_secs(120)));
-    harness.called("renew 1").await;
+    for seconds in [120, 180] {
+        harness.kernel.calls.lock().unwrap().clear();
+        harness.facts.send(with_services(100, Duration::from_secs(seconds)));
+        harness.called("renew 1").await;
+    }
+}
+
+#[tokio::test]
+async fn a_job_that_fails_as_a_whole_may_have_taken_effect() {
+    let kernel = start(Facts::default(), BTreeSet::new(), false).kernel;
+    kernel.left.lock().unwrap().push(Err("no answer"));
+    let request = Request { operation: Operation::Check, vips: vec![vip()], bindings: Vec::new() };
+    let job = Job::finished(&mut Some(Job::start(&Arc::new(kernel), None, request))).await;
+    assert_eq!(job.outcomes, [Err(JobError::Unknown(BindFailure::local("no answer")))]);
 }
 
 #[tokio::test]

@@ -3,6 +3,7 @@ use std::sync::{Arc, Mutex};
 use super::*;
 use crate::announcer::backend::Directive;
 use crate::base::clock::sleep_until;
+use crate::base::provider::{AssignmentProgress, ProviderAccess, ProviderStatus};
 use crate::base::time::Until;
 use crate::base::vip::Announcement;
 
@@ -99,6 +100,7 @@ struct Harness {
     api: FakeApi,
     backend: ElasticIpBackend,
     moves: publish::Receiver<ElasticIpStatuses>,
+    provider: publish::Receiver<ProviderStatuses>,
 }
 
 fn vip() -> Vip {
@@ -124,8 +126,9 @@ impl Harness {
     fn start(directive: Option<Directive>, api: FakeApi) -> Self {
         let (sync, mut backend, moves) = ElasticIpSync::new(api.clone(), &[vip()]);
         backend.apply(&directives(directive.map(|directive| (vip(), directive))));
+        let provider = sync.provider_statuses();
         tokio::spawn(sync.run());
-        Self { api, backend, moves }
+        Self { api, backend, moves, provider }
     }
 
     fn directive(&mut self, directive: Option<Directive>) {
@@ -140,6 +143,11 @@ impl Harness {
 
     async fn wait(&mut self, condition: impl Fn(&ElasticIpStatus) -> bool + Send) {
         let changed = self.moves.wait_for(|moves| moves.get(&vip()).is_some_and(&condition));
+        tokio::time::timeout(DEADLINE, changed).await.unwrap().unwrap();
+    }
+
+    async fn wait_provider(&mut self, condition: impl Fn(&ProviderStatus) -> bool + Send) {
+        let changed = self.provider.wait_for(|statuses| condition(&statuses.control_plane));
         tokio::time::timeout(DEADLINE, changed).await.unwrap().unwrap();
     }
 
@@ -221,6 +229,7 @@ async fn a_failure_is_published_until_the_next_success() {
     });
     let mut harness = Harness::start(holder(60_000), api.clone());
     harness.wait(|status| status.failure.as_deref() == Some("list: no")).await;
+    harness.wait_provider(|status| status.access == ProviderAccess::Unavailable("list: no".to_owned())).await;
     api.with(|provider| provider.failure = None);
     harness.wait(|status| *status == ElasticIpStatus::assigned(Some(7))).await;
     assert_eq!(api.changes(), ["attach"]);
@@ -249,7 +258,36 @@ async fn a_failure_of_one_address_does_not_affect_the_others() {
     harness.wait(|status| status.failure.as_deref() == Some("assign: no")).await;
     let is_moved = |moves: &ElasticIpStatuses| moves.get(&second()).is_some_and(|status| status.here == Some(true));
     tokio::time::timeout(DEADLINE, harness.moves.wait_for(is_moved)).await.unwrap().unwrap();
+    harness.wait_provider(|status| status.assignments == AssignmentProgress::AllRefused("assign: no".to_owned())).await;
     // The failed address is retried.
     api.with(|provider| provider.refused = None);
     harness.wait(|status| status.here == Some(true) && status.failure.is_none()).await;
+}
+
+#[tokio::test]
+async fn a_leader_releases_its_own_assignment_even_if_no_successor_is_known() {
+    let api = FakeApi::default();
+    let mut harness = Harness::start(holder(60_000), api.clone());
+    harness.wait(|status| status.here == Some(true)).await;
+    harness.directive(Some(Directive::KeepLeftover));
+    harness.wait(|status| status.here == Some(false)).await;
+    assert_eq!(api.changes(), ["attach", "detach 1"]);
+}
+
+#[tokio::test]
+async fn a_new_leader_shortens_the_backoff_but_not_a_delay_that_the_provider_requests() {
+    const HOUR: Duration = Duration::from_secs(3600);
+    for is_delay_requested in [false, true] {
+        let api = FakeApi::default();
+        let failure = ApiFailure { text: "list: no".to_owned(), retry_delay: HOUR, is_delay_requested };
+        api.with(|provider| provider.failure = Some(failure));
+        let (mut sync, mut backend, _) = ElasticIpSync::new(api.clone(), &[vip()]);
+        let started_at = now();
+        assert!(sync.step().await >= started_at + HOUR);
+
+        backend.apply(&directives(holder(7_200_000).map(|directive| (vip(), directive))));
+        let next_round = sync.step().await;
+        assert_eq!(next_round <= now() + MAX_LEADER_DELAY, !is_delay_requested);
+        assert_eq!(api.with(|provider| provider.requests.len()), if is_delay_requested { 1 } else { 2 });
+    }
 }
