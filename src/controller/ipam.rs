@@ -8,3 +8,6 @@ pub(crate) mod source;
 pub(crate) mod usage;
 
 pub(crate) use {allocator::Allocator, dhcp::DhcpLeaser};
+
+#[cfg(test)]
+mod tests;

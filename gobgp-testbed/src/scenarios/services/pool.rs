@@ -65,7 +65,8 @@ pub(super) fn pool(cluster: &mut Cluster) -> Result<()> {
     let n2 = start_allocator(cluster, &gobgpd, 2)?;
     n1.wait_log(&event("candidates_changed").field_has("nodes", "n2"), TIMEOUT)?;
 
-    // Create Services during a handover. The next allocator must not reuse assigned or in-flight addresses.
+    // Create Services during a handover. The next allocator must not reuse assigned addresses. No write is delayed or
+    // lost here; the unit tests in `src/controller/ipam/tests/allocation.rs` do that.
     let mut services = vec![cloud_provider_service(&api)?];
     services.extend(create_services(&api, 1..BATCH_SIZE)?);
     n1.term()?;

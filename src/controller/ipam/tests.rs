@@ -1,0 +1,250 @@
+//! The allocator and the DHCP client against an API server in memory, whose watch and faults the test controls.
+
+mod allocation;
+mod dhcp;
+mod pool_watch;
+mod recording;
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::sync::{Arc, Mutex};
+
+use kube::client::Body;
+use serde_json::{Value, json};
+use tokio::sync::mpsc;
+
+use crate::base::clock::now;
+use crate::base::publish;
+use crate::base::time::Until;
+use crate::base::vip::{Facts, Grant, Leftovers, Nodes, ObjectName, Preference, Tenure};
+use crate::controller::pools::Pools;
+use crate::controller::pools::config_map::Pool;
+use crate::controller::reconcile::tests::{self as reconcile, host};
+use crate::controller::reconcile::{DesiredServices, ServiceCache};
+use crate::controller::request::watched::WatchedService;
+use crate::controller::writer::ServiceWriter;
+use crate::host::namespace::expect;
+use crate::integrations::kube::events::Notice;
+use crate::integrations::kube::{Endpoint, Endpoints};
+use crate::settings::{Election, PoolName, ServicesConfig};
+
+/// A request for one Service, or for the list of all.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Request<'a> {
+    List,
+    Read(&'a str),
+    /// The Service or its status is replaced.
+    Write(&'a str),
+}
+
+enum Response {
+    Normal,
+    Failure(u16),
+    /// The request takes effect, but is not answered.
+    Lost,
+}
+
+/// Decides how a request is answered, and may change the stored Services first.
+type Faults = Box<dyn FnMut(Request<'_>, &mut Services) -> Response + Send>;
+/// By name.
+type Services = BTreeMap<String, Value>;
+
+#[derive(Clone)]
+struct Api {
+    services: publish::Sender<Services>,
+    /// The Lease of the allocator.
+    lease: publish::Sender<Value>,
+    faults: Arc<Mutex<Faults>>,
+}
+
+fn failure(code: u16) -> (u16, Value) {
+    let reason = if code == 404 { "NotFound" } else { "Test" };
+    (code, json!({"kind": "Status", "status": "Failure", "code": code, "reason": reason, "message": "refused"}))
+}
+
+/// A server that answers by the method, the URI and the body of a request, or else never.
+fn server(respond: impl Fn(&str, &http::Uri, Value) -> Option<(u16, Value)> + Clone + Send + 'static) -> Endpoints {
+    let service = tower::service_fn(move |request: http::Request<Body>| {
+        let respond = respond.clone();
+        async move {
+            let (head, body) = request.into_parts();
+            let body = serde_json::from_slice(&body.collect_bytes().await.unwrap()).unwrap_or_default();
+            let response = respond(head.method.as_str(), &head.uri, body);
+            let Some((code, body)) = response else { return std::future::pending().await };
+            let body = Body::from(body.to_string().into_bytes());
+            Ok::<_, Infallible>(http::Response::builder().status(code).body(body).unwrap())
+        }
+    });
+    Endpoints::fixed(vec![Endpoint {
+        name: "test".to_owned(),
+        client: kube::Client::new(service, "a"),
+        another: false,
+    }])
+}
+
+impl Api {
+    fn new() -> Self {
+        Self {
+            services: publish::Sender::default(),
+            lease: publish::Sender::new(json!({"metadata": {}, "spec": {"leaseTransitions": 0}})),
+            faults: Arc::new(Mutex::new(Box::new(|_, _| Response::Normal))),
+        }
+    }
+
+    fn set_faults(&self, faults: impl FnMut(Request<'_>, &mut Services) -> Response + Send + 'static) {
+        *self.faults.lock().unwrap() = Box::new(faults);
+    }
+
+    fn endpoints(&self) -> Endpoints {
+        let api = self.clone();
+        server(move |method, uri, body| api.respond(method, uri.path(), body))
+    }
+
+    fn respond(&self, method: &str, path: &str, sent: Value) -> Option<(u16, Value)> {
+        if path.contains("/leases/") {
+            return Some((200, Value::clone(&self.lease.get())));
+        }
+        let name = path.split("/services/").nth(1).map(|rest| rest.trim_end_matches("/status"));
+        let request = match (method, name) {
+            ("GET", None) => Request::List,
+            ("GET", Some(name)) => Request::Read(name),
+            ("PUT", Some(name)) => Request::Write(name),
+            _ => panic!("unexpected request: {method} {path}"),
+        };
+        let mut services = Services::clone(&self.services.get());
+        let fault = self.faults.lock().unwrap()(request, &mut services);
+        let response = match (&fault, request) {
+            (Response::Failure(code), _) => failure(*code),
+            (_, Request::List) => (200, json!({"metadata": {}, "items": Vec::from_iter(services.values())})),
+            (_, Request::Read(name)) => services.get(name).map_or(failure(404), |service| (200, service.clone())),
+            (_, Request::Write(name)) => {
+                // Both parts include the metadata.
+                let part = if path.ends_with("/status") { "status" } else { "spec" };
+                let stored = services.get_mut(name).unwrap();
+                stored["metadata"] = sent["metadata"].clone();
+                stored[part] = sent[part].clone();
+                (200, stored.clone())
+            }
+        };
+        self.services.send(services);
+        if matches!(fault, Response::Lost) { None } else { Some(response) }
+    }
+
+    /// Creates a Service of type LoadBalancer. The lowest `second` is the oldest.
+    fn create(&self, name: &str, second: u8, annotations: &Value) {
+        let created = format!("2026-01-01T00:00:{second:02}Z");
+        let service = json!({
+            "apiVersion": "v1", "kind": "Service",
+            "metadata": {"name": name, "namespace": "a", "uid": name, "creationTimestamp": created, "annotations": annotations},
+            "spec": {"type": "LoadBalancer", "ipFamilies": ["IPv4"], "ports": [{"protocol": "TCP", "port": 80}]},
+            "status": {},
+        });
+        self.services.update(|services| drop(services.insert(name.to_owned(), service)));
+    }
+
+    fn edit(&self, name: &str, edit: impl FnOnce(&mut Value)) {
+        self.services.update(|services| edit(services.get_mut(name).unwrap()));
+    }
+
+    fn service(&self, name: &str) -> Value {
+        self.services.get()[name].clone()
+    }
+
+    fn annotation(&self, name: &str, key: &str) -> Option<String> {
+        self.service(name)["metadata"]["annotations"][key].as_str().map(str::to_owned)
+    }
+
+    /// Waits until a Service has the annotation, or no longer has it, and returns its value.
+    async fn wait_annotation(&self, name: &str, key: &str, is_present: bool) -> Option<String> {
+        let mut services = self.services.subscribe();
+        let waiting = services.wait_for(|all| all[name]["metadata"]["annotations"][key].is_string() == is_present);
+        expect(&format!("{key} of {name} to change"), waiting).await.unwrap();
+        self.annotation(name, key)
+    }
+
+    /// The result of reconciling the stored Services.
+    fn desired(&self, pools: &Pools) -> DesiredServices {
+        let mut cache = ServiceCache::empty(config(pools));
+        if matches!(pools, Pools::Objects(_)) {
+            cache.use_pool_objects();
+        }
+        cache.set_pools(pools);
+        let services = self.services.get();
+        let watched =
+            services.values().map(|one| WatchedService::with_labels(serde_json::from_value(one.clone()).unwrap()));
+        cache.replace_labelled(watched.map(|service| (service.object, service.labels, service.extra)));
+        cache.replace_endpoints(std::iter::empty());
+        DesiredServices { is_incomplete: false, ..cache.reconcile(&host()).desired }
+    }
+}
+
+fn config(pools: &Pools) -> ServicesConfig {
+    match pools {
+        Pools::ConfigMap(_) => ServicesConfig { pool: Some(pool_name()), ..reconcile::config(Election::None) },
+        Pools::Objects(_) => reconcile::config(Election::Each),
+    }
+}
+
+fn pool_name() -> PoolName {
+    PoolName { namespace: "kube-system".to_owned(), name: "kubevip".to_owned() }
+}
+
+fn range(text: &str) -> Pool {
+    Pool::new([("range-global".to_owned(), text.to_owned())].into())
+}
+
+fn lease() -> ObjectName {
+    ObjectName::new("kube-system", "lock")
+}
+
+/// The inputs of a task that writes to Services. At first the node does not hold the lease.
+struct Node {
+    api: Api,
+    pool: publish::Sender<Pool>,
+    desired: publish::Sender<DesiredServices>,
+    facts: publish::Sender<Facts>,
+    notices: mpsc::Receiver<Notice>,
+}
+
+impl Node {
+    fn new(pool: Pool) -> (Self, ServiceWriter) {
+        let api = Api::new();
+        let (desired, desired_rx) = publish::channel(DesiredServices::default());
+        let (facts, facts_rx) = publish::channel(Facts::default());
+        let (notices_tx, notices) = mpsc::channel(100);
+        let writer = ServiceWriter {
+            api: api.endpoints(),
+            node: "n1".to_owned(),
+            desired: desired_rx,
+            facts: facts_rx,
+            notices: notices_tx,
+        };
+        (Self { api, pool: publish::Sender::new(pool), desired, facts, notices }, writer)
+    }
+
+    /// Delivers the stored Services. The watch shows no write before this.
+    fn sync(&self) {
+        self.desired.send(self.api.desired(&Pools::ConfigMap(self.pool.get())));
+    }
+
+    fn lead(&self, term: u64, tenure: Tenure) {
+        let until = Until::At(now() + std::time::Duration::from_secs(3600));
+        set_grant(&self.facts, Grant::Advertise { until, term: Some(term), tenure, preference: Preference::default() });
+    }
+
+    /// Waits for an Event with this reason, and returns its text.
+    async fn notice(&mut self, reason: &str) -> String {
+        loop {
+            let notice = expect(reason, self.notices.recv()).await.unwrap();
+            if notice.reason == reason {
+                return notice.text;
+            }
+        }
+    }
+}
+
+const FOLLOWER: Grant = Grant::Withdraw(Leftovers::Remove);
+
+fn set_grant(facts: &publish::Sender<Facts>, grant: Grant) {
+    facts.update(|facts| facts.grants = [(Nodes::Holder(lease()), grant)].into());
+}

@@ -1,0 +1,187 @@
+//! No address is allocated twice, whatever happens to a write or to the lease.
+
+use std::time::Duration;
+
+use super::*;
+use crate::base::annotations::{ADDRESSES, ALLOCATED, ALLOCATED_FROM};
+use crate::controller::ipam::Allocator;
+use crate::controller::ipam::ledger::PoolErrors;
+use crate::controller::ipam::source::PoolSource;
+use crate::controller::pools::model::Model;
+use crate::controller::pools::model::tests::pool;
+use crate::ownership::election::record::RESUMED;
+
+/// How long after a takeover a write of the previous holder can still be stored.
+const LATE_WRITE: Duration = Duration::from_millis(5500);
+
+/// Starts an allocator with this range, and these Services without an address, the oldest first.
+fn start(pool: &str, services: &[&str]) -> (Node, publish::Receiver<PoolErrors>) {
+    let (node, writer) = Node::new(range(pool));
+    for (name, second) in services.iter().zip(10..) {
+        node.api.create(name, second, &json!({}));
+    }
+    node.sync();
+    let (errors, errors_rx) = publish::channel(PoolErrors::new());
+    let config = config(&Pools::ConfigMap(node.pool.get()));
+    let source = PoolSource::ConfigMap(node.pool.subscribe());
+    tokio::spawn(Allocator { lease: lease(), config, source, writer, errors }.run());
+    (node, errors_rx)
+}
+
+impl Node {
+    async fn address_of(&self, name: &str) -> String {
+        self.api.wait_annotation(name, ADDRESSES, true).await.unwrap()
+    }
+
+    /// Takes over from a holder whose write of 10.0.0.1 to the Service `late` is still on its way.
+    async fn expect_wait_for_predecessor(&self, term: u64, tenure: Tenure) {
+        let stored_at = now() + LATE_WRITE;
+        let mut has_listed = false;
+        self.api.set_faults(move |request, services| {
+            if now() >= stored_at {
+                let late = services.get_mut("late").unwrap();
+                late["metadata"]["annotations"] = json!({ADDRESSES: "10.0.0.1", ALLOCATED: "10.0.0.1"});
+            }
+            // Without a list, the new holder does not know of that write.
+            if request == Request::List && !has_listed {
+                has_listed = true;
+                return Response::Failure(500);
+            }
+            Response::Normal
+        });
+        self.lead(term, tenure);
+        assert_eq!(self.address_of("web").await, "10.0.0.2");
+    }
+}
+
+#[tokio::test]
+async fn a_new_holder_waits_for_the_write_of_its_predecessor_unless_it_has_none() {
+    let [successor, resumed, lapsed, returning, first] =
+        [(); 5].map(|()| start("10.0.0.1-10.0.0.9", &["web", "late"]).0);
+    resumed.api.lease.send(json!({"metadata": {"annotations": {RESUMED: "1"}}, "spec": {"leaseTransitions": 0}}));
+    lapsed.api.lease.send(json!({"metadata": {}, "spec": {"leaseTransitions": 1}}));
+
+    // In an earlier term, this node has tried in vain to give the address to `web`.
+    let (attempted, mut attempts) = publish::channel(false);
+    let facts = returning.facts.clone();
+    returning.api.set_faults(move |request, _| match request {
+        Request::Write(_) => {
+            set_grant(&facts, FOLLOWER);
+            attempted.send(true);
+            Response::Failure(500)
+        }
+        Request::List | Request::Read(_) => Response::Normal,
+    });
+    returning.lead(1, Tenure::First);
+    expect("the first attempt", attempts.wait_for(|has_attempted| *has_attempted)).await.unwrap();
+
+    first.lead(1, Tenure::First);
+    tokio::join!(
+        successor.expect_wait_for_predecessor(2, Tenure::Settled),
+        resumed.expect_wait_for_predecessor(2, Tenure::First),
+        lapsed.expect_wait_for_predecessor(2, Tenure::First),
+        returning.expect_wait_for_predecessor(3, Tenure::First),
+        async {
+            assert_eq!(first.address_of("web").await, "10.0.0.1");
+            assert_eq!(first.address_of("late").await, "10.0.0.2");
+        },
+    );
+}
+
+#[tokio::test]
+async fn an_address_whose_write_has_timed_out_goes_to_no_other_service() {
+    let (node, _) = start("10.0.0.1-10.0.0.9", &["web"]);
+    let mut is_written = false;
+    node.api.set_faults(move |request, _| {
+        is_written |= request == Request::Write("web");
+        if is_written && matches!(request, Request::Read("web") | Request::Write("web")) {
+            return Response::Lost;
+        }
+        Response::Normal
+    });
+    // The watch shows an older Service next, which is served first, and not yet the write.
+    node.api.create("older", 1, &json!({}));
+    let next = node.api.desired(&Pools::ConfigMap(node.pool.get()));
+    node.lead(1, Tenure::First);
+    assert_eq!(node.address_of("web").await, "10.0.0.1");
+    node.desired.send(next);
+    assert_eq!(node.address_of("older").await, "10.0.0.2");
+}
+
+#[tokio::test]
+async fn a_rejected_write_blocks_no_other_service_and_no_address_and_is_repeated() {
+    for code in [400, 403] {
+        let (node, _) = start("10.0.0.1-10.0.0.9", &["rejected", "web"]);
+        node.api.set_faults(move |request, _| match request {
+            Request::Write("rejected") => Response::Failure(code),
+            _ => Response::Normal,
+        });
+        node.lead(1, Tenure::First);
+        assert_eq!(node.address_of("web").await, "10.0.0.1");
+        node.api.set_faults(|_, _| Response::Normal);
+        assert_eq!(node.address_of("rejected").await, "10.0.0.2");
+    }
+}
+
+#[tokio::test]
+async fn a_write_that_conflicts_is_repeated_without_news_from_the_watch() {
+    let (mut node, _) = start("10.0.0.1-10.0.0.9", &["web"]);
+    let mut conflicts = 0..2;
+    node.api.set_faults(move |request, _| match request {
+        Request::Write(_) if conflicts.next().is_some() => Response::Failure(409),
+        _ => Response::Normal,
+    });
+    node.lead(1, Tenure::First);
+    assert_eq!(node.notice("AddressAssigned").await, "allocated 10.0.0.1 from the pool");
+    assert_eq!(node.address_of("web").await, "10.0.0.1");
+}
+
+#[tokio::test]
+async fn a_round_ends_with_its_term_and_a_follower_still_knows_the_errors() {
+    let (node, mut errors) = start("10.0.0.1-10.0.0.2", &["web", "next"]);
+    let facts = node.facts.clone();
+    node.api.set_faults(move |request, _| {
+        if request == Request::Write("web") {
+            set_grant(&facts, FOLLOWER);
+        }
+        Response::Normal
+    });
+    node.lead(1, Tenure::First);
+    assert_eq!(node.address_of("web").await, "10.0.0.1");
+    node.pool.send(range("10.0.0.1-10.0.0.1"));
+    expect("the error", errors.wait_for(|errors| errors.contains_key(&reconcile::name("next")))).await.unwrap();
+    assert_eq!(node.api.annotation("next", ADDRESSES), None);
+}
+
+#[tokio::test]
+async fn a_waiting_service_gets_an_address_when_the_pool_grows() {
+    let (node, mut errors) = start("10.0.0.1-10.0.0.1", &["web", "next"]);
+    node.lead(1, Tenure::First);
+    expect("the error", errors.wait_for(|errors| !errors.is_empty())).await.unwrap();
+    node.pool.send(range("10.0.0.1-10.0.0.2"));
+    assert_eq!(node.address_of("next").await, "10.0.0.2");
+    expect("the error to end", errors.wait_for(|errors| errors.is_empty())).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_service_that_shares_an_address_from_a_pool_object_is_marked() {
+    let (node, writer) = Node::new(Pool::default());
+    let model = Arc::new(Model { pools: vec![pool("lan", &["10.0.0.1-10.0.0.1"])], ..Model::default() });
+    let pools = Pools::Objects(model.clone());
+    for (name, second) in [("web", 1), ("mail", 2)] {
+        node.api.create(name, second, &json!({"metallb.io/allow-shared-ip": "key"}));
+    }
+    node.api.edit("web", |web| web["status"] = json!({"loadBalancer": {"ingress": [{"ip": "10.0.0.1"}]}}));
+    node.api.edit("mail", |mail| mail["spec"]["ports"][0]["port"] = json!(25));
+    node.desired.send(node.api.desired(&pools));
+    let source = PoolSource::Objects(publish::constant(Some(model)));
+    tokio::spawn(
+        Allocator { lease: lease(), config: config(&pools), source, writer, errors: Default::default() }.run(),
+    );
+
+    node.lead(1, Tenure::First);
+    assert_eq!(node.api.wait_annotation("mail", ALLOCATED_FROM, true).await.unwrap(), "lan");
+    let status = &node.api.service("mail")["status"];
+    assert_eq!(status["loadBalancer"], json!({"ingress": [{"ip": "10.0.0.1"}]}));
+    assert!(status["conditions"].as_array().unwrap().iter().any(|mark| mark["reason"] == "Joined"), "{status}");
+}
