@@ -11,7 +11,7 @@ pub(super) const SCENARIOS: &[Scenario] = &[
     Scenario {
         name: "30-bfd-rates",
         description: "BFD intervals negotiated with FRR and BIRD match at both ends, over IPv4 and IPv6 and after a \
-             change",
+             change; a BFD failure ends the BGP sessions",
         tags: Tags::gate(),
         run: Run::Site(timers::negotiated),
     },

@@ -10,13 +10,13 @@ use serde_json::json;
 
 use super::wire;
 use crate::events::event;
-use crate::expect::{MountedFile, peer_name};
+use crate::expect::{MountedFile, NetworkChange, SessionWatch, peer_name};
 use crate::lab::{FAR_HOST, MIDDLE, Net, node_address, node_address6};
 use crate::parts::bfd::Bfd;
-use crate::parts::router::{Neighbor, Router, RouterConfig, RouterKind};
+use crate::parts::router::{BGP_PORT, Neighbor, Router, RouterConfig, RouterKind};
 use crate::process::Process;
 use crate::site::{PREFIX, Site};
-use crate::support::bfd::{FAST, NODE, multihop_peer};
+use crate::support::bfd::{FAST, NODE, SINGLE_HOP_PORT, multihop_peer};
 use crate::wait::TIMEOUT;
 
 /// One end of a BFD session.
@@ -83,7 +83,7 @@ const RELOADED_TIMERS: [Bfd; 3] =
 const LAST_TIMERS: Bfd = Bfd { tx: 160, rx: 70, multiplier: 4 };
 
 /// Two routers with different timers, each over IPv4 and IPv6. The node and then FRR change their timers while the
-/// sessions are up.
+/// sessions are up. Finally BFD fails.
 pub(super) fn negotiated(site: &mut Site) -> Result<()> {
     let cases = [FRR_TIMERS, BIRD_TIMERS];
     let mut routers = Vec::new();
@@ -109,6 +109,29 @@ pub(super) fn negotiated(site: &mut Site) -> Result<()> {
     for key in ["session_state", "bfd_down"] {
         let changes = vipcast.logged_since(mark, &event(key));
         ensure!(changes.is_empty(), "new timers disturbed a session: {changes:#?}");
+    }
+    expect_failure_detected(site, &routers, &vipcast)
+}
+
+/// The node stops receiving from the routers, and BFD ends each session. It cannot be a router's Cease that does.
+fn expect_failure_detected(site: &Site, routers: &[Rc<Router>], vipcast: &Process) -> Result<()> {
+    let node = node_address(NODE);
+    routers.iter().try_for_each(|router| router.wait_best(PREFIX, node, TIMEOUT).map(drop))?;
+    let peers = routers.iter().flat_map(|router| [router.kind().address(), router.kind().address6()]);
+    let watches: Vec<_> = peers.map(|peer| SessionWatch::new(vipcast, peer)).collect();
+
+    let filter = NetworkChange::input_filter(
+        site.node(NODE)?,
+        &format!("udp dport {SINGLE_HOP_PORT} drop; tcp sport {BGP_PORT} drop"),
+    )?;
+    for watch in &watches {
+        let reason = watch.wait_failure()?;
+        ensure!(reason.contains("sent NOTIFICATION: Cease/BFD Down (6/10)"), "the reason is {reason:?}");
+    }
+    filter.revert()?;
+    for router in routers {
+        router.wait_bfd(node, "up", TIMEOUT, |session| session.is_up())?;
+        router.wait_best(PREFIX, node, TIMEOUT)?;
     }
     Ok(())
 }
