@@ -11,6 +11,7 @@ pub(super) const MODES: Restart = Restart::named("--bgp, --arp, --table and --vi
         || old.arp != new.arp
         || old.table != new.table
         || old.prefix_lengths != new.prefix_lengths
+        || old.kube_vip_masks != new.kube_vip_masks
 });
 
 pub(super) const ELECTION: Restart =
