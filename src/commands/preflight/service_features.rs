@@ -10,6 +10,7 @@ use super::{Check, Verdict, metallb, pool};
 use crate::announcer::backends;
 use crate::controller::pools::Pools;
 use crate::controller::report::usage::Inspection;
+use crate::daemon::checks::heartbeat_link;
 use crate::host::net::egress::Egress;
 use crate::host::net::{LinkWatch, Links, StepError, conntrack};
 use crate::integrations::kube::Endpoint;
@@ -62,6 +63,7 @@ async fn check_services(
         let verdict = if finding.is_advice() { Verdict::Good } else { Verdict::Warning };
         checks.push(Check { verdict, ..Check::from_finding(finding) });
     }
+    checks.extend(heartbeat_link::check(config, &links, interface, &usage.claims).map(Check::from_finding));
     if usage.has_egress {
         let tunnel = if usage.forwards { "; forwarding also needs the vxlan module and its UDP port" } else { "" };
         let finding = format!("nftables NAT and conntrack work{tunnel}");

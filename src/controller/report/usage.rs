@@ -13,6 +13,7 @@ use super::diagnosis::{Checker, Context, Members, Observations};
 use crate::base::clock::{now, wall};
 use crate::base::findings::{Finding, Severity};
 use crate::base::keyed::Set;
+use crate::base::vip::ServiceClaims;
 use crate::controller::findings::NO_ENDPOINTS;
 use crate::controller::inputs::follow::{lan_interface, new_cache, set_links};
 use crate::controller::inputs::reservations;
@@ -40,6 +41,8 @@ pub(crate) struct Usage {
     pub(crate) vlans: Vec<(String, String)>,
     /// The DNS names that Services request in place of addresses.
     pub(crate) names: Vec<String>,
+    /// What the Services' addresses would be announced on.
+    pub(crate) claims: ServiceClaims,
     pub(crate) findings: Vec<Finding>,
 }
 
@@ -87,6 +90,7 @@ impl Inspection<'_> {
             has_flush: !needs.flushes.is_empty(),
             vlans: needs.vlans.iter().map(|need| (need.vlan.name().to_string(), need.vlan.parent.clone())).collect(),
             names: cache.names.all(),
+            claims: view.desired.claims.clone(),
             findings: if can_diagnose { diagnose(&view, &observed, &members) } else { Vec::new() },
         })
     }
