@@ -651,6 +651,19 @@ mod tests {
     }
 
     #[test]
+    fn an_export_from_before_the_renumbering_is_renumbered_again() {
+        let pools = config_map("fd00::1-fd00::5");
+        let mut web = restored("web", 1, "fd09::3");
+        let status = serde_json::json!({
+            "loadBalancer": {"ingress": [{"ip": "fd00::3"}]}, "conditions": [{"type": "vipcast.io/Assigned"}],
+        });
+        web.status = serde_json::from_value(status).unwrap();
+        let mut cache = pooled(&[web]);
+        cache.set_pools(&pools);
+        assert_eq!(write(&mut Ledger::default(), START, &mut cache, &pools).as_deref(), Some("fd00::3"));
+    }
+
+    #[test]
     fn a_displaced_address_stays_if_its_pool_arrives_before_the_write() {
         let mut cache = pooled(&[restored("web", 1, "10.9.0.3")]);
         cache.set_pools(&config_map("10.0.0.1"));

@@ -18,7 +18,9 @@ impl Ledger {
     pub(super) fn search(&self, pools: &Pools, verdict: &ServiceVerdict) -> Result<Option<Allocation>, PoolError> {
         let taken = self.taken_for(pools, verdict);
         if let Some(Renumbering { old, new: Ok(new) }) = renumbering(pools, verdict) {
-            if self.is_available(pools, verdict, &taken, new) {
+            // An earlier export has been applied to a Service that was renumbered already.
+            let is_own = verdict.request.former_addresses.contains(&new);
+            if is_own || self.is_available(pools, verdict, &taken, new) {
                 let addresses = verdict.request.addresses.iter().map(|own| if *own == old { new } else { *own });
                 return Ok(Some(Allocation { addresses: addresses.collect(), interface: None }));
             }
