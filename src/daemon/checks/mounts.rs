@@ -15,7 +15,7 @@ use std::time::Duration;
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
-use self::exit::{Rejection, RejectionTimers, must_stay};
+use self::exit::{Rejection, RejectionTimers, Serving};
 use self::files::Purpose;
 use self::table::Mount;
 pub(crate) use self::table::MountTable;
@@ -95,7 +95,10 @@ impl MountedFiles {
             tolerated.clear();
             for Rejection { path, purpose, reason } in timers.proven(now(), rejections) {
                 let sources = &checks.sources;
-                if !must_stay(&checks.config.get(), &sources.facts.get(), &sources.announcer.get(), purpose) {
+                let peers = sources.peers.get();
+                let states = peers.values().map(|peer| &peer.state);
+                let serving = Serving::of(&sources.facts.get(), &sources.announcer.get(), states);
+                if !serving.forbids_exit(&checks.config.get(), purpose) {
                     return Err(exit_error(&path, &reason));
                 }
                 tolerated.push(path);

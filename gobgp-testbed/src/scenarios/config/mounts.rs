@@ -10,7 +10,7 @@ use crate::clock;
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::expect::{host_prefix, start_md5_router};
-use crate::lab::{VIP, management_address, node_address};
+use crate::lab::{Net, VIP, management_address, node_address};
 use crate::parts::api::VIPCAST_USER;
 use crate::parts::etcd::{self, Etcd};
 use crate::parts::kubelet::Kubelet;
@@ -19,7 +19,7 @@ use crate::parts::router::{RouterConfig, RouterKind};
 use crate::process::Process;
 use crate::site::PREFIX;
 use crate::support::manifests::{first_document, kubelet, run};
-use crate::support::services::{SPARE_IP, ready_service};
+use crate::support::services::{SPARE_IP, lan_address, ready_service, start_lan_node};
 use crate::wait::{self, TIMEOUT};
 
 const KUBECONFIG: &str = "/etc/kubernetes/admin.conf";
@@ -45,11 +45,14 @@ struct Pod {
 
 impl Pod {
     fn generate(cluster: &Cluster, flags: &str) -> Result<Self> {
-        Self::with_flags(cluster, &format!("--address {VIP} --controlplane --leaderElection --bgp {flags}"))
+        Self::with_flags(
+            cluster,
+            &format!("--interface lo --address {VIP} --controlplane --leaderElection --bgp {flags}"),
+        )
     }
 
     fn with_flags(cluster: &Cluster, flags: &str) -> Result<Self> {
-        let line = format!("manifest pod --interface lo {flags}");
+        let line = format!("manifest pod {flags}");
         let (yaml, _) = run(&cluster.site.lab.ops, &Vec::from_iter(line.split_whitespace()))?;
         Ok(Self { kubelet: kubelet(cluster, 1)?, manifest: first_document(&yaml)? })
     }
@@ -109,32 +112,49 @@ pub(super) fn replaced_files(cluster: &mut Cluster) -> Result<()> {
 
 /// A pod that serves only Services stays when its replaced kubeconfig expires, until it has no address to lose.
 pub(super) fn services_stay(cluster: &mut Cluster) -> Result<()> {
-    const LIFETIME: Duration = Duration::from_secs(15);
     let bird = cluster.site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
-    ready_service(&cluster.api(1)?, "web", SPARE_IP.parse()?, &[])?;
-    let flags = "--services --bgp --bgppeers 10.77.0.2:65002";
-    let pod = Pod::with_flags(cluster, flags)?;
+    let routed = ready_service(&cluster.api(1)?, "routed", SPARE_IP.parse()?, &[])?;
+    let pod = Pod::with_flags(cluster, "--interface lo --services --bgp --bgppeers 10.77.0.2:65002")?;
+    let process = outlive_kubeconfig(cluster, &pod, "route_advertised")?;
+    bird.wait_best(&host_prefix(SPARE_IP), node_address(1), Duration::ZERO)?;
+    process.never_logged(&event("route_withdrawn"))?;
+    process.terminate(TIMEOUT)?;
+    routed.delete()?;
+
+    let address = lan_address(130);
+    ready_service(&cluster.api(1)?, "lan", address, &[])?;
+    let pod = Pod::with_flags(cluster, &format!("--interface {} --services --arp", Net::Data.device()))?;
+    let process = outlive_kubeconfig(cluster, &pod, "garp_sent")?;
+    process.never_logged(&event("address_unbound"))?;
+
+    // A node with valid credentials takes the address over.
+    start_lan_node(cluster, 2)?;
+    expect_exit_for(&process, KUBECONFIG)?;
+    process.wait_log(&event("fatal").mentions("rmdir"), TIMEOUT).map(drop)
+}
+
+/// Starts the pod with a certificate that expires soon. Once it has logged `announcement`, a tool rewrites the
+/// kubeconfig with the same content. Returns the process after it has stayed through the rejection.
+fn outlive_kubeconfig(cluster: &Cluster, pod: &Pod, announcement: &'static str) -> Result<Process> {
+    const LIFETIME: Duration = Duration::from_secs(20);
     let file = cluster.site.node(1)?.file("expiring.conf");
     let expiring = cluster.pki.client_until(VIPCAST_USER, clock::wall() + LIFETIME)?;
     cluster.pki.kubeconfig(&file, "https://127.0.0.1:6443", &expiring)?;
     let content = fs::read_to_string(file)?;
     pod.replace(KUBECONFIG, &content)?;
     let process = pod.kubelet.start(&pod.manifest)?;
-    let wait_for_route = |limit| bird.wait_best(&host_prefix(SPARE_IP), node_address(1), limit);
-    wait_for_route(TIMEOUT)?;
+    process.wait_log(&event(announcement), LIFETIME)?;
 
     pod.replace(KUBECONFIG, &content)?;
-    let advice = event("finding").field("code", "file_replaced").mentions("which a server rejects");
-    process.wait_log(&advice.mentions("restart the pod"), LIFETIME + OBSERVATION + TIMEOUT)?;
+    wait::until("the finding about the rejection", LIFETIME + OBSERVATION + TIMEOUT, || {
+        // The exit code of `status` shows the expired certificate. The output is then part of the error.
+        let command = ["/vipcast", "status", "--json", "--controlSocket", "/run/vipcast/services.sock"];
+        let status = pod.kubelet.exec(&process, &command).unwrap_or_else(|error| format!("{error:#}"));
+        ensure!(status.contains("which a server rejects") && status.contains("then restart the pod"), "{status}");
+        Ok(())
+    })?;
     wait::holds("the process to stay", OBSERVATION, || process.alive())?;
-    wait_for_route(Duration::ZERO)?;
-    process.never_logged(&event("route_withdrawn"))?;
-    process.terminate(TIMEOUT)?;
-
-    // This process gets no Service, so it has nothing to lose.
-    let process = pod.start_outdated(&[(KUBECONFIG, &content)], "authentication failed")?;
-    expect_exit_for(&process, KUBECONFIG)?;
-    process.wait_log(&event("fatal").mentions("rmdir"), TIMEOUT).map(drop)
+    Ok(process)
 }
 
 fn replace_kubeconfig(cluster: &Cluster, other_pki: &Pki) -> Result<()> {

@@ -8,6 +8,7 @@ use crate::base::observed::AnnouncerState;
 use crate::base::time::Instant;
 use crate::base::vip::{Facts, Grant};
 use crate::daemon::checks::lasting::Lasting;
+use crate::protocols::bgp::fsm::StateName;
 use crate::settings::Config;
 
 /// An API server that starts, or a role binding that is recreated, rejects valid credentials for a few seconds.
@@ -47,23 +48,55 @@ impl RejectionTimers {
     }
 }
 
-/// Whether the process has to stay for the addresses of Services. They need no API while it runs, but a new process
-/// serves nothing until the current file works, and that may fail too. A control-plane VIP is worth that risk.
-pub(super) fn must_stay(config: &Config, facts: &Facts, announcer: &AnnouncerState, purpose: Purpose) -> bool {
-    if config.has_control_plane() {
-        return false;
+/// What an exit would cost the Services of this node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Serving {
+    Nothing,
+    /// It has routes for which no BGP session is established.
+    AwaitsSession,
+    Announces,
+}
+
+impl Serving {
+    /// A grant alone shows nothing, because a node in holdover yields an ARP address that another one announces.
+    pub(super) fn of<'a>(
+        facts: &Facts,
+        announcer: &AnnouncerState,
+        peers: impl Iterator<Item = &'a StateName>,
+    ) -> Self {
+        // A route is outstanding. An ARP address has only its recipient, the LAN.
+        let backend = &announcer.backend;
+        if !backend.outstanding.is_empty() || !backend.recipients.is_empty() {
+            return Self::Announces;
+        }
+        let mut peers = peers.peekable();
+        let lacks_session = peers.peek().is_some() && peers.all(|state| *state != StateName::Established);
+        let mut grants = facts.claims().map(|claim| facts.grant(&claim.nodes));
+        if lacks_session && grants.any(|grant| matches!(grant, Grant::Advertise { .. })) {
+            return Self::AwaitsSession;
+        }
+        Self::Nothing
     }
-    if !announcer.backend.outstanding.is_empty() {
-        return true;
+
+    /// Whether the process has to stay for the addresses of Services. They need no API while it runs, but a new process
+    /// serves nothing until the current file works, and that may fail too. A control-plane VIP is worth that risk.
+    pub(super) fn forbids_exit(self, config: &Config, purpose: Purpose) -> bool {
+        if config.has_control_plane() {
+            return false;
+        }
+        match self {
+            Self::Nothing => false,
+            // The routes return with the session, unless the password is what keeps that down.
+            Self::AwaitsSession => purpose != Purpose::BgpPassword,
+            Self::Announces => true,
+        }
     }
-    // The routes return with the session, unless the password is what keeps that down.
-    let mut grants = facts.claims().map(|claim| facts.grant(&claim.nodes));
-    purpose != Purpose::BgpPassword && grants.any(|grant| matches!(grant, Grant::Advertise { .. }))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::base::observed::Recipient;
     use crate::base::time::Until;
     use crate::base::vip::{Claim, Nodes, Preference, Tenure, Vip};
     use crate::settings::tests::config;
@@ -100,18 +133,27 @@ mod tests {
         let silent = AnnouncerState::default();
         let mut announcing = AnnouncerState::default();
         announcing.backend.outstanding.insert(vip);
+        let mut answering = AnnouncerState::default();
+        let lan = Recipient { name: "LAN of eth0".to_owned(), since: Instant::from_boot(Duration::ZERO) };
+        answering.backend.recipients.insert(vip, vec![lan]);
 
-        for (config, facts, announcer, purpose, expected) in [
-            (&services, &owner, &announcing, Purpose::Api, true),
-            (&services, &owner, &announcing, Purpose::HookHeaders, true),
-            (&services, &owner, &announcing, Purpose::BgpPassword, true),
-            (&services, &owner, &silent, Purpose::Api, true),
-            (&services, &owner, &silent, Purpose::BgpPassword, false),
-            (&services, &follower, &silent, Purpose::Api, false),
-            (&services, &Facts::default(), &silent, Purpose::Api, false),
-            (&control_plane, &owner, &announcing, Purpose::Api, false),
+        let [no_peer, up, down] = [&[][..], &[StateName::Idle, StateName::Established], &[StateName::Idle]];
+        for (config, facts, announcer, peers, purpose, expected) in [
+            (&services, &owner, &announcing, up, Purpose::Api, true),
+            (&services, &owner, &answering, no_peer, Purpose::Api, true),
+            (&services, &owner, &announcing, up, Purpose::HookHeaders, true),
+            (&services, &owner, &answering, down, Purpose::BgpPassword, true),
+            (&services, &owner, &silent, down, Purpose::Api, true),
+            (&services, &owner, &silent, down, Purpose::BgpPassword, false),
+            // Another node has taken the address over.
+            (&services, &owner, &silent, no_peer, Purpose::Api, false),
+            (&services, &owner, &silent, up, Purpose::Api, false),
+            (&services, &follower, &silent, down, Purpose::Api, false),
+            (&services, &Facts::default(), &silent, down, Purpose::Api, false),
+            (&control_plane, &owner, &announcing, up, Purpose::Api, false),
         ] {
-            assert_eq!(must_stay(config, facts, announcer, purpose), expected, "{purpose:?} {facts:?} {announcer:?}");
+            let serving = Serving::of(facts, announcer, peers.iter());
+            assert_eq!(serving.forbids_exit(config, purpose), expected, "{serving:?} {purpose:?} {peers:?}");
         }
     }
 }
