@@ -14,7 +14,7 @@ use crate::lab::{Net, VIP, management_address, node_address};
 use crate::parts::api::VIPCAST_USER;
 use crate::parts::etcd::{self, Etcd};
 use crate::parts::kubelet::Kubelet;
-use crate::parts::pki::Pki;
+use crate::parts::pki::{KeyPairFiles, Pki};
 use crate::parts::router::{RouterConfig, RouterKind};
 use crate::process::Process;
 use crate::site::PREFIX;
@@ -137,8 +137,14 @@ pub(super) fn services_stay(cluster: &mut Cluster) -> Result<()> {
 /// kubeconfig with the same content. Returns the process after it has stayed through the rejection.
 fn outlive_kubeconfig(cluster: &Cluster, pod: &Pod, announcement: &'static str) -> Result<Process> {
     const LIFETIME: Duration = Duration::from_secs(20);
-    let file = cluster.site.node(1)?.file("expiring.conf");
-    let expiring = cluster.pki.client_until(VIPCAST_USER, clock::wall() + LIFETIME)?;
+    let node = cluster.site.node(1)?;
+    let issued = cluster.pki.client_until(VIPCAST_USER, clock::wall() + LIFETIME)?;
+    let expiring = KeyPairFiles { certificate: node.file("expiring.crt"), key: node.file("expiring.key") };
+    fs::copy(issued.certificate, &expiring.certificate)?;
+    fs::copy(issued.key, &expiring.key)?;
+    // The other nodes use the files that were just overwritten.
+    cluster.pki.client(VIPCAST_USER, None)?;
+    let file = node.file("expiring.conf");
     cluster.pki.kubeconfig(&file, "https://127.0.0.1:6443", &expiring)?;
     let content = fs::read_to_string(file)?;
     pod.replace(KUBECONFIG, &content)?;
