@@ -32,6 +32,7 @@ const RANGE: &str = "10.88.0.200-10.88.0.220";
 const OBSERVATION: Duration = Duration::from_secs(3);
 const OLD_PASSWORD: &str = "old-secret";
 const NEW_PASSWORD: &str = "new secret%s$1";
+const RESTART_PASSWORD: &str = "secret of a restart";
 const CHART_PASSWORD: &str = "third secret";
 
 pub(crate) fn run(site: &mut Site) -> Result<()> {
@@ -48,6 +49,7 @@ pub(crate) fn run(site: &mut Site) -> Result<()> {
     step("the documented drain", || drain_as_documented(&cluster, &router))?;
     step("faulty changes", || stop_at_first_pod(&cluster, client))?;
     step("a new password", || rotate_password(&cluster, &router, client))?;
+    step("a pod that starts after the Secret's change", || rotate_with_restart(&cluster, &router, client))?;
     step("a new password with the chart", || rotate_with_chart(&cluster, &router, client))
 }
 
@@ -192,6 +194,19 @@ fn rotate_password(cluster: &Kubeadm, router: &Router, client: &Host) -> Result<
     rotate(cluster, router, client, &key, NEW_PASSWORD)
 }
 
+/// The new pod never logs a change, and has no session until the router changes. The wait must end nevertheless.
+fn rotate_with_restart(cluster: &Kubeadm, router: &Router, client: &Host) -> Result<()> {
+    store_password(cluster, &format!("bgp-{}", ROUTER.address()), RESTART_PASSWORD)?;
+    cluster.wait(&format!("-n kube-system delete {}", services_pod(cluster, "n2")?))?;
+    let output = cluster.control_plane.run(&PasswordBlocks::read()?.wait_for_pods)?;
+    ensure!(output.contains("2 of 2 pods"), "the block has printed {output}");
+
+    nodes().into_iter().try_for_each(|node| router.set_password(node, RESTART_PASSWORD))?;
+    cluster.wait(SERVICES_ROLLOUT)?;
+    nodes().into_iter().try_for_each(|node| router.wait_established(node, TIMEOUT))?;
+    wait_for_answer(client, SHARED_ADDRESS)
+}
+
 /// Replaces the generated DaemonSet with the example of the chart's README, whose pods read another key.
 fn rotate_with_chart(cluster: &Kubeadm, router: &Router, client: &Host) -> Result<()> {
     let node = &cluster.control_plane;
@@ -202,7 +217,7 @@ fn rotate_with_chart(cluster: &Kubeadm, router: &Router, client: &Host) -> Resul
     node.write("values.yaml", &values.replace("65001", &ROUTER.asn().to_string()))?;
     guides::prepare(node)?;
     guides::follow(node, UNINSTALL, "Generated Services")?;
-    store_password(cluster, "router", NEW_PASSWORD)?;
+    store_password(cluster, "router", RESTART_PASSWORD)?;
     let settings = format!("--values values.yaml --set servicesOnly=true,addressRange={RANGE}");
     node.run(&format!("helm install vipcast docs/chart -n kube-system {settings}"))?;
     cluster.wait(SERVICES_ROLLOUT)?;
