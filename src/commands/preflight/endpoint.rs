@@ -32,10 +32,13 @@ pub(super) async fn run_checks(config: &Config, running: Option<&NodeStatus>) ->
 }
 
 async fn check_endpoint(config: &Config, running: &NodeStatus, kubeconfigs: impl Iterator<Item = &Path>) -> Vec<Check> {
-    if is_for_another_process(config, running) {
+    // A process that serves only Services runs beside the control plane's.
+    if config.vips.is_empty() && config.names.is_none() {
         return Vec::new();
     }
-    let dropped = dropped_vips(config, running).await;
+    let planned = PlannedVips::of(config).await;
+    let mut dropped = running_vips(config, running);
+    dropped.retain(|vip| !planned.addresses.contains(vip));
     if dropped.is_empty() {
         return Vec::new();
     }
@@ -46,47 +49,49 @@ async fn check_endpoint(config: &Config, running: &NodeStatus, kubeconfigs: impl
         let users = servers.iter().filter(|server| server.addresses.contains(&vip));
         let files: BTreeSet<String> = users.map(|server| server.kubeconfig.display().to_string()).collect();
         if !files.is_empty() {
-            checks.push(describe_loss(config, vip, &files));
+            checks.push(describe_loss(&planned, vip, &files));
         }
     }
     checks
 }
 
-/// Whether the options are those of a process for Services, which runs beside the control plane's.
-fn is_for_another_process(config: &Config, running: &NodeStatus) -> bool {
-    let Some(services) = &config.services else { return false };
-    if has_control_plane(config) {
-        return false;
+/// The control-plane VIPs of the new options.
+struct PlannedVips {
+    addresses: Vec<IpAddr>,
+    /// What may provide further addresses once the daemon runs.
+    unknown_source: Option<String>,
+}
+
+impl PlannedVips {
+    async fn of(config: &Config) -> Self {
+        let mut addresses = config.vip_addresses();
+        let mut unknown_source = config.depends_on_labels.then(|| "an override by Node labels".to_owned());
+        let Some(names) = &config.names else { return Self { addresses, unknown_source } };
+        for name in &names.names {
+            let resolved = resolve(name).await;
+            if names.by_dhcp {
+                unknown_source = Some("DHCP".to_owned());
+            } else if resolved.is_empty() {
+                unknown_source = Some(format!("the unresolved name {name}"));
+            }
+            addresses.extend(resolved.into_iter().filter(|address| names.mode.has(*address)));
+        }
+        Self { addresses, unknown_source }
     }
-    // `--address` without `--controlplane` counts as a slip, except in the flags for a migration from MetalLB.
-    let is_migration = config.metallb_namespace.is_some() && running.metallb_namespace.is_none();
-    services.reserved.is_empty() || is_migration
 }
 
-const fn has_control_plane(config: &Config) -> bool {
-    !config.vips.is_empty() || config.names.is_some()
-}
-
-/// The control-plane VIPs of the running daemon that `config` lacks. A follower lists them too.
-async fn dropped_vips(config: &Config, running: &NodeStatus) -> BTreeSet<IpAddr> {
+/// The VIPs of the running daemon that `config` would have to name. A follower lists them too.
+fn running_vips(config: &Config, running: &NodeStatus) -> BTreeSet<IpAddr> {
     // The status does not tell a Service's own address from a control-plane VIP that it shares.
     let keeps_service_addresses = config.services.is_some() && !config.shares_control_plane_vip;
-    let mut dropped = BTreeSet::new();
+    let mut vips = BTreeSet::new();
     for vip in &running.vips {
         let stays_for_service = keeps_service_addresses && !vip.services.is_empty();
         if !stays_for_service && !running.reason_codes.leftover.contains(&vip.address) {
-            dropped.extend(vip.address.parse::<IpAddr>());
+            vips.extend(vip.address.parse::<IpAddr>());
         }
     }
-
-    let mut kept = config.vip_addresses();
-    if let Some(names) = &config.names {
-        for name in &names.names {
-            kept.extend(resolve(name).await.into_iter().filter(|address| names.mode.has(*address)));
-        }
-    }
-    dropped.retain(|vip| !kept.contains(vip));
-    dropped
+    vips
 }
 
 /// The API server that a kubeconfig names.
@@ -112,25 +117,18 @@ async fn resolve(host: &str) -> Vec<IpAddr> {
     addresses
 }
 
-fn describe_loss(config: &Config, vip: IpAddr, kubeconfigs: &BTreeSet<String>) -> Check {
+fn describe_loss(planned: &PlannedVips, vip: IpAddr, kubeconfigs: &BTreeSet<String>) -> Check {
     let subject = format!("endpoint {vip}");
     let usage = format!("the running vipcast serves it, and it is the server of {}", summarize(kubeconfigs));
-    let uses_dhcp = config.names.as_ref().is_some_and(|names| names.by_dhcp);
-    if uses_dhcp || config.depends_on_labels {
-        let text = format!("{usage}; these options keep it only if DHCP or an override by Node labels provides it");
+    if let Some(source) = &planned.unknown_source {
+        let text = format!("{usage}; these options keep it only if {source} provides it");
         return Check::unknown(subject, text)
             .remedy("after the first node, check that `vipcast status` still lists it");
     }
-
-    let (cause, correction) = if has_control_plane(config) {
-        ("--address lacks it", "add it to --address")
-    } else {
-        ("these options lack --controlplane", "add --controlplane, or --controlSocket if they are for another process")
-    };
-    Check::fail(subject, format!("{cause}, but {usage}")).remedy(format!(
-        "{correction}; to give the address up, first point the kubeconfigs of all nodes at another one \
-         (docs/operate/changes.md#the-vip)"
-    ))
+    Check::fail(subject, format!("--address lacks it, but {usage}")).remedy(
+        "add it to --address, or set --controlSocket if these options are for a second process; to give the address \
+         up, first point the kubeconfigs of all nodes at another one (docs/operate/changes.md#the-vip)",
+    )
 }
 
 #[cfg(test)]

@@ -65,8 +65,8 @@ async fn a_lost_digit_fails_and_names_the_way_on() {
         "--address lacks it, but the running vipcast serves it, and it is the server of {}/0.conf",
         node.directory.display()
     );
-    let remedy = "add it to --address; to give the address up, first point the kubeconfigs of all nodes at another \
-                  one (docs/operate/changes.md#the-vip)";
+    let remedy = "add it to --address, or set --controlSocket if these options are for a second process; to give the \
+                  address up, first point the kubeconfigs of all nodes at another one (docs/operate/changes.md#the-vip)";
     assert_eq!(node.check(&[("address", TYPO)]).await, [Check::fail("endpoint 192.0.2.40", finding).remedy(remedy)]);
     assert_eq!(node.verdicts(&[("vip", TYPO)]).await, [Verdict::Wrong]);
     assert_eq!(node.verdicts(&[("address", "192.0.2.40/24")]).await, []);
@@ -117,17 +117,24 @@ async fn an_address_from_dhcp_cannot_be_predicted() {
 }
 
 #[tokio::test]
-async fn options_for_services_fail_only_if_they_have_lost_the_control_plane() {
-    let mut node = Node::new("services", &[VIP], &[VIP]);
-    let migration = [("metallbNamespace", "metallb-system"), ("address", VIP)];
-    assert_eq!(node.verdicts(&[SERVICES]).await, []);
-    assert_eq!(node.verdicts(&migration).await, []);
-    assert_eq!(node.verdicts(&[SERVICES, CONTROL_PLANE, ("address", VIP)]).await, []);
+async fn a_name_that_does_not_resolve_is_no_proof() {
+    let node = Node::new("unresolved", &[VIP], &[VIP]);
+    // The resolver rejects this domain without a query (RFC 6761).
+    let checks = node.check(&[("address", "api.invalid.")]).await;
+    let [check] = &checks[..] else { panic!("{checks:?}") };
+    assert_eq!(check.verdict, Verdict::Unknown);
+    assert!(check.finding.ends_with("only if the unresolved name api.invalid. provides it"), "{check:?}");
+    assert_eq!(node.verdicts(&[("address", "api.invalid.,192.0.2.40")]).await, []);
+}
 
-    let checks = node.check(&[SERVICES, ("address", VIP)]).await;
-    assert!(matches!(&checks[..], [check] if check.finding.starts_with("these options lack --controlplane")));
-    node.running.metallb_namespace = Some("metallb-system".to_owned());
-    assert_eq!(node.verdicts(&migration).await, [Verdict::Wrong]);
+#[tokio::test]
+async fn options_for_services_alone_are_for_another_process() {
+    let node = Node::new("services", &[VIP], &[VIP]);
+    assert_eq!(node.verdicts(&[SERVICES]).await, []);
+    assert_eq!(node.verdicts(&[SERVICES, ("address", VIP)]).await, []);
+    assert_eq!(node.verdicts(&[("metallbNamespace", "metallb-system"), ("address", VIP)]).await, []);
+    assert_eq!(node.verdicts(&[SERVICES, CONTROL_PLANE, ("address", VIP)]).await, []);
+    assert_eq!(node.verdicts(&[SERVICES, CONTROL_PLANE, ("address", TYPO)]).await, [Verdict::Wrong]);
 }
 
 #[tokio::test]
