@@ -134,7 +134,8 @@ fn retire(site: &Site, old_router: &Router) -> Result<()> {
     Ok(())
 }
 
-/// Step 1 stops at an invalid option, and step 2 at a missing password. The rollback must then leave the pod alone.
+/// Step 1 stops at an invalid option, and step 2 at a missing password. The rollback must then ask, and Enter
+/// must leave the pod alone.
 fn roll_back_after_stop(changes: &Changes) -> Result<()> {
     let without_password = format!("{}:x", peer(SECOND_ROUTER));
     let password_file = format!("bgp-{}': No such file", SECOND_ROUTER.address());
@@ -147,8 +148,10 @@ fn roll_back_after_stop(changes: &Changes) -> Result<()> {
         for (options, reason) in &stops {
             let output = procedures::expect_stop(node, &procedures::commands(STATIC_PODS, options)?)?;
             ensure!(output.contains(reason), "the procedure has stopped for another reason: {output}");
-            let output = procedures::expect_stop(node, &procedures::rollback()?)?;
-            ensure!(output.starts_with("not rolled back"), "the rollback has printed {output}");
+            // Whether `cp` fails after an answer other than yes depends on its version.
+            let output = node.run(&procedures::typing("", &format!("set +e; {}true", procedures::rollback()?)))?;
+            let is_explained = output.starts_with("the pod is not from your last") && output.contains("bgp_peers");
+            ensure!(is_explained, "the rollback has printed {output}");
             ensure!(files(node)? == before, "the manifest or its backup has changed");
         }
     }
@@ -162,13 +165,23 @@ fn repeat_steps(changes: &Changes) -> Result<()> {
     for node in [follower, leader] {
         let before = files(node)?;
         let started = clock::now();
-        let output = procedures::expect_stop(node, &commands)?;
+        // Neither another procedure's file nor `noclobber` may matter.
+        let output = procedures::expect_stop(node, &format!("echo stale >new.yaml; set -C\n{commands}"))?;
         ensure!(output.ends_with("nothing changes\nstep 1 has prepared no change\n"), "the output is {output}");
         ensure!(clock::since(started) < POD_TIMEOUT, "the steps have waited for a new pod");
         ensure!(files(node)? == before, "the manifest or its backup has changed");
     }
 
+    let backup = follower.run(&format!("cat {BACKUP}"))?;
+    let installed = follower.run(&format!("cat {MANIFEST}"))?;
     follower.run(&procedures::rollback()?)?;
+    ensure!(follower.run(&format!("cat {MANIFEST}"))? == backup, "the rollback has not restored the backup");
+
+    // After a later attempt that has stopped, the operator can still confirm the rollback.
+    follower.write(MANIFEST, installed.trim_end())?;
+    procedures::expect_stop(follower, &procedures::commands(STATIC_PODS, "OPTIONS")?)?;
+    follower.run(&procedures::typing("y", &format!("set +e; {}", procedures::rollback()?)))?;
+    ensure!(follower.run(&format!("cat {MANIFEST}"))? == backup, "the confirmed rollback has not restored the backup");
     wait::until("the pod without the new router", POD_TIMEOUT, || {
         let status = follower.run("vipcast status --json")?;
         ensure!(!status.contains(&format!("{}:179", SECOND_ROUTER.address())), "the status is {status}");
