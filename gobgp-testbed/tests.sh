@@ -166,7 +166,7 @@ build_prerequisites() {
 }
 
 # run_unit_tests [TARGETS..]: some tests wait for timers, so several share a CPU. Those that need root are ignored by
-# default. They get a process of their own, because each program that they start briefly keeps other tests' sockets open.
+# default. They get a process of their own, because each program that they start briefly holds other tests' sockets.
 run_unit_tests() {
     local -x RUST_TEST_THREADS=${RUST_TEST_THREADS:-$((4 * $(nproc)))}
     "$cargo" test --locked "${everything[@]}" "$@" && "$cargo" test --locked "${everything[@]}" --lib -- --ignored

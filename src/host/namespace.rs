@@ -10,7 +10,8 @@ use std::process::Command;
 use std::sync::{RwLock, RwLockWriteGuard};
 use std::time::Duration;
 
-use rustix::thread::{LinkNameSpaceType, UnshareFlags, move_into_link_name_space};
+use rustix::thread::{CapabilitySet, LinkNameSpaceType, UnshareFlags, move_into_link_name_space};
+use rustix::time::{ClockId, clock_gettime};
 
 /// The timeout for immediate events, generous enough for a busy machine.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(20);
@@ -31,6 +32,13 @@ pub(crate) fn isolate() {
         sysctl(&format!("ipv6/conf/{scope}/accept_ra"), "0");
     }
     ip("link set lo up");
+}
+
+/// Takes a capability from this thread and the threads that it starts, or gives it back.
+pub(crate) fn set_capability(capability: CapabilitySet, is_effective: bool) {
+    let mut sets = rustix::thread::capabilities(None).unwrap();
+    sets.effective.set(capability, is_effective);
+    rustix::thread::set_capabilities(None, sets).unwrap();
 }
 
 /// Writes a setting below `/proc/sys/net`.
@@ -69,6 +77,19 @@ pub(crate) async fn until(what: &str, mut is_reached: impl FnMut() -> bool) {
         }
     };
     expect(what, polling).await;
+}
+
+/// Fails if a task in this thread spins. It measures CPU time and wakeups, so a busy machine cannot make it fail.
+pub(crate) async fn expect_idle() {
+    const PERIOD: Duration = Duration::from_secs(1);
+    let cpu_time = || Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap();
+    let wakeups = || tokio::runtime::Handle::current().metrics().worker_park_count(0);
+    let (time_before, wakeups_before) = (cpu_time(), wakeups());
+    tokio::time::sleep(PERIOD).await;
+    let used = cpu_time() - time_before;
+    assert!(used < PERIOD / 10, "the tasks have used {used:?} in {PERIOD:?}");
+    let count = wakeups() - wakeups_before;
+    assert!(count < 100, "the tasks have woken {count} times in {PERIOD:?}");
 }
 
 /// Another host, to which this thread's namespace can be cabled.

@@ -38,7 +38,7 @@ pub fn expect_healthy(node: &Host) -> Result<()> {
 /// Waits until kube-proxy on each node forwards `address` to a Service's endpoints. Only for nftables mode.
 ///
 /// kube-proxy learns the address from the Service's status, and updates its rules at most once a second. It is healthy
-/// meanwhile, so a node can announce the address before it has the rules. One node's rules imply nothing about another's.
+/// meanwhile, so a node can announce the address before it has the rules, and while other nodes have them.
 pub(crate) fn wait_rules(nodes: &[Host], address: IpAddr) -> Result<()> {
     let family = if address.is_ipv4() { "ip" } else { "ip6" };
     for node in nodes {

@@ -118,5 +118,9 @@ mod tests {
             api.track_failures::<()>(refused, Err(error)).unwrap_err().retry_delay.as_secs()
         });
         assert_eq!(delays, [1, 2, 4, 8, 16, 30, 30]);
+
+        api.track_failures(refused, Ok(())).unwrap();
+        let error = MetalError::from_status("assign", 422, None, b"", "");
+        assert_eq!(api.track_failures::<()>(refused, Err(error)).unwrap_err().retry_delay.as_secs(), 1);
     }
 }

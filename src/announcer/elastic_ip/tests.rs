@@ -25,6 +25,8 @@ struct Provider {
     failure: Option<ApiFailure>,
     /// The address that it refuses to assign.
     refused: Option<IpAddr>,
+    /// Whether it knows no address.
+    is_empty: bool,
     /// If set, the address is removed from these directives while it is being assigned.
     removes: Option<publish::Sender<Directives>>,
 }
@@ -65,6 +67,9 @@ impl FakeApi {
 impl ElasticIpApi for FakeApi {
     async fn look_up(&mut self, addresses: &[IpAddr]) -> Result<Assignments, ApiFailure> {
         self.request("look".to_owned()).await?;
+        if self.with(|provider| provider.is_empty) {
+            return Ok(addresses.iter().map(|address| (*address, Err("unknown".to_owned()))).collect());
+        }
         let assigned = |address| {
             self.with(|provider| match provider.assigned.get(address) {
                 None => Assignee::Unassigned,
@@ -167,11 +172,13 @@ async fn a_leader_binds_then_assigns_and_finally_releases() {
     api.assign("other");
     let mut harness = Harness::start(Some(Directive::HandsOff), api.clone());
     // Until the address is bound, the API is only read.
+    harness.wait_provider(|status| status.access == ProviderAccess::Available).await;
     harness.wait(|status| status.here == Some(false)).await;
     assert_eq!(api.changes(), Vec::<String>::new());
     harness.directive(holder(60_000));
     harness.wait(|status| status.here == Some(true)).await;
     assert_eq!(api.changes(), ["detach 1", "attach"]);
+    assert_eq!(harness.backend.status().unwrap().advertised, [(vip(), 7)].into());
     harness.directive(None);
     harness.wait(|status| status.here == Some(false)).await;
     assert_eq!(api.changes(), ["detach 1", "attach", "detach 2"]);
@@ -262,6 +269,7 @@ async fn a_failure_of_one_address_does_not_affect_the_others() {
     // The failed address is retried.
     api.with(|provider| provider.refused = None);
     harness.wait(|status| status.here == Some(true) && status.failure.is_none()).await;
+    harness.wait_provider(|status| status.assignments == AssignmentProgress::Complete).await;
 }
 
 #[tokio::test]
@@ -290,4 +298,34 @@ async fn a_new_leader_shortens_the_backoff_but_not_a_delay_that_the_provider_req
         assert_eq!(next_round <= now() + MAX_LEADER_DELAY, !is_delay_requested);
         assert_eq!(api.with(|provider| provider.requests.len()), if is_delay_requested { 1 } else { 2 });
     }
+}
+
+#[tokio::test]
+async fn an_address_that_the_provider_does_not_know_makes_the_node_unable_to_serve() {
+    let api = FakeApi::default();
+    api.with(|provider| provider.is_empty = true);
+    let mut harness = Harness::start(Some(Directive::KeepLeftover), api);
+    let text = "find the Elastic IP 192.0.2.1: unknown";
+    harness.wait(|status| status.failure.as_deref() == Some(text)).await;
+    harness.wait_provider(|status| status.access == ProviderAccess::Unavailable(text.to_owned())).await;
+}
+
+#[tokio::test]
+async fn an_assignment_is_verified_soon_and_then_ever_less_often_and_a_refusal_is_retried_in_time() {
+    let api = FakeApi::default();
+    let (mut sync, mut backend, _) = ElasticIpSync::new(api.clone(), &[vip()]);
+    // A follower polls rarely.
+    backend.apply(&directives([(vip(), Directive::KeepLeftover)]));
+    sync.step().await;
+    backend.apply(&directives(holder(7_200_000).map(|directive| (vip(), directive))));
+    assert!(sync.step().await <= now() + MIN_VERIFY_INTERVAL);
+    for seconds in [4, 8] {
+        assert_eq!(sync.run_round(sync.last_desired.clone()).await, Duration::from_secs(seconds));
+    }
+
+    api.with(|provider| provider.refused = Some(second().address()));
+    backend.apply(&directives(holder(7_200_000).map(|directive| (second(), directive))));
+    assert!(sync.step().await <= now() + Duration::from_millis(50));
+    // A request that has failed may still take effect.
+    assert_eq!(sync.state.get()[&second()].here, None);
 }

@@ -2,13 +2,15 @@
 
 use std::time::Duration;
 
+use rustix::thread::CapabilitySet;
+
 use super::node::{ETH0, ETH1, HOUR, Node, Switch, VIP, grant, is_bound, lifetime, service, serving, vip};
 use crate::announcer::{ArpBackend, ArpSettings, Backend, Directive, Directives};
 use crate::base::clock::now;
 use crate::base::publish;
 use crate::base::time::Until;
 use crate::base::vip::{Announcement, Claim, Facts, Grant, Interface, Leftovers, Nodes, Tenure, Via};
-use crate::host::namespace::{expect, ip, sysctl, until};
+use crate::host::namespace::{expect, expect_idle, ip, set_capability, sysctl, until};
 use crate::host::net::lan::ClaimKind;
 use crate::host::net::{ANCHOR, LinkWatch, Mac};
 
@@ -108,9 +110,9 @@ async fn many_services_are_paced_defended_answered_and_share_a_lifetime() {
     let addresses: Vec<String> = (1..=COUNT).map(|number| format!("10.0.1.{number}")).collect();
     let started_at = now();
     let facts = serving(addresses.iter().map(|address| service(address)));
-    let mut node = Node::by_arp(&[("arpBurstRate", "100")], facts).await;
+    let mut node = Node::by_arp(&[("arpBurstRate", "40")], facts).await;
     node.wait(|state| state.backend.advertised.len() == addresses.len()).await;
-    assert!(now() - started_at >= Duration::from_secs(2), "{COUNT} announcements took {:?}", now() - started_at);
+    assert!(now() - started_at >= Duration::from_secs(5), "{COUNT} announcements took {:?}", now() - started_at);
 
     assert!(!is_bound("10.0.1.100"));
     switch.answered(&["10.0.1.100"]).await;
@@ -137,8 +139,10 @@ fn unbound(address: &str, others: &[&str]) -> Claim {
 async fn the_process_answers_for_addresses_that_are_not_bound_until_it_loses_them() {
     let switch = Switch::start().await;
     let addresses = ["10.0.0.50", "10.0.0.51", "fd00::50", "fd00::51"];
-    let flags = [("metallbNamespace", "lb")];
-    let mut node = Node::start(&flags, serving(addresses.map(|address| unbound(address, &[])))).await;
+    let flags = [("metallbNamespace", "lb"), ("bgp", "false"), ("controlplane", "false")];
+    let mut node = Node::start(&flags, Facts::default()).await;
+    expect_idle().await;
+    node.facts.send(serving(addresses.map(|address| unbound(address, &[]))));
     node.wait(|state| state.backend.advertised.len() == 4).await;
     assert_eq!(addresses.map(is_bound), [false; 4]);
     for family in addresses.chunks(2) {
@@ -154,6 +158,10 @@ async fn the_process_answers_for_addresses_that_are_not_bound_until_it_loses_the
     switch.expect_announced(&["10.0.0.51"], mac).await;
     for family in addresses.chunks(2) {
         assert_eq!(Vec::from_iter(switch.answered(family).await), family[1..]);
+        switch.lan.probe(vip(family[1]).address()).unwrap();
+        switch
+            .listen("an answer from the new MAC address", |seen| seen.claim == ClaimKind::Answered && seen.mac == mac)
+            .await;
     }
 }
 
@@ -205,4 +213,34 @@ async fn nothing_is_sent_about_an_address_whose_deadline_has_passed() {
         answered = expect("the answers", observing) => answered,
     };
     assert_eq!(Vec::from_iter(answered), [owned]);
+}
+
+#[tokio::test]
+#[ignore = "needs root"]
+async fn sockets_that_cannot_be_opened_are_reported_and_tried_again() {
+    let switch = Switch::start().await;
+    set_capability(CapabilitySet::NET_RAW, false);
+    let mut node = Node::by_arp(&[], control_plane()).await;
+    node.wait_warning(VIP, "add the NET_RAW capability").await;
+    set_capability(CapabilitySet::NET_RAW, true);
+    for _ in 0..3 {
+        switch.expect_announced(&[VIP, VIP6], ETH0).await;
+    }
+    expect_idle().await;
+}
+
+#[tokio::test]
+#[ignore = "needs root"]
+async fn announcements_that_wait_for_the_packet_budget_cost_no_cpu_time() {
+    let switch = Switch::start().await;
+    let (_watch, links) = LinkWatch::new().await.unwrap();
+    let settings = ArpSettings::new(HOUR, HOUR, links);
+    settings.pacer.set_rate(1);
+    let mut backend = ArpBackend::open("eth0", settings, publish::constant(Facts::default())).unwrap();
+    let directive = Directive::Announce(Announcement::new(Until::Forever).into());
+    let vips = ["10.0.0.50", "10.0.0.51"].map(|address| (vip(address), directive.clone()));
+    backend.apply(&Directives { vips: vips.into(), ..Directives::default() });
+    tokio::spawn(async move { while backend.changed().await {} });
+    expect_idle().await;
+    switch.expect_announced(&["10.0.0.50", "10.0.0.51"], ETH0).await;
 }

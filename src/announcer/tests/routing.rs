@@ -10,7 +10,7 @@ use crate::base::publish;
 use crate::base::tasks::Tasks;
 use crate::base::time::Until;
 use crate::base::vip::{Announcement, Claim, Facts, Grant, Leftovers, Nodes, Retention, Tenure};
-use crate::host::namespace::{Neighbor, expect, ip, isolate, pause_programs, run, until};
+use crate::host::namespace::{Neighbor, expect, expect_idle, ip, isolate, pause_programs, run, until};
 use crate::host::net::{self, Addresses, LinkWatch};
 use crate::wire::bgp::Origin;
 
@@ -78,6 +78,8 @@ async fn routes_are_added_restored_and_removed_and_those_of_others_stay() {
     let mut table = Table::start(false, &["10.9.0.9"], Facts::default()).await;
     table.install(&["10.9.0.1", "fd09::1"]).await;
     assert_eq!(routes(), ["10.9.0.1", "10.9.0.9", "fd09::1"]);
+    assert_eq!(table.wait(|_| true).await.recipients[&vip("10.9.0.1")][0].name, "table 198");
+    expect_idle().await;
 
     // The periodic check would take too long for this many removals.
     let restoring = async {
@@ -88,8 +90,15 @@ async fn routes_are_added_restored_and_removed_and_those_of_others_stay() {
     };
     expect("the restorations", restoring).await;
 
+    // Once a listing has shown that a route is gone, a later one to its address is another program's.
+    table.install(&["fd09::1"]).await;
+    ip("route del fd09::1 table 198");
+    until("the first listing", || routes().len() == 2).await;
+    ip("route add 10.9.0.1 dev eth0 table 198 proto 248");
+    ip("route del fd09::1 table 198");
+    until("the second listing", || routes().contains(&"fd09::1".to_owned())).await;
     table.install(&[]).await;
-    assert_eq!(routes(), ["10.9.0.9"]);
+    assert_eq!(routes(), ["10.9.0.1", "10.9.0.9"]);
 }
 
 #[tokio::test]
@@ -102,6 +111,12 @@ async fn a_route_that_the_kernel_rejects_is_not_reported_as_advertised() {
     assert_eq!(status.advertised.len(), 0);
     ip("link set eth0 up");
     table.wait(|status| status.route_errors.is_empty() && status.advertised.len() == 1).await;
+
+    // Another program's route attracts the traffic too, so it is no reason for a failover.
+    ip("route add 10.9.0.2 dev eth0 table 198 proto static");
+    table.announce(&["10.9.0.1", "10.9.0.2"]);
+    let status = table.wait(|status| status.warnings.contains_key(&vip("10.9.0.2"))).await;
+    assert_eq!((status.route_errors.len(), status.advertised.len()), (0, 1));
 }
 
 #[tokio::test]
@@ -117,6 +132,13 @@ async fn the_table_is_cleaned_only_when_all_services_are_known() {
     table.facts.send(serving([service("10.9.0.8")]));
     table.announce(&["10.9.0.1"]);
     until("the orphan to go", || routes() == ["10.9.0.1", "10.9.0.8"]).await;
+
+    // A route that returns belongs to a running program. The removal of another has the table listed.
+    ip("route add 10.9.0.9 dev eth0 table 198 proto 248");
+    ip("route del 10.9.0.1 table 198");
+    until("the own route to return", || routes().contains(&"10.9.0.1".to_owned())).await;
+    table.install(&[]).await;
+    assert_eq!(routes(), ["10.9.0.8", "10.9.0.9"]);
 }
 
 #[tokio::test]
@@ -125,7 +147,7 @@ async fn an_address_whose_grant_has_ended_gets_its_route_only_after_a_renewal() 
     let claimed = serving([service("10.9.0.1")]);
     let mut table = Table::start(false, &[], Facts { grants: Default::default(), ..claimed.clone() }).await;
     table.announce(&["10.9.0.1", "10.9.0.2"]);
-    table.wait(|status| !status.advertised.is_empty()).await;
+    assert_eq!(table.wait(|status| !status.advertised.is_empty()).await.advertised.len(), 1);
     assert_eq!(routes(), ["10.9.0.2"]);
     table.facts.send(claimed);
     table.wait(|status| status.advertised.len() == 2).await;
@@ -188,6 +210,7 @@ async fn return_paths_follow_the_vips_and_the_gateways_and_end_with_the_process(
     until("the first VIP", || is_marked("10.1.0.50")).await;
     let rules = ip("rule");
     assert!(rules.contains("fwmark"), "{rules}");
+    expect_idle().await;
 
     facts.send(serving([service("10.1.0.60")]));
     until("the next VIP", || is_marked("10.1.0.60")).await;
@@ -198,5 +221,6 @@ async fn return_paths_follow_the_vips_and_the_gateways_and_end_with_the_process(
     let pause = pause_programs();
     handle.remove().await;
     drop(pause);
-    until("the rules to go", || !ip("rule").contains("fwmark")).await;
+    let rules = ip("rule");
+    assert!(!rules.contains("fwmark"), "{rules}");
 }

@@ -135,7 +135,9 @@ impl Api {
         let created = format!("2026-01-01T00:00:{second:02}Z");
         let service = json!({
             "apiVersion": "v1", "kind": "Service",
-            "metadata": {"name": name, "namespace": "a", "uid": name, "creationTimestamp": created, "annotations": annotations},
+            "metadata": {
+                "name": name, "namespace": "a", "uid": name, "creationTimestamp": created, "annotations": annotations,
+            },
             "spec": {"type": "LoadBalancer", "ipFamilies": ["IPv4"], "ports": [{"protocol": "TCP", "port": 80}]},
             "status": {},
         });

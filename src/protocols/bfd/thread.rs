@@ -383,8 +383,8 @@ impl RunningSession {
         Err(SocketError::Send { remote: self.path.remote, source })
     }
 
-    /// Closes the receive socket if its interface has been deleted. It would receive nothing from a new one of that name.
-    /// A send error does not reveal this, because it is the same as for an unreachable peer.
+    /// Closes the receive socket if its interface has been deleted. It would receive nothing from a new one of that
+    /// name. A send error does not reveal this, because it is the same as for an unreachable peer.
     fn close_outdated_listener(&self, listeners: &mut Listeners) {
         let Some(interface) = &self.path.interface else { return };
         if listeners.get(&self.endpoint).is_some_and(|listener| !listener.is_on(interface)) {

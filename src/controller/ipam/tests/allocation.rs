@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::*;
-use crate::base::annotations::{ADDRESSES, ALLOCATED, ALLOCATED_FROM};
+use crate::base::annotations::{ADDRESSES, ALLOCATED, ALLOCATED_FROM, REPLACED, VIP_HOST};
 use crate::controller::ipam::Allocator;
 use crate::controller::ipam::ledger::PoolErrors;
 use crate::controller::ipam::source::PoolSource;
@@ -75,6 +75,7 @@ async fn a_new_holder_waits_for_the_write_of_its_predecessor_unless_it_has_none(
     returning.lead(1, Tenure::First);
     expect("the first attempt", attempts.wait_for(|has_attempted| *has_attempted)).await.unwrap();
 
+    let led_at = now();
     first.lead(1, Tenure::First);
     tokio::join!(
         successor.expect_wait_for_predecessor(2, Tenure::Settled),
@@ -84,6 +85,7 @@ async fn a_new_holder_waits_for_the_write_of_its_predecessor_unless_it_has_none(
         async {
             assert_eq!(first.address_of("web").await, "10.0.0.1");
             assert_eq!(first.address_of("late").await, "10.0.0.2");
+            assert!(now() < led_at + LATE_WRITE, "the first holder has waited");
         },
     );
 }
@@ -133,6 +135,7 @@ async fn a_write_that_conflicts_is_repeated_without_news_from_the_watch() {
     });
     node.lead(1, Tenure::First);
     assert_eq!(node.notice("AddressAssigned").await, "allocated 10.0.0.1 from the pool");
+    assert!(node.notices.is_empty());
     assert_eq!(node.address_of("web").await, "10.0.0.1");
 }
 
@@ -158,6 +161,8 @@ async fn a_waiting_service_gets_an_address_when_the_pool_grows() {
     let (node, mut errors) = start("10.0.0.1-10.0.0.1", &["web", "next"]);
     node.lead(1, Tenure::First);
     expect("the error", errors.wait_for(|errors| !errors.is_empty())).await.unwrap();
+    // A list of all Services is too costly for each round.
+    node.api.set_faults(|request, _| if request == Request::List { Response::Failure(500) } else { Response::Normal });
     node.pool.send(range("10.0.0.1-10.0.0.2"));
     assert_eq!(node.address_of("next").await, "10.0.0.2");
     expect("the error to end", errors.wait_for(|errors| errors.is_empty())).await.unwrap();
@@ -184,4 +189,16 @@ async fn a_service_that_shares_an_address_from_a_pool_object_is_marked() {
     let status = &node.api.service("mail")["status"];
     assert_eq!(status["loadBalancer"], json!({"ingress": [{"ip": "10.0.0.1"}]}));
     assert!(status["conditions"].as_array().unwrap().iter().any(|mark| mark["reason"] == "Joined"), "{status}");
+}
+
+#[tokio::test]
+async fn an_address_that_a_service_brings_from_another_cluster_is_replaced_with_a_warning() {
+    let (mut node, _) = start("10.0.0.1-10.0.0.1", &[]);
+    node.api.create("web", 1, &json!({ADDRESSES: "10.5.0.1", ALLOCATED: "10.5.0.1", VIP_HOST: "n9"}));
+    node.sync();
+    node.lead(1, Tenure::First);
+    let warning = node.notice("AddressReplaced").await;
+    assert!(warning.starts_with("the Service came with 10.5.0.1, "), "{warning}");
+    let expected = json!({ADDRESSES: "10.0.0.1", ALLOCATED: "10.0.0.1", REPLACED: "10.5.0.1=10.0.0.1"});
+    assert_eq!(node.api.service("web")["metadata"]["annotations"], expected);
 }

@@ -52,11 +52,15 @@ async fn only_the_holder_runs_a_client_and_only_one_for_each_service() {
     node.sync();
     assert_eq!(node.clients().await, 1);
 
+    node.api.create("mail", 2, &json!({ADDRESSES: "0.0.0.0"}));
+    node.sync();
+    assert_eq!(node.clients().await, 2);
+
     // The next holder continues the lease, so it is not released.
     set_grant(&node.facts, FOLLOWER);
     assert_eq!(node.clients().await, 0);
     node.lead(2, Tenure::Settled);
-    assert_eq!(node.clients().await, 1);
+    assert_eq!(node.clients().await, 2);
 }
 
 /// A DHCP server at the other end of eth0.
@@ -136,6 +140,19 @@ async fn a_lease_is_recorded_despite_failed_writes_and_released_after_the_nodes_
     assert_eq!(node.notice("AddressAssigned").await, "Assigned 10.0.0.77 from DHCP");
     assert_eq!(node.api.annotation("web", LEASED_IPV4).as_deref(), Some("10.0.0.77"));
     assert_eq!(server.first(MessageType::Request).await.1.chaddr(), [2, 0, 0, 0, 0, 0x77]);
+
+    // Another Service does not restart this client, which would ask for its address again.
+    let received = server.received.clone();
+    let attempts = || {
+        let log = received.get();
+        let is_attempt = |message: &Message| message.chaddr()[5] == 0x77 && message.ciaddr().is_unspecified();
+        log.iter().filter(|(_, message)| is_attempt(message)).count()
+    };
+    let before = attempts();
+    node.api.create("mail", 2, &json!({ADDRESSES: "0.0.0.0", MAC_ADDRESS: "02:00:00:00:00:78"}));
+    node.sync();
+    node.api.wait_annotation("mail", LEASED_IPV4, true).await;
+    assert_eq!(attempts(), before);
 
     let edited_at = now();
     node.api.edit("web", |web| web["metadata"]["annotations"][ADDRESSES] = json!("10.0.0.5"));

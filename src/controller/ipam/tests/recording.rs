@@ -62,6 +62,12 @@ async fn an_allocation_from_a_pool_object_replaces_the_status_and_its_owner() {
     let web = api.service("web");
     assert_eq!(web["metadata"]["annotations"], json!({ALLOCATED_FROM: "lan"}));
     assert_eq!(web["status"], json!({"loadBalancer": {"ingress": [{"ip": "10.0.0.1"}]}}));
+
+    // Another program's entry stays as long as the addresses do.
+    let status = json!({"loadBalancer": {"ingress": [{"ip": "10.0.0.1"}, {"hostname": "web.example"}]}});
+    api.edit("web", |web| web["status"] = status.clone());
+    assert_eq!(write(&api, objects(), "10.0.0.1", |_| ()).await, WriteOutcome::Written);
+    assert_eq!(api.service("web")["status"], status);
 }
 
 #[tokio::test]

@@ -142,10 +142,12 @@ async fn a_timeout_is_a_failure_and_foreign_packets_are_discarded() {
     assert_eq!(status.view.state, State::Up);
 
     peer.packet.desired_min_tx = 100_000;
+    let sent_at = clock::now();
     peer.send(State::Up);
     let received_at = clock::now();
     let status = wait(&mut handle, "Down", is(State::Down)).await;
     assert_eq!((status.failures, status.last_failure), (1, Some(Cause::Expired(Duration::from_millis(300)))));
+    assert!(status.since >= sent_at);
     assert!(status.since - received_at <= Duration::from_secs(5), "{:?}", status.since - received_at);
 }
 

@@ -72,6 +72,11 @@ async fn a_router_is_preferred_to_a_host_and_found_again_on_a_new_link() {
     let discovery = Discovery::start("eth0").unwrap();
     assert_eq!(look_up(&discovery).await, Err("interface eth0 does not exist; waiting for it".to_owned()));
 
+    ip("link add eth0 type bridge");
+    let error = "eth0 has no link-local address; bring it up and enable IPv6";
+    assert_eq!(look_up(&discovery).await, Err(error.to_owned()));
+    ip("link del eth0");
+
     // A neighbor that does not forward answers only the echo request to all nodes.
     neighbor.cable("eth0").await;
     assert_eq!(look_up(&discovery).await.as_deref(), Ok("fe80::2"));

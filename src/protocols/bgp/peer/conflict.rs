@@ -395,4 +395,37 @@ mod tests {
         hold_off.end_collisions();
         assert_eq!(collide(&mut hold_off, 200), 200);
     }
+
+    #[test]
+    fn only_unbroken_collisions_that_leave_no_connection_start_a_hold_off() {
+        use crate::wire::bgp::Notification;
+        use StateName::{Established, Idle, OpenConfirm};
+        let collision = Reason::Received(Notification::plain(error::CEASE_COLLISION));
+        // An event between two collisions, the state that the last one leaves, and whether a hold-off follows.
+        let cases = [
+            (None, Idle, true),
+            (None, OpenConfirm, false),
+            (Some((Established, Reason::KeepaliveReceived)), Idle, false),
+            (Some((Idle, Reason::ConnectTimeout)), Idle, false),
+        ];
+        for (between, peer_state, holds_off) in cases {
+            let mut conflict = Conflict::new(MIN_STALE_TIME);
+            conflict.track(at(0), Idle, Idle, &collision);
+            if let Some((state, reason)) = &between {
+                conflict.track(at(10), *state, *state, reason);
+            }
+            conflict.track(at(30), Idle, peer_state, &collision);
+            assert_eq!(conflict.hold_off.is_running(at(31)), holds_off, "{between:?}, {peer_state:?}");
+        }
+    }
+
+    #[tokio::test]
+    async fn the_watch_ends_with_its_session() {
+        let mut conflict = Conflict::new(MIN_STALE_TIME);
+        conflict.start_watch("127.0.0.1:1".parse().unwrap(), "127.0.0.1:179".parse().unwrap());
+        conflict.track(at(0), StateName::Idle, StateName::Established, &Reason::Yielded);
+        assert_eq!(conflict.watch.len(), 1);
+        conflict.track(at(0), StateName::Idle, StateName::Idle, &Reason::Stopped);
+        assert_eq!(conflict.watch.len(), 0);
+    }
 }

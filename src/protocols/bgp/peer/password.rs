@@ -149,3 +149,36 @@ impl Rotation {
         false
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use secrecy::ExposeSecret as _;
+
+    use super::*;
+    use crate::protocols::bgp::LocalEnd;
+
+    #[tokio::test]
+    async fn the_probe_and_the_old_password_end_with_the_last_connection_that_uses_it() {
+        use StateName::{Active, Connect, Established, Idle, OpenSent};
+        type Event = fn(&mut Rotation);
+        // The event, the password in use after it, and whether the probe continues.
+        let cases: [(Event, &str, bool); 5] = [
+            (|rotation| rotation.track_outgoing(Established, Idle, &Reason::Stopped), "new", false),
+            (|rotation| rotation.track_incoming(Established, Idle, false), "new", false),
+            (|rotation| rotation.track_incoming(Established, Idle, true), "old", true),
+            (|rotation| rotation.track_incoming(Active, OpenSent, true), "new", false),
+            (|rotation| assert!(rotation.change(&"third".into(), true)), "old", false),
+        ];
+        let peer = "127.0.0.1:179".parse().unwrap();
+        let target = Target { peer, password: None, ttl: 1, lowest_ttl: None, source: LocalEnd::Any, vrf: None };
+        for (index, (event, password, is_probing)) in cases.into_iter().enumerate() {
+            let mut rotation = Rotation::new(Some("old".into()));
+            rotation.track_outgoing(Connect, OpenSent, &Reason::Connected);
+            rotation.change(&"new".into(), true);
+            rotation.start_probe(ProbeRound::Retry, &target, |_| false);
+            event(&mut rotation);
+            let state = (rotation.in_use().unwrap().expose_secret(), rotation.probe.is_some());
+            assert_eq!(state, (password, is_probing), "case {index}");
+        }
+    }
+}

@@ -6,12 +6,13 @@ use std::net::{Ipv4Addr, TcpListener};
 use socket2::SockRef;
 
 use super::*;
+use crate::base::peer::SpeakerOverrides;
 use crate::base::time::Until;
 use crate::base::vip::Announcement;
 use crate::host::sockopt;
 use crate::protocols::bfd::{HopMode, Path};
 use crate::protocols::bgp::{BfdSettings, Family, Hops, LocalEnd, SpeakerConfig};
-use crate::wire::bgp::{Capability, Notification, Open, Outgoing, Session, encode};
+use crate::wire::bgp::{Capability, NextHop, Notification, Open, Outgoing, RestartState, Session, Update, encode};
 
 const LOCAL_AS: u32 = 65001;
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -87,8 +88,10 @@ impl Connected {
 
     async fn establish(&mut self, hold_time: u16) {
         let asn = self.peer.settings.asn.unwrap();
-        let capabilities = vec![Capability::Multiprotocol(Family::Ipv4Unicast), Capability::FourOctetAs(asn)];
-        let open = Open { asn, hold_time, id: Ipv4Addr::new(10, 0, 0, 254), capabilities };
+        self.establish_with(router_open(asn, hold_time)).await;
+    }
+
+    async fn establish_with(&mut self, open: Open) {
         for message in [Outgoing::Open(open), Outgoing::Keepalive] {
             self.router.write_all(&encode(&message, &Session::default())).unwrap();
         }
@@ -110,14 +113,24 @@ impl Connected {
         session
     }
 
+    fn status(&self) -> PeerStatus {
+        self.statuses.get()[&self.peer.settings.key()].clone()
+    }
+
     fn last_error(&self) -> Option<String> {
-        self.statuses.get()[&self.peer.settings.key()].last_error.as_ref().map(ToString::to_string)
+        self.status().last_error.as_ref().map(ToString::to_string)
     }
 
     /// Discards the remaining data, and returns how the stream ends.
     fn end(&self) -> Result<u64, ErrorKind> {
         io::copy(&mut &self.router, &mut io::sink()).map_err(|error| error.kind())
     }
+}
+
+fn router_open(asn: u32, hold_time: u16) -> Open {
+    let capabilities =
+        vec![Capability::Multiprotocol(Family::Ipv4Unicast), Capability::FourOctetAs(asn), Capability::ExtendedNextHop];
+    Open { asn, hold_time, id: Ipv4Addr::new(10, 0, 0, 254), capabilities }
 }
 
 async fn run_until(peer: &mut Peer, mut is_reached: impl FnMut(&Peer) -> bool) {
@@ -205,8 +218,8 @@ async fn the_session_wakes_at_the_deadline_of_a_route_and_resets_itself() {
     session.routes.send(host_routes(1, Until::At(until)));
     run_until(&mut session.peer, |peer| peer.next_deadline() == Some(until)).await;
 
-    session.peer.check_timers(until);
-    session.peer.run_actions(until);
+    // A process that resumes must not answer a message first.
+    session.peer.read(until, Side::Outgoing);
     let reason = "the lease expired before the withdrawal was delivered: connection reset";
     assert_eq!(session.last_error().as_deref(), Some(reason));
     assert_eq!(session.end(), Err(ErrorKind::ConnectionReset));
@@ -258,10 +271,12 @@ async fn a_password_that_the_router_does_not_accept_yet_is_probed_again() {
     peer.track_password(Side::Incoming, StateName::Active, StateName::OpenSent, &Reason::Connected);
     peer.rotation.change(&"new".into(), true);
 
-    peer.on_probe_result(clock::now(), ProbeResult::Silence);
+    let failed_at = clock::now();
+    peer.on_probe_result(failed_at, ProbeResult::Silence);
     listener.set_nonblocking(true).unwrap();
     let router = tokio::net::TcpListener::from_std(listener).unwrap();
     tokio::time::timeout(TIMEOUT, router.accept()).await.expect("no further probe").unwrap();
+    assert!(clock::now() >= failed_at + Duration::from_secs(2));
 }
 
 #[tokio::test]
@@ -296,4 +311,82 @@ async fn a_path_failure_leaves_only_a_moment_for_the_cease() {
         Link::None | Link::Discovering(_) | Link::Dialing(_) => None,
     };
     assert!(deadline <= Some(clock::now() + CEASE_TIMEOUT), "{deadline:?}");
+}
+
+#[tokio::test]
+async fn a_route_that_expires_in_the_write_buffer_is_not_sent() {
+    let mut session = Connected::open("127.0.0.1", Side::Outgoing, |_| ()).await;
+    session.establish(0).await;
+    let until = clock::now();
+    session.routes.send(host_routes(1, Until::At(until)));
+    session.peer.routes_changed = true;
+    // The process pauses between these steps.
+    session.peer.queue_updates(until.saturating_sub(Duration::from_secs(1)), Side::Outgoing);
+    session.peer.write(Side::Outgoing);
+    assert!(matches!(session.peer.links.outgoing, Link::None));
+}
+
+#[tokio::test]
+async fn the_status_shows_a_restarted_router_until_its_end_of_rib() {
+    let mut session = Connected::open("127.0.0.1", Side::Outgoing, |_| ()).await;
+    let mut open = router_open(65000, 0);
+    open.offer_graceful_restart(HOUR, RestartState::Restarted);
+    session.establish_with(open).await;
+    assert!(session.status().is_deferring);
+
+    let end_of_rib = Outgoing::Update(Update::EndOfRib(Family::Ipv4Unicast));
+    session.router.write_all(&encode(&end_of_rib, &Session::default())).unwrap();
+    let reading = async {
+        while session.status().is_deferring {
+            session.peer.links.outgoing.event().await;
+            session.peer.read(clock::now() + Duration::from_secs(10), Side::Outgoing);
+        }
+    };
+    tokio::time::timeout(TIMEOUT, reading).await.expect("the router still defers");
+}
+
+#[tokio::test]
+async fn a_mismatch_is_explained_and_shown_until_a_session_is_established() {
+    let mut session = Connected::open("127.0.0.1", Side::Outgoing, |_| ()).await;
+    let rejection = Reason::Received(Notification::plain((2, 2)));
+    session.peer.on_state_change(clock::now(), Side::Outgoing, StateName::OpenSent, StateName::Idle, &rejection);
+    let mismatch = session.status().mismatch.unwrap();
+    assert_eq!(session.last_error(), Some(format!("{rejection}; the peer {}", mismatch.cause())));
+    session.establish(0).await;
+    assert_eq!(session.status().mismatch, None);
+}
+
+#[tokio::test]
+async fn only_a_declared_peer_prefers_an_ipv4_next_hop_to_an_extended_one() {
+    let overrides = SpeakerOverrides {
+        local_as: LOCAL_AS,
+        router_id: None,
+        hold_time: HOUR,
+        keepalive: HOUR,
+        graceful_restart: false,
+    };
+    for overrides in [None, Some(overrides)] {
+        let edit = |peer: &mut PeerSettings| (peer.extended_next_hop, peer.overrides) = (true, overrides);
+        let mut session = Connected::open("::1", Side::Outgoing, edit).await;
+        let loopback = ["127.0.0.1/8", "::1/128"].map(|network| network.parse().unwrap());
+        session.peer.context.addresses = publish::constant([("lo".to_owned(), loopback.into())].into());
+        session.routes.send(host_routes(1, Until::Forever));
+        session.establish(0).await;
+        let next_hop = session.status().paths.values().next().unwrap().next_hop;
+        assert_eq!(matches!(next_hop, NextHop::V4(_)), overrides.is_some(), "{next_hop:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_password_that_is_sent_again_does_not_interrupt_an_attempt() {
+    let settings = PeerSettings::new(PeerHost::Address(Ipv4Addr::LOCALHOST.into()), 179, Some(65000));
+    let settings = PeerSettings { password: Some("same".into()), ..settings };
+    let (mut peer, _) = peer_with(settings, publish::constant(RouteSet::default()));
+    peer.fsm.handle_both(clock::now(), &Input::Start);
+    while peer.fsm.poll_action().is_some() {}
+    for (password, restarts) in [("same", false), ("other", true)] {
+        peer.context.passwords = publish::constant([(peer.settings.key(), password.into())].into());
+        peer.on_password_change(clock::now());
+        assert_eq!(peer.fsm.has_actions(), restarts);
+    }
 }

@@ -7,7 +7,9 @@ use crate::base::vip::PeerHost;
 use crate::protocols::bfd::BfdSettings;
 use crate::protocols::bgp::RouteSet;
 use crate::protocols::bgp::fsm::Input;
+use crate::protocols::bgp::other_speaker::Endpoints;
 use crate::protocols::bgp::peer::Peer;
+use crate::protocols::bgp::peer::conflict::WatchResult;
 use crate::protocols::bgp::peer::status::Statuses;
 use crate::protocols::bgp::peer::stop::StopCause;
 use crate::protocols::bgp::peer::tests::peer_with;
@@ -109,4 +111,21 @@ fn bfd_leaves_through_the_interface_or_the_vrf_of_bgp() {
         let path = path_between(local, remote, &settings, false);
         assert_eq!((path.scope, path.interface.as_deref()), (7, interface));
     }
+}
+
+/// The other speaker needs the BFD port too.
+#[tokio::test]
+async fn a_passive_peer_that_yields_to_another_speaker_stops_bfd() {
+    let own = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 5));
+    let (mut peer, statuses) = strict_peer(Connect::Passive, LocalEnd::Address(own));
+    peer.fsm.handle_both(clock::now(), &Input::Start);
+    assert!(!peer.can_admit(clock::now()));
+    assert_eq!(bfd_source(&peer), Some(own));
+
+    let endpoints = Endpoints { local: SocketAddr::new(own, 0), remote: peer.dialer.target.peer };
+    peer.on_watch_result(clock::now(), Ok(WatchResult::Rejected(endpoints)));
+    assert_eq!(statuses.get()[&peer.settings.key()].obstacle, Some(Obstacle::OtherSpeaker));
+    // Connections are rejected at once, instead of waiting for BFD.
+    assert!(peer.can_admit(clock::now()));
+    assert_eq!(bfd_source(&peer), None);
 }

@@ -64,6 +64,8 @@ fn editing_or_rejecting_one_peer_affects_no_other() {
     drop(edited);
     let open = receive_open(&Script::accept(&second));
     assert_eq!((open.asn, open.id, open.hold_time), (65002, id, 9));
+    let status = running.wait(&peers[1].settings, |_| true);
+    assert_eq!((status.local_as, status.names), (Some(65002), Arc::new(["b".into()].into())));
 
     running.handle.stop("maintenance", clock::now() + TIMEOUT);
     untouched.expect_shutdown("maintenance");

@@ -1,13 +1,16 @@
-//! Sessions over real links: the choice of a source address, and peers that are tied to an interface.
+//! Sessions in a network namespace: source addresses, peers that are tied to an interface, and port 179.
 
 use std::net::{SocketAddr, SocketAddrV6};
+use std::os::fd::OwnedFd;
+use std::process::{Command, Stdio};
 
+use rustix::thread::CapabilitySet;
 use socket2::{Domain, Socket, Type};
 
 use super::*;
-use crate::host::namespace::{Neighbor, ip, isolate};
+use crate::host::namespace::{Neighbor, ip, isolate, set_capability, sysctl};
 use crate::protocols::bgp::socket::interface_index;
-use crate::protocols::bgp::{Connect, Obstacle};
+use crate::protocols::bgp::{Connect, Obstacle, connected_speaker};
 use crate::wire::bgp::error;
 
 /// Cables eth0 (10.0.0.0/24) and eth1 (10.0.1.0/24) to a router, which has the addresses that end in 254.
@@ -71,18 +74,20 @@ fn another_address_replaces_a_vip_that_the_kernel_would_choose_as_the_source() {
 fn a_session_uses_its_source_interface_although_the_route_leads_elsewhere() {
     let router = router();
     ip("address add 10.0.0.1/24 dev eth0");
+    ip("address add 10.0.1.40/24 dev eth1");
     ip("address add 10.0.1.1/24 dev eth1");
     ip("route add 10.0.8.8 via 10.0.0.254");
     ip("route add 10.0.8.8 via 10.0.1.254 metric 9");
     router.ip("address add 10.0.8.8/32 dev lo");
     let listener = router.enter(|| TcpListener::bind("10.0.8.8:0").unwrap());
     let bound = PeerSettings { source: LocalEnd::Interface("eth1".to_owned()), ..settings(&listener) };
+    let with_vip = PeerSettings { avoid_source: vec!["10.0.1.40".parse().unwrap()], ..bound.clone() };
     // Any device serves as a VRF.
     let in_vrf = PeerSettings { vrf: Some("eth1".to_owned()), ..settings(&listener) };
-    for peer in [bound, in_vrf] {
+    for (peer, source) in [(bound, "10.0.1.40"), (with_vip, "10.0.1.1"), (in_vrf, "10.0.1.40")] {
         let running = Running::start(vec![peer.clone()], RouteSet::default());
         let status = running.wait(&peer, |status| status.state == StateName::OpenSent);
-        assert_eq!(status.local.unwrap().ip().to_string(), "10.0.1.1");
+        assert_eq!(status.local.unwrap().ip().to_string(), source);
         running.handle.stop("", clock::now());
         running.join();
     }
@@ -124,7 +129,7 @@ fn an_unnumbered_peer_and_its_bfd_use_their_own_link() {
         (TcpListener::bind(end(0)).unwrap(), std::net::UdpSocket::bind(end(3784)).unwrap())
     });
     // As a router, it answers the echo request to all routers.
-    router.enter(|| crate::host::namespace::sysctl("ipv6/conf/all/forwarding", "1"));
+    router.enter(|| sysctl("ipv6/conf/all/forwarding", "1"));
     let port = listener.local_addr().unwrap().port();
     let interval = Duration::from_millis(300);
     let timers = BfdSettings { tx: interval, rx: interval, multiplier: 3, strict: false };
@@ -138,5 +143,43 @@ fn an_unnumbered_peer_and_its_bfd_use_their_own_link() {
     running.wait(&peer, |status| status.obstacle == Some(Obstacle::BfdDown));
     bfd.set_read_timeout(Some(TIMEOUT)).unwrap();
     assert_eq!(bfd.recv_from(&mut [0; 100]).unwrap().1.ip().to_string(), "fe80::1");
+
+    // Only its connection shows where a passive peer is, so it is not held back like that of a numbered one.
+    peer.connect = Connect::Passive;
+    running.set(vec![peer]).unwrap();
+    dial(&router, None, "fe80::1", "eth1", &running).expect(&notification(error::CEASE_CONNECTION_REJECTED));
+    running.stop("");
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_routing_daemon_that_has_accepted_the_router_is_found_and_awaited() {
+    let router = router();
+    ip("address add 10.0.0.1/24 dev eth0");
+    let listener = TcpListener::bind("0.0.0.0:179").unwrap();
+    let _theirs = router.enter(|| TcpStream::connect("10.0.0.1:179").unwrap());
+    let [accepted, listener] = [OwnedFd::from(listener.accept().unwrap().0), listener.into()];
+    // The child keeps both sockets until its input ends.
+    let mut daemon = Command::new("cat").stdin(Stdio::piped()).stdout(accepted).stderr(listener).spawn().unwrap();
+
+    let peer = PeerSettings::new(PeerHost::Address("10.0.0.254".parse().unwrap()), 179, Some(65000));
+    assert!(connected_speaker(&peer, &config(Vec::new())).unwrap().is_some());
+    let running = Running::start(vec![peer.clone()], RouteSet::default());
+    running.wait(&peer, |status| status.obstacle == Some(Obstacle::OtherSpeaker));
+    daemon.wait().unwrap();
+    running.wait(&peer, |status| status.last_error.iter().any(|error| error.cause.starts_with("waiting for another")));
+    running.stop("");
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_port_that_may_not_be_bound_is_reported_instead_of_ending_the_speaker() {
+    isolate();
+    set_capability(CapabilitySet::NET_BIND_SERVICE, false);
+    let peer = PeerSettings { connect: Connect::Passive, ..settings(&listen()) };
+    let running =
+        Running::start_with(SpeakerConfig { listen_port: 179, ..config(vec![peer.clone()]) }, RouteSet::default());
+    let error = running.wait(&peer, |status| status.last_error.is_some()).last_error.unwrap();
+    assert_eq!(error.to_string(), Error::PortDenied("0.0.0.0:179".parse().unwrap()).to_string());
     running.stop("");
 }

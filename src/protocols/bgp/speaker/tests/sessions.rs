@@ -325,6 +325,9 @@ fn next_hops_follow_local_addresses_without_a_reset() {
     running.wait(&peer, |status| status.unsendable == [(vip_v6(), Unsendable::NoNextHop)].into());
     own(&["127.0.0.1/8", "2001:db8::8/64"]);
     script.expect(&announced_v6_by("20010DB8000000000000000000000008"));
+    // A reload makes that address a VIP.
+    running.set(vec![PeerSettings { avoid_source: vec!["2001:db8::8".parse().unwrap()], ..peer.clone() }]).unwrap();
+    script.expect(&update("0000 0017 800F14 0002 01 80 20010DB8009900000000000000000001"));
     assert_eq!(running.wait(&peer, |_| true).established_count, 1);
     drop(script);
     running.stop("");
