@@ -135,6 +135,12 @@ mod tests {
     }
 
     #[test]
+    fn a_mask_that_changes_no_bound_prefix_needs_no_restart() {
+        let (_, pending) = config(&[], &[]).apply_reload(config(&[("vipSubnet", "32,128")], &[]));
+        assert_eq!(pending, Vec::<String>::new());
+    }
+
+    #[test]
     fn an_identical_configuration_needs_no_restart() {
         let (_, pending) = config(&[], &[]).apply_reload(config(&[], &[]));
         assert_eq!(pending, Vec::<String>::new());

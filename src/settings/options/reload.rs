@@ -11,7 +11,6 @@ pub(super) const MODES: Restart = Restart::named("--bgp, --arp, --table and --vi
         || old.arp != new.arp
         || old.table != new.table
         || old.prefix_lengths != new.prefix_lengths
-        || old.kube_vip_masks != new.kube_vip_masks
 });
 
 pub(super) const ELECTION: Restart =
@@ -54,6 +53,8 @@ pub(super) fn vips(running: &mut Config, new: &Config) {
     if running.eip.is_none() {
         running.vips.clone_from(&new.vips);
     }
+    // They describe what kube-vip has left before the start, so a change is no reason for a restart.
+    running.kube_vip_masks.clone_from(&new.kube_vip_masks);
 }
 
 /// The peers and the local BGP settings were validated together, so they change together.
