@@ -147,7 +147,7 @@ fn a_backup_that_is_applied_again_is_replaced_again() {
     running.apply(&again);
     assert_eq!(outcome(&mut running), (vec![], true));
     // The allocator can give the Service its address back.
-    assert_eq!(running.reconcile(&host()).desired.verdicts[&name("web")].assigned(), [ip(0); 0]);
+    assert!(running.reconcile(&host()).desired.verdicts[&name("web")].assigned().is_empty());
     let cleared = written(&mut running, &again);
     assert_eq!(outcome(&mut cache(&[cleared], &[RANGE])), (vec![], true));
 
