@@ -112,7 +112,7 @@ impl HostWatch {
         // The interface of IPVS has the address of every Service, and none that floats.
         state.floating = links.values().filter(|link| !link.is_for_ipvs()).flat_map(Link::floating).collect();
         // These look like VIPs too, and the same evidence decides whether they are.
-        state.floating.extend(links.values().flat_map(|link| link.kube_vip_leftovers(&self.kube_vip_masks)));
+        state.floating.extend(links.values().flat_map(|link| link.kube_vip_service_leftovers(&self.kube_vip_masks)));
         state.interfaces = links.values().flat_map(Link::names).cloned().collect();
         self.read_ipvs(state);
     }

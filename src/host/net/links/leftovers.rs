@@ -10,10 +10,20 @@ use crate::base::vip::KubeVipMasks;
 
 impl Link {
     /// The addresses that kube-vip may have left with a shorter prefix than a host's.
-    pub(crate) fn kube_vip_leftovers<'a>(&'a self, masks: &'a KubeVipMasks) -> impl Iterator<Item = IpAddr> + 'a {
+    pub(crate) fn kube_vip_leftovers(&self, masks: &KubeVipMasks) -> impl Iterator<Item = IpAddr> {
+        self.leftovers(masks).map(|address| address.network.ip())
+    }
+
+    /// Those of them that a Service may take. No administrator has named such an address as a VIP, and one outside the
+    /// link's subnets may be the node's own in a second subnet.
+    pub(crate) fn kube_vip_service_leftovers(&self, masks: &KubeVipMasks) -> impl Iterator<Item = IpAddr> {
+        let is_certain = |address: &&Address| self.is_local_only() || self.preferred_beside(address).next().is_some();
+        self.leftovers(masks).filter(is_certain).map(|address| address.network.ip())
+    }
+
+    fn leftovers(&self, masks: &KubeVipMasks) -> impl Iterator<Item = &Address> {
         let candidates = self.addresses.iter().filter(|address| address.has_kube_vip_form);
-        let leftovers = candidates.filter(|address| self.has_mask(address, masks) && self.is_dispensable(address));
-        leftovers.map(|address| address.network.ip())
+        candidates.filter(|address| self.has_mask(address, masks) && self.is_dispensable(address))
     }
 
     fn has_mask(&self, address: &Address, masks: &KubeVipMasks) -> bool {
@@ -24,13 +34,23 @@ impl Link {
 
     /// Whether the node stays attached to this link without the address.
     fn is_dispensable(&self, address: &Address) -> bool {
+        if self.takes_secondaries(address) {
+            return false;
+        }
         if self.preferred_beside(address).next().is_some() {
-            // The kernel removes the secondary addresses of a subnet with the primary one.
-            return self.preferred_beside(address).any(|own| own.rank != Rank::Secondary);
+            return true;
         }
         // An IPv6 prefix without a preferred address may be one that the node is leaving. IPv4 has no such procedure.
         let has_other_subnet = address.network.is_ipv4() && self.preferred().any(|own| own.network.is_ipv4());
         has_other_subnet || self.is_local_only()
+    }
+
+    /// Whether the kernel would remove an address of the node together with this one. It removes the secondary IPv4
+    /// addresses of a prefix with the primary one.
+    fn takes_secondaries(&self, address: &Address) -> bool {
+        let has_same_prefix = |own: &&Address| own.network.prefix() == address.network.prefix();
+        let ranks: Vec<Rank> = self.preferred_beside(address).filter(has_same_prefix).map(|own| own.rank).collect();
+        address.network.is_ipv4() && !ranks.is_empty() && !ranks.contains(&Rank::Primary)
     }
 
     /// The routable addresses that are not deprecated.

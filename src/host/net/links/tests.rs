@@ -187,10 +187,11 @@ fn an_infiniband_link_has_no_ethernet_address() {
 }
 
 const PREFERRED: AddressHeaderFlags = AddressHeaderFlags::Permanent;
+const SECONDARY: AddressHeaderFlags = PREFERRED.union(AddressHeaderFlags::Secondary);
 const LEFT: AddressHeaderFlags = PREFERRED.union(AddressHeaderFlags::Deprecated);
 
-/// Whether the last of these addresses counts as kube-vip's, on a link of this kind.
-fn is_leftover(kind: InfoKind, masks: &KubeVipMasks, addresses: &[(&str, AddressHeaderFlags)]) -> bool {
+/// A link of this kind with these addresses, and the last of them.
+fn link_with(kind: InfoKind, addresses: &[(&str, AddressHeaderFlags)]) -> (Link, IpAddr) {
     let mut link = message(AddressFamily::Unspec, true);
     link.attributes.push(LinkAttribute::LinkInfo(vec![LinkInfo::Kind(kind)]));
     let mut links = Links::from([parse_link(&link).unwrap()]);
@@ -198,7 +199,25 @@ fn is_leftover(kind: InfoKind, masks: &KubeVipMasks, addresses: &[(&str, Address
         apply_notification(&mut links, &RouteNetlinkMessage::NewAddress(address(text, *flags)));
     }
     let last: IpNetwork = addresses.last().unwrap().0.parse().unwrap();
-    links[&7].kube_vip_leftovers(masks).any(|leftover| leftover == last.ip())
+    (links[&7].clone(), last.ip())
+}
+
+/// Whether the last of these addresses counts as kube-vip's, on a link of this kind.
+fn is_leftover(kind: InfoKind, masks: &KubeVipMasks, addresses: &[(&str, AddressHeaderFlags)]) -> bool {
+    let (link, last) = link_with(kind, addresses);
+    link.kube_vip_leftovers(masks).any(|leftover| leftover == last)
+}
+
+#[test]
+fn a_service_takes_no_deprecated_address_of_a_second_subnet() {
+    for (kind, left, expected) in [
+        (InfoKind::Veth, "10.0.0.75/24", true),
+        (InfoKind::Veth, "10.0.2.5/24", false),
+        (InfoKind::Dummy, "10.0.2.5/24", true),
+    ] {
+        let (link, last) = link_with(kind, &[("10.0.0.1/24", PREFERRED), (left, LEFT)]);
+        assert_eq!(link.kube_vip_service_leftovers(&masks(&[24])).any(|one| one == last), expected, "{left}");
+    }
 }
 
 fn masks(lengths: &[u8]) -> KubeVipMasks {
@@ -225,9 +244,9 @@ fn an_address_of_kube_vip_has_its_mask() {
 
 #[test]
 fn a_deprecated_address_of_the_node_is_not_taken_for_one_of_kube_vip() {
-    let cases: [&[(&str, AddressHeaderFlags)]; 7] = [
+    let cases: [&[(&str, AddressHeaderFlags)]; 9] = [
         // It is preferred, or its prefix has expired.
-        &[("10.0.0.1/24", PREFERRED), ("10.0.0.2/24", PREFERRED | AddressHeaderFlags::Secondary)],
+        &[("10.0.0.1/24", PREFERRED), ("10.0.0.2/24", SECONDARY)],
         &[("fd00::1/64", PREFERRED), ("fd00::2/64", AddressHeaderFlags::Deprecated)],
         &[("fd01::1/64", PREFERRED), ("fd00::1/64", LEFT)],
         // The link has no other routable address of the family.
@@ -235,7 +254,9 @@ fn a_deprecated_address_of_the_node_is_not_taken_for_one_of_kube_vip() {
         &[("fe80::1/64", PREFERRED), ("10.0.0.1/24", PREFERRED), ("fd00::1/64", LEFT)],
         &[("10.0.0.75/24", LEFT), ("10.0.0.1/24", LEFT)],
         // Its removal would take the other one with it.
-        &[("10.0.0.2/24", PREFERRED | AddressHeaderFlags::Secondary), ("10.0.0.1/24", LEFT)],
+        &[("10.0.0.2/24", SECONDARY), ("10.0.0.1/24", LEFT)],
+        &[("10.0.0.2/24", SECONDARY), ("10.0.0.100/32", PREFERRED), ("10.0.0.1/24", LEFT)],
+        &[("10.0.0.2/24", SECONDARY), ("10.0.0.100/16", PREFERRED), ("10.0.0.1/24", LEFT)],
     ];
     for addresses in cases {
         assert!(!is_leftover(InfoKind::Veth, &masks(&[24, 64]), addresses), "{addresses:?}");
