@@ -11,6 +11,7 @@ use crate::base::time::Until;
 use crate::base::vip::Announcement;
 use crate::host::sockopt;
 use crate::protocols::bfd::{HopMode, Path};
+use crate::protocols::bgp::adj_out::AdjOut;
 use crate::protocols::bgp::{BfdSettings, Family, Hops, LocalEnd, SpeakerConfig};
 use crate::wire::bgp::{Capability, NextHop, Notification, Open, Outgoing, RestartState, Session, Update, encode};
 
@@ -389,4 +390,16 @@ async fn a_password_that_is_sent_again_does_not_interrupt_an_attempt() {
         peer.on_password_change(clock::now());
         assert_eq!(peer.fsm.has_actions(), restarts);
     }
+}
+
+#[tokio::test]
+async fn routes_that_only_the_local_kernel_has_are_not_delivered() {
+    let mut session = Connected::open("127.0.0.1", Side::Outgoing, |_| ()).await;
+    session.establish(0).await;
+    session.socket().set_send_buffer_size(100_000).unwrap();
+    session.routes.send(host_routes(3000, Until::Forever));
+    let is_queued = |adj_out: &AdjOut| !adj_out.outstanding().is_empty() && adj_out.is_drained();
+    run_until(&mut session.peer, |peer| peer.links.outgoing.adj_out().is_some_and(is_queued)).await;
+    let Link::Connected(link) = &session.peer.links.outgoing else { panic!("not connected") };
+    assert!(link.connection.is_flushed() && !link.connection.is_delivered());
 }
