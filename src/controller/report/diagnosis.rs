@@ -175,7 +175,10 @@ impl Diagnosis {
     }
 
     /// Applies a survey that began `at` this time. The next update checks the Services that it affects.
-    pub(super) fn set_members(&mut self, at: Instant, view: &View, members: Members) {
+    pub(super) fn set_members(&mut self, at: Instant, view: &View, mut members: Members) {
+        if self.drain != DrainSurvey::NotNeeded {
+            members.assume_running(&view.node);
+        }
         let is_first_of_drain = matches!(self.drain, DrainSurvey::Due(_) | DrainSurvey::Failed);
         let affects_all = is_first_of_drain || members != self.members;
         let affected: Vec<&ObjectName> =

@@ -51,6 +51,15 @@ impl Members {
         self.reports.is_empty()
     }
 
+    /// Counts `node` as running. An idle node learns only at its next renewal that its Lease has been revoked.
+    pub(super) fn assume_running(&mut self, node: &str) {
+        for report in &mut self.reports {
+            if *report.node == *node && report.state == MemberState::Revoked {
+                report.state = MemberState::Idle;
+            }
+        }
+    }
+
     fn running(&self) -> impl Iterator<Item = &Report> {
         self.reports.iter().filter(|report| report.state != MemberState::Revoked)
     }

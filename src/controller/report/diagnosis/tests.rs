@@ -480,6 +480,22 @@ fn a_drain_is_an_error_only_if_every_node_that_could_serve_is_known() {
 
 /// A persistent drain takes effect before the Services are listed.
 #[test]
+fn a_drained_node_reports_although_its_own_lease_has_just_been_revoked() {
+    let mut node = Node::new(numbered_services(1));
+    node.set_nodes(&[true]);
+    node.context.sessions = Sessions::Established;
+    node.context.is_drained = true;
+    node.update(0);
+    let report = json!({
+        "node": "n1", "instance": "", "epoch": 1, "state": "revoked", "durationSeconds": 5, "profile": {"asn": 1},
+    });
+    let report = Stored { version: Version::default(), value: serde_json::from_value(report).unwrap() };
+    let members = Members::new(vec![ObservedLease { report, renewed: None }], Duration::ZERO);
+    node.diagnosis.set_members(at(0), &node.view, members);
+    node.expect(0, "error: node n1 is drained, and no other node serves 10.1.0.0");
+}
+
+#[test]
 fn a_drained_node_reports_a_service_that_appears_later() {
     let mut node = Node::new(numbered_services(0));
     node.set_nodes(&[true]);
