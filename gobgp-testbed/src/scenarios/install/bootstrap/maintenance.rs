@@ -79,7 +79,7 @@ fn services_pod(cluster: &Kubeadm, node: &str) -> Result<String> {
     Ok(cluster.kubectl(&format!("-n kube-system get pods {selectors} -o name"))?.trim().to_owned())
 }
 
-/// A Service of an installation with ARP must answer at a routed address afterwards.
+/// A Service of an installation with ARP must answer at its old address until it gets a routed one.
 fn move_from_arp(cluster: &Kubeadm, client: &Host) -> Result<()> {
     // Both nodes become workers, so that a pod has somewhere to go.
     cluster.kubectl("taint node n1 node-role.kubernetes.io/control-plane-")?;
@@ -92,23 +92,26 @@ fn move_from_arp(cluster: &Kubeadm, client: &Host) -> Result<()> {
     cluster.kubectl(&format!("run first --image {BUSYBOX} -- httpd -f"))?;
     cluster.kubectl("expose pod first --name web --port 80 --type LoadBalancer")?;
     cluster.wait("wait pod/first --for=condition=Ready")?;
-    wait_for_answer(client, &Net::Data.v4(FIRST_POOL_HOST).to_string())?;
+    let lan_address = Net::Data.v4(FIRST_POOL_HOST).to_string();
+    wait_for_answer(client, &lan_address)?;
 
-    install_with_password(cluster)?;
+    install_with_password(cluster, &format!("--arp {}", bgp_options(&peer())))?;
+    wait::holds("the old address answering", OBSERVATION, || request(client, &lan_address))?;
     guides::follow(&cluster.control_plane, CHANGES, "Replacing a range")?;
     wait_for_answer(client, ADDRESS)?;
+    procedures::follow(&cluster.control_plane, SERVICES, &bgp_options(&peer()))?;
+    request(client, ADDRESS)?;
     cluster.wait("delete service/web pod/first --now")
 }
 
 /// Stores the password with the commands that the generator prints. Its newline must be no finding.
-fn install_with_password(cluster: &Kubeadm) -> Result<()> {
-    let options = bgp_options(&peer());
+fn install_with_password(cluster: &Kubeadm, options: &str) -> Result<()> {
     let generate = format!("vipcast manifest services {options}");
     let notes = cluster.control_plane.run(&format!("{generate} 2>&1 >/dev/null"))?;
     let commands: Vec<&str> = notes.lines().filter_map(|line| line.strip_prefix("#   ")).collect();
     ensure!(!commands.is_empty(), "the generator has printed no commands: {notes}");
     cluster.control_plane.run(&typing(OLD_PASSWORD, &commands.join("\n")))?;
-    procedures::follow(&cluster.control_plane, SERVICES, &options)?;
+    procedures::follow(&cluster.control_plane, SERVICES, options)?;
 
     let pod = services_pod(cluster, "n2")?;
     let report = cluster.kubectl(&format!("-n kube-system exec {pod} -- /vipcast check || [ $? = 2 ]"))?;
