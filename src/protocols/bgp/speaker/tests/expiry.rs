@@ -54,9 +54,8 @@ fn an_expired_route_causes_a_reset_and_a_reconnect() {
     let until = end_lease(&running, &peer, || ());
     assert_eq!(end_of(&script), Err(ErrorKind::ConnectionReset));
     assert!(clock::now() >= until);
-    // On a slow machine the watchdog is first. The peer's own test has the session's reason, at a time that it chooses.
     let error = running.wait(&peer, |status| status.last_error.is_some()).last_error.unwrap();
-    assert!(error.cause.starts_with("the lease expired "), "{error}");
+    assert_eq!(error, "the lease expired before the withdrawal was delivered: connection reset");
     // The new session does not advertise the expired route.
     let again = Script::establish(&listener);
     again.expect(&end_of_rib_v4());
