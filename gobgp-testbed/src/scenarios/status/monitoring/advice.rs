@@ -1,6 +1,6 @@
 //! `drain`, `status` and `check` report only what they know, and their remedies work.
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use serde_json::json;
 
 use crate::cluster::Cluster;
@@ -14,7 +14,7 @@ use crate::site::PREFIX;
 use crate::support::control::Control;
 use crate::support::preflight::inspect;
 use crate::support::services::pool::{POOL, POOL_NAME};
-use crate::support::services::{self, create_nodes};
+use crate::support::services::{self, SERVICES_LEASE, create_nodes};
 use crate::wait::{self, TIMEOUT};
 
 /// The number of Services whose pod is on another node.
@@ -43,6 +43,10 @@ pub(crate) fn first_node(cluster: &mut Cluster) -> Result<()> {
     for host in 1..=3 {
         bird.wait_best(&format!("10.90.0.{host}/32"), node_address(1), TIMEOUT)?;
     }
+
+    // The drain judges by the member Leases, and the routes can precede the first write of n1's.
+    let member_lease = format!("{SERVICES_LEASE}-member.n1");
+    wait::until("the member Lease of n1", TIMEOUT, || api.lease_at(&member_lease)?.context("no Lease"))?;
 
     let control = Control::of(&n1);
     let output = control.run(&["drain"])?.out;
