@@ -41,6 +41,8 @@ pub(super) fn check(cluster: &mut Cluster) -> Result<()> {
     let vipcast = cluster.site.vipcast(NODE, &spec)?;
     wait_nodes(&bird, WEB_IP, &[NODE])?;
 
+    // The rules follow the route. Conntrack would keep a ping that began before them untranslated.
+    wait_in_sets(&node, WEB_IP, 2)?;
     let client = &cluster.site.lab.client;
     Probe::start(client, address, PING_INTERVAL)?.wait_reply(NODE, Duration::ZERO, TIMEOUT)?;
     ensure!(!node.ip("route show table local")?.contains(WEB_IP), "the address is bound");
@@ -193,20 +195,22 @@ fn expect_leaves_once(sender: &Host, node: &Host, address: IpAddr) -> Result<()>
     })
 }
 
+/// Waits until this many nftables sets have the address, and returns the ruleset.
+fn wait_in_sets(node: &Host, address: &str, count: usize) -> Result<String> {
+    wait::until(&format!("{address} to be in {count} sets"), TIMEOUT, || {
+        let ruleset = node.exec("nft", &["--handle", "list", "ruleset"])?;
+        ensure!(ruleset.matches(address).count() == count, "the ruleset is {ruleset}");
+        Ok(ruleset)
+    })
+}
+
 /// Another Service enters and leaves the sets of both tables. A table that was replaced would have a new handle.
 fn expect_sets_edited(cluster: &Cluster, node: &Host) -> Result<()> {
-    let wait_elements = |count: usize| {
-        wait::until(&format!("{OTHER_IP} to be in {count} sets"), TIMEOUT, || {
-            let ruleset = node.exec("nft", &["--handle", "list", "ruleset"])?;
-            ensure!(ruleset.matches(OTHER_IP).count() == count, "the ruleset is {ruleset}");
-            Ok(ruleset)
-        })
-    };
-    let before = wait_elements(0)?;
+    let before = wait_in_sets(node, OTHER_IP, 0)?;
     let other = ready_service(&cluster.api(1)?, "routed-too", OTHER_IP.parse()?, &[])?;
-    wait_elements(2)?;
+    wait_in_sets(node, OTHER_IP, 2)?;
     other.delete()?;
-    let after = wait_elements(0)?;
+    let after = wait_in_sets(node, OTHER_IP, 0)?;
     ensure!(after == before, "the ruleset has changed from {before} to {after}");
     Ok(())
 }
