@@ -2,6 +2,9 @@
 
 pub(crate) mod annotations;
 pub(crate) mod backoff;
+#[cfg(test)]
+#[cfg(feature = "daemon")]
+pub(crate) mod captured_log;
 #[cfg(feature = "daemon")]
 pub(crate) mod clock;
 #[cfg(feature = "daemon")]

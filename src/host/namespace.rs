@@ -41,6 +41,44 @@ pub(crate) fn set_capability(capability: CapabilitySet, is_effective: bool) {
     rustix::thread::set_capabilities(None, sets).unwrap();
 }
 
+/// Makes `socket` fail as it does without free descriptors, in this thread and in all that it starts afterwards.
+pub(crate) fn exhaust_sockets() {
+    fail_system_call(libc::SYS_socket);
+}
+
+/// The same for timers.
+pub(crate) fn exhaust_timers() {
+    fail_system_call(libc::SYS_timerfd_create);
+}
+
+/// A resource limit would affect the other tests too.
+#[expect(unsafe_code, reason = "seccomp has no safe wrapper")]
+fn fail_system_call(number: libc::c_long) {
+    let instruction = |code: u32, jf, k| libc::sock_filter { code: code.try_into().unwrap(), jt: 0, jf, k };
+    let mut filter = [
+        // The number of the system call is at offset 0.
+        instruction(libc::BPF_LD | libc::BPF_W | libc::BPF_ABS, 0, 0),
+        instruction(libc::BPF_JMP | libc::BPF_JEQ | libc::BPF_K, 1, number.try_into().unwrap()),
+        instruction(libc::BPF_RET | libc::BPF_K, 0, libc::SECCOMP_RET_ERRNO | libc::EMFILE.unsigned_abs()),
+        instruction(libc::BPF_RET | libc::BPF_K, 0, libc::SECCOMP_RET_ALLOW),
+    ];
+    let program = libc::sock_fprog { len: filter.len().try_into().unwrap(), filter: filter.as_mut_ptr() };
+    let mode = libc::c_ulong::from(libc::SECCOMP_MODE_FILTER);
+    // SAFETY: `program` and its instructions outlive the call, and the kernel copies them.
+    let rc = unsafe { libc::prctl(libc::PR_SET_SECCOMP, mode, &raw const program) };
+    assert_eq!(rc, 0, "{}", std::io::Error::last_os_error());
+}
+
+/// Does something in a thread of its own, so that it can restrict that. The thread may use this one's runtime.
+pub(crate) fn in_other_thread<T: Send>(action: impl FnOnce() -> T + Send) -> T {
+    let runtime = tokio::runtime::Handle::current();
+    let in_runtime = || {
+        let _entered = runtime.enter();
+        action()
+    };
+    std::thread::scope(|scope| scope.spawn(in_runtime).join().unwrap())
+}
+
 /// Writes a setting below `/proc/sys/net`.
 pub(crate) fn sysctl(path: &str, value: &str) {
     fs::write(format!("/proc/sys/net/{path}"), value).unwrap();

@@ -105,6 +105,12 @@ impl Lan {
         }
     }
 
+    /// Leaves the sockets as they are if IPv6 was unavailable when they were opened.
+    #[cfg(test)]
+    pub(crate) fn close_ndp(&mut self) {
+        self.ndp = None;
+    }
+
     /// Restricts received ARP packets to these sender addresses.
     ///
     /// # Errors
