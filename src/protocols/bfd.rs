@@ -20,6 +20,8 @@ mod socket;
 #[cfg(feature = "daemon")]
 mod thread;
 
+#[cfg(all(test, feature = "daemon"))]
+pub(crate) use service::tests::scripted_handle;
 #[cfg(feature = "daemon")]
 pub(crate) use service::{Service, SessionHandle, SessionStatus};
 #[cfg(feature = "daemon")]

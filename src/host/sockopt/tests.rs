@@ -4,6 +4,7 @@ use std::net::{TcpListener, TcpStream};
 use secrecy::SecretString;
 
 use super::*;
+use crate::host::namespace::{ip, isolate};
 
 fn loopback() -> (TcpStream, TcpStream) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -17,6 +18,7 @@ fn a_reset_reaches_the_peer_while_another_descriptor_is_open() {
     let duplicate = rustix::io::fcntl_dupfd_cloexec(&ours, 0).unwrap();
     reset(&duplicate).unwrap();
     assert_eq!(peer.read(&mut [0; 1]).unwrap_err().kind(), ErrorKind::ConnectionReset);
+    assert_eq!(socket2::SockRef::from(&ours).linger().unwrap(), Some(std::time::Duration::ZERO));
     // Both descriptors are still open.
     drop((ours, duplicate));
 }
@@ -91,4 +93,28 @@ fn a_connection_needs_the_whole_key_until_it_is_removed() {
         remove_md5_key(&listener, end.ip()).unwrap();
         assert!(connects(None, 20_000), "{address}");
     }
+}
+
+#[test]
+#[ignore = "needs root"]
+fn an_address_with_a_label_belongs_to_its_interface_whose_name_may_have_a_dot() {
+    isolate();
+    ip("link add eth0.7 type bridge");
+    ip("address add 10.0.0.1/24 dev eth0.7 label eth0.7:vip");
+    let addresses = local_addresses().unwrap();
+    let labelled = addresses.iter().find(|local| local.address == IpAddr::from([10, 0, 0, 1]));
+    assert_eq!(labelled.unwrap().interface, "eth0.7");
+}
+
+#[test]
+fn real_time_priority_is_not_inherited() {
+    // The 41st field is the policy.
+    let policy = || std::fs::read_to_string("/proc/thread-self/stat").unwrap().split(' ').nth(40).unwrap().to_owned();
+    let parent = std::thread::spawn(move || {
+        let normal = policy();
+        let is_raised = scheduling::set_realtime_priority().is_ok();
+        assert_eq!(policy() != normal, is_raised);
+        std::thread::spawn(policy).join().unwrap()
+    });
+    assert_ne!(parent.join().unwrap(), libc::SCHED_RR.to_string());
 }

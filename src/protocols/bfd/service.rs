@@ -251,4 +251,4 @@ impl Drop for SessionHandle {
 }
 
 #[cfg(test)]
-mod tests;
+pub(super) mod tests;

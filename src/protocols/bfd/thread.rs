@@ -425,3 +425,6 @@ fn record_change(status: &mut SessionStatus, now: Instant, change: &Change) {
     status.last_cause = Some(change.cause);
     status.discard_reason = None;
 }
+
+#[cfg(test)]
+mod tests;

@@ -11,15 +11,29 @@ const SETTINGS: BfdSettings =
     BfdSettings { tx: Duration::from_millis(50), rx: Duration::from_millis(40), multiplier: 3, strict: false };
 
 /// A loopback address that is unique among tests and concurrent runs.
-fn own_address() -> IpAddr {
+pub(in crate::protocols::bfd) fn own_address() -> IpAddr {
     Ipv4Addr::from_bits(0x7f00_0000 | rand::random_range(0x10000..0xff_fffe)).into()
 }
 
-fn path(local: IpAddr, remote: IpAddr) -> Path {
+pub(in crate::protocols::bfd) fn path(local: IpAddr, remote: IpAddr) -> Path {
     Path { local, remote, scope: 0, interface: None, reach: HopMode::Single }
 }
 
-fn handle(service: &Service, path: Path) -> SessionHandle {
+/// A service without a thread, and its state.
+pub(in crate::protocols::bfd) fn stopped_service() -> (Service, Arc<Shared>) {
+    let wakeup = eventfd(0, EventfdFlags::NONBLOCK | EventfdFlags::CLOEXEC).unwrap();
+    let shared = Arc::new(Shared { desired: Mutex::default(), wakeup });
+    (Service(Arc::new(CloseOnDrop(shared.clone()))), shared)
+}
+
+/// A handle whose status the test sets.
+pub(crate) fn scripted_handle() -> (publish::Sender<SessionStatus>, SessionHandle) {
+    let (service, shared) = stopped_service();
+    let handle = service.session(SETTINGS, clock::now());
+    (shared.with_table(|table| table.sessions[&handle.id].status.clone()), handle)
+}
+
+pub(in crate::protocols::bfd) fn handle(service: &Service, path: Path) -> SessionHandle {
     let handle = service.session(SETTINGS, clock::now());
     handle.set_path(path);
     handle
@@ -266,7 +280,8 @@ async fn a_session_recovers_on_a_recreated_interface() {
 
 #[test]
 fn the_thread_has_real_time_priority_where_that_is_permitted() {
-    let is_permitted = thread::spawn(scheduling::set_realtime_priority).join().unwrap().is_ok();
+    let is_permitted =
+        std::process::Command::new("chrt").args(["--rr", "1", "true"]).output().unwrap().status.success();
     let _service = Service::start().unwrap();
     let is_real_time = std::fs::read_dir("/proc/self/task").unwrap().flatten().any(|task| {
         // The 41st field is the policy, and 2 is SCHED_RR.
@@ -274,4 +289,20 @@ fn the_thread_has_real_time_priority_where_that_is_permitted() {
         stat.contains("(bfd)") && stat.split(' ').nth(40) == Some("2")
     });
     assert_eq!(is_real_time, is_permitted);
+}
+
+#[tokio::test]
+async fn a_waiting_session_starts_when_the_other_moves_to_another_path() {
+    let service = Service::start().unwrap();
+    let [own, moved, theirs] = [(); 3].map(|()| own_address());
+    let mut peer = Scripted::new(theirs, own);
+    // The thread visits this one first.
+    let mut waiting = service.session(SETTINGS, clock::now());
+    let moving = handle(&service, path(own, theirs));
+    peer.receive();
+    waiting.set_path(path(own, theirs));
+    wait(&mut waiting, "error", |status| status.error.is_some()).await;
+    moving.set_path(path(moved, theirs));
+    // Both have the same peer, but not the same local endpoint.
+    wait(&mut waiting, "no error", |status| status.error.is_none()).await;
 }

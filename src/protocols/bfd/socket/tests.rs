@@ -26,3 +26,16 @@ fn a_link_local_address_has_its_scope() {
     let address = socket_address("fe80::1".parse().unwrap(), 3784, 7);
     assert_eq!(address.as_socket().unwrap().to_string(), "[fe80::1%7]:3784");
 }
+
+#[test]
+fn a_source_port_that_is_in_use_is_replaced_by_another() {
+    // With one port in 80 in use, the first choice of so many senders almost certainly hits one.
+    let path = path("127.0.0.77", None, HopMode::Single);
+    let _open: Vec<Sender> = (0..200).map(|_| path.open_sender().unwrap()).collect();
+    assert!((0..1000).all(|_| path.open_sender().is_ok()));
+}
+
+#[test]
+fn only_a_multihop_session_accepts_a_lower_ttl() {
+    assert_eq!([HopMode::Single, HopMode::Multihop(15)].map(HopMode::min_ttl), [255, 15]);
+}
