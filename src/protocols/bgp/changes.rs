@@ -169,6 +169,8 @@ mod tests {
         assert_eq!(Changes::compare(&before, &after), restarted);
         let after = SpeakerConfig { local_as: 65002, ..before.clone() };
         assert_eq!(Changes::compare(&before, &after), restarted);
+        let after = SpeakerConfig { router_id: Ipv4Addr::new(10, 0, 0, 8), ..before.clone() };
+        assert_eq!(Changes::compare(&before, &after), restarted);
         let after = SpeakerConfig { listen_port: 1179, ..before.clone() };
         assert_eq!(Changes::compare(&before, &after), Changes::default());
     }

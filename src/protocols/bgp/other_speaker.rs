@@ -153,8 +153,11 @@ mod tests {
     use std::net::{TcpListener, TcpStream};
     use std::os::fd::OwnedFd;
     use std::process::{Command, Stdio};
+    use std::time::Duration;
 
     use super::*;
+    use crate::host::namespace::expect;
+    use crate::host::sockopt;
 
     #[test]
     fn a_conflict_is_an_open_connection_of_another_process_between_the_same_addresses() {
@@ -187,5 +190,65 @@ mod tests {
         assert_eq!(list(Selector::RemotePort(remote.port())).unwrap().len(), 1);
         assert_eq!(find(Endpoints { local: "127.0.0.1:0".parse().unwrap(), remote }, remote.port()).unwrap(), None);
         child.wait().unwrap();
+    }
+
+    #[test]
+    fn a_socket_matches_only_with_both_addresses_on_the_same_link() {
+        let endpoints =
+            Endpoints { local: "[fe80::1%7]:0".parse().unwrap(), remote: "[fe80::2%7]:179".parse().unwrap() };
+        let matches = |remote: &str, interface| {
+            endpoints.has_addresses_of(&TcpSocket {
+                local: "[fe80::1]:50000".parse().unwrap(),
+                remote: remote.parse().unwrap(),
+                interface,
+                state: TcpState::Established,
+                inode: 1,
+                cgroup: None,
+                send_buffer: None,
+                has_sent_data: false,
+            })
+        };
+        assert!(matches("[fe80::2]:179", 7));
+        assert!(!matches("[fe80::2]:179", 8));
+        assert!(!matches("[fe80::3]:179", 7));
+    }
+
+    #[test]
+    fn a_connection_that_another_process_has_shut_down_is_no_conflict() {
+        let router = TcpListener::bind("127.0.0.1:0").unwrap();
+        let remote = router.local_addr().unwrap();
+        let stream = TcpStream::connect(remote).unwrap();
+        stream.shutdown(std::net::Shutdown::Write).unwrap();
+        let mut child = Command::new("cat").stdin(Stdio::piped()).stdout(OwnedFd::from(stream)).spawn().unwrap();
+        assert_eq!(find(Endpoints { local: "127.0.0.1:0".parse().unwrap(), remote }, remote.port()).unwrap(), None);
+        child.wait().unwrap();
+    }
+
+    #[tokio::test]
+    async fn neither_a_port_probe_nor_an_older_connection_nor_another_address_is_a_rejected_attempt() {
+        let router = TcpListener::bind("127.0.0.1:0").unwrap();
+        let remote = router.local_addr().unwrap();
+        let connect = |from: [u8; 4], data: &[u8]| {
+            let socket = socket2::Socket::new(socket2::Domain::IPV4, socket2::Type::STREAM, None).unwrap();
+            socket.bind(&SocketAddr::from((from, 0)).into()).unwrap();
+            socket.connect(&remote.into()).unwrap();
+            socket.send(data).unwrap();
+            socket
+        };
+        let reject = |socket: socket2::Socket| {
+            sockopt::reset(&router.accept().unwrap().0).unwrap();
+            drop(socket);
+        };
+        let older = connect([127, 0, 0, 1], b"OPEN");
+        let mut watch =
+            Box::pin(wait_for_rejected_attempt(Endpoints { local: "127.0.0.1:0".parse().unwrap(), remote }));
+        assert!(futures::future::poll_immediate(&mut watch).await.is_none());
+        reject(older);
+        reject(connect([127, 0, 0, 1], b""));
+        reject(connect([127, 0, 0, 2], b"OPEN"));
+        assert!(tokio::time::timeout(Duration::from_millis(300), &mut watch).await.is_err());
+
+        reject(connect([127, 0, 0, 1], b"OPEN"));
+        expect("the attempt", watch).await.unwrap();
     }
 }

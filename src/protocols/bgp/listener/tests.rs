@@ -1,9 +1,11 @@
-use std::io::Read;
+use std::io::{Read, Write};
 use std::net::{Ipv4Addr, Ipv6Addr};
 
 use socket2::SockRef;
 
 use super::*;
+use crate::base::captured_log::CapturedLog;
+use crate::host::namespace::{expect_idle, until};
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 const V4: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
@@ -135,4 +137,80 @@ async fn only_a_registered_peer_gets_connections_and_only_those_to_its_source_ad
     assert!(!is_queued(port.connect("127.0.0.3".parse().unwrap(), None), &mut queue).await);
     listener.unregister(&peer.key());
     assert!(!is_queued(port.connect(V4, None), &mut queue).await);
+}
+
+#[tokio::test]
+async fn a_peer_of_the_other_family_is_added_and_a_new_key_reaches_only_its_own_socket() {
+    let port = Port::reserve();
+    let peers = [passive(V4, None, Some("old")), passive(V6, None, Some("old"))];
+    let mut listener = Listener::bind(&port.config(&peers[..1])).unwrap();
+    listener.reconfigure(&port.config(&peers[..1]), &port.config(&peers)).await.unwrap();
+    for (address, password) in [(V4, "four"), (V6, "six")] {
+        listener.keys().set(address, &password.into()).unwrap();
+        port.connect(address, Some(password));
+    }
+}
+
+#[tokio::test]
+async fn a_key_is_removed_although_another_peer_keeps_its_own() {
+    let port = Port::reserve();
+    let other = passive("127.0.0.9".parse().unwrap(), None, Some("other"));
+    let with = |password| port.config(&[passive(V4, None, password), other.clone()]);
+    let mut listener = Listener::bind(&with(Some("old"))).unwrap();
+    listener.reconfigure(&with(Some("old")), &with(None)).await.unwrap();
+    port.connect(V4, None);
+}
+
+#[tokio::test]
+async fn a_key_that_the_kernel_rejects_leaves_the_others_as_they_were() {
+    let port = Port::reserve();
+    let with = |password| port.config(&[passive(V4, None, password), passive(V6, None, password)]);
+    let mut listener = Listener::bind(&with(Some("old"))).unwrap();
+    // The IPv6 socket is updated second, and UDP has no such option.
+    let rejecting = Socket::new(Domain::IPV6, Type::DGRAM.nonblocking(), None).unwrap();
+    lock(&listener.sockets).insert(port.at(Ipv6Addr::UNSPECIFIED.into()), rejecting);
+    let result = listener.reconfigure(&with(Some("old")), &with(Some("new"))).await;
+    assert!(matches!(result, Err(Error::Md5Refused(..))), "{result:?}");
+    port.connect(V4, Some("old"));
+}
+
+#[test]
+fn only_a_wildcard_overlaps_and_only_on_its_own_port_and_family() {
+    let cases = [
+        ("0.0.0.0:179", "10.0.0.1:179", true),
+        ("[fd00::1]:179", "[::]:179", true),
+        ("10.0.0.2:179", "10.0.0.1:179", false),
+        ("0.0.0.0:179", "10.0.0.1:1179", false),
+        ("0.0.0.0:179", "[fd00::1]:179", false),
+        ("0.0.0.0:0", "10.0.0.1:0", false),
+    ];
+    for (first, second, expected) in cases {
+        assert_eq!(addresses_overlap(&first.parse().unwrap(), &second.parse().unwrap()), expected, "{first} {second}");
+    }
+}
+
+#[tokio::test]
+async fn an_accept_that_keeps_failing_is_logged_once_and_does_not_spin() {
+    let log = CapturedLog::start();
+    let socket = TcpListener::bind((V4, 0)).await.unwrap();
+    // The socket stays ready, and each accept fails.
+    rustix::net::shutdown(&socket, Shutdown::Read).unwrap();
+    tokio::spawn(accept_loop(socket, publish::constant(PeerQueues::new())));
+    until("the failure", || log.count("bgp_accept_failed") > 0).await;
+    expect_idle().await;
+    assert_eq!(log.count("bgp_accept_failed"), 1);
+}
+
+/// Unread data would turn the close into a reset, with which the router may discard the NOTIFICATION.
+#[tokio::test]
+async fn a_refusal_ends_the_stream_and_consumes_what_the_router_has_sent() {
+    let socket = TcpListener::bind((V4, 0)).await.unwrap();
+    let mut router = std::net::TcpStream::connect(socket.local_addr().unwrap()).unwrap();
+    router.set_read_timeout(Some(TIMEOUT)).unwrap();
+    router.write_all(&[0xff; 100]).unwrap();
+    let (stream, _) = socket.accept().await.unwrap();
+    stream.readable().await.unwrap();
+    refuse(&stream, &Notification::plain(error::CEASE_CONNECTION_REJECTED));
+    assert_eq!(stream.try_read(&mut [0]).unwrap_err().kind(), io::ErrorKind::WouldBlock);
+    assert_eq!(router.read_to_end(&mut Vec::new()).unwrap(), 21);
 }

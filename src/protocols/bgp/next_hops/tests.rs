@@ -118,3 +118,15 @@ fn the_next_hop_of_the_other_family_is_on_the_interface_of_the_session() {
     assert_eq!(beside("10.0.0.7", "10.0.0.1", None), are("", ""));
     assert_eq!(beside("10.0.0.99", "10.0.0.1", None), are("", ""));
 }
+
+#[test]
+fn a_link_local_address_is_the_next_hop_only_of_its_own_ipv6_session() {
+    let networks = ["10.0.0.1/24", "fe80::1/64", "fe80::9/64"].map(|network| network.parse().unwrap());
+    let host = [("eth0".to_owned(), networks.into())].into();
+    let collect = |local: &str, peer: &str| {
+        OwnAddresses::collect(local.parse().unwrap(), peer.parse().unwrap(), Some("eth0"), &host, |_| true)
+    };
+    let over_ipv4 = collect("10.0.0.1", "10.0.0.2");
+    assert_eq!((over_ipv4.beside, over_ipv4.link_local), (None, None));
+    assert_eq!(collect("fe80::9", "fe80::2").link_local, Some("fe80::9".parse().unwrap()));
+}

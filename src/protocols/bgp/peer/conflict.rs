@@ -428,4 +428,14 @@ mod tests {
         conflict.track(at(0), StateName::Idle, StateName::Idle, &Reason::Stopped);
         assert_eq!(conflict.watch.len(), 0);
     }
+
+    #[test]
+    fn a_session_that_no_other_speaker_has_contested_starts_the_hold_off_anew() {
+        let mut conflict = Conflict::new(MIN_STALE_TIME);
+        conflict.start_hold_off(at(0));
+        let settings = PeerSettings::new(crate::base::vip::PeerHost::Interface("eth0".to_owned()), 179, None);
+        assert_eq!(conflict.finish_watch(Ok(WatchResult::NoAttempt), &settings), None);
+        conflict.start_hold_off(at(500));
+        assert_eq!(end(&conflict.hold_off, 500), 510);
+    }
 }

@@ -73,6 +73,7 @@ mod tests {
         let pending = opened(Some(RestartState::Restarted));
         assert_eq!(pending.after_update(at(0), &END_OF_RIB, 1), pending);
         assert_eq!(pending.after_update(at(15), &ReceivedUpdate { announced: 1, ..END_OF_RIB }, 1), pending);
+        assert_eq!(pending.after_update(at(15), &ReceivedUpdate { withdrawn: 1, ..END_OF_RIB }, 1), pending);
         assert_eq!(pending.after_update(at(15), &END_OF_RIB, 1), Deferral::Over);
 
         let after_first = pending.after_update(at(15), &END_OF_RIB, 2);

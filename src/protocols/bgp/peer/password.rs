@@ -162,7 +162,9 @@ mod tests {
         use StateName::{Active, Connect, Established, Idle, OpenSent};
         type Event = fn(&mut Rotation);
         // The event, the password in use after it, and whether the probe continues.
-        let cases: [(Event, &str, bool); 5] = [
+        let cases: [(Event, &str, bool); 7] = [
+            (|rotation| rotation.track_incoming(Idle, Active, false), "old", true),
+            (|rotation| assert!(!rotation.change(&"new".into(), true)), "old", true),
             (|rotation| rotation.track_outgoing(Established, Idle, &Reason::Stopped), "new", false),
             (|rotation| rotation.track_incoming(Established, Idle, false), "new", false),
             (|rotation| rotation.track_incoming(Established, Idle, true), "old", true),
@@ -179,6 +181,18 @@ mod tests {
             event(&mut rotation);
             let state = (rotation.in_use().unwrap().expose_secret(), rotation.probe.is_some());
             assert_eq!(state, (password, is_probing), "case {index}");
+        }
+    }
+
+    #[test]
+    fn only_a_timeout_suggests_the_other_password() {
+        let refused = Reason::Down("connection refused".to_owned());
+        for (reason, password) in [(refused, "new"), (Reason::ConnectTimeout, "old")] {
+            let mut rotation = Rotation::new(Some("old".into()));
+            rotation.track_outgoing(StateName::Connect, StateName::OpenSent, &Reason::Connected);
+            rotation.change(&"new".into(), false);
+            rotation.track_outgoing(StateName::Connect, StateName::Idle, &reason);
+            assert_eq!(rotation.in_use().unwrap().expose_secret(), password, "{reason}");
         }
     }
 }

@@ -1,11 +1,17 @@
 //! One peer, stepped by the test, which can therefore inspect its socket and choose the time.
 
+mod attempts;
+mod closing;
+mod reports;
+mod shutdown;
+
 use std::io::{ErrorKind, Read, Write};
 use std::net::{Ipv4Addr, TcpListener};
 
 use socket2::SockRef;
 
 use super::*;
+use crate::base::captured_log::CapturedLog;
 use crate::base::peer::SpeakerOverrides;
 use crate::base::time::Until;
 use crate::base::vip::Announcement;
@@ -99,6 +105,27 @@ impl Connected {
         run_until(&mut self.peer, |peer| peer.fsm.state().name() == StateName::Established).await;
     }
 
+    /// A session without a hold time, whose router has acknowledged one route.
+    async fn advertising(until: Until, edit: impl FnOnce(&mut PeerSettings)) -> Self {
+        let mut session = Self::open("127.0.0.1", Side::Outgoing, edit).await;
+        session.routes.send(host_routes(1, until));
+        session.establish(0).await;
+        run_until(&mut session.peer, |peer| peer.links.outgoing.is_synchronized()).await;
+        session
+    }
+
+    /// Requests a stop that may take an hour.
+    fn stop(&mut self, routes: Routes) {
+        let request = StopRequest { text: String::new(), deadline: clock::now() + HOUR, routes };
+        self.peer.context.stop = publish::constant(Some(request));
+        self.peer.on_stop_request(StopCause::Requested);
+    }
+
+    fn link(&mut self) -> &mut link::ConnectedLink {
+        let Link::Connected(link) = &mut self.peer.links[self.side] else { panic!("not connected") };
+        link
+    }
+
     fn socket(&self) -> SockRef<'_> {
         let Link::Connected(link) = &self.peer.links[self.side] else { panic!("not connected") };
         SockRef::from(link.connection.stream())
@@ -174,6 +201,7 @@ async fn dialed_and_accepted_connections_have_the_options_of_their_peer() {
             assert_eq!(socket.tcp_user_timeout().unwrap(), Some(Duration::from_secs(seconds)), "{case}");
 
             session.establish(60).await;
+            assert_eq!(session.status().found, None, "{case}");
             assert_eq!(session.socket().tcp_user_timeout().unwrap(), Some(Duration::from_secs(54)), "{case}");
         }
     }
@@ -182,8 +210,12 @@ async fn dialed_and_accepted_connections_have_the_options_of_their_peer() {
 #[tokio::test]
 async fn the_send_hold_timer_runs_while_the_router_does_not_read() {
     let mut session = Connected::blocked().await;
+    // The runtime regards the socket as readable until a read has found nothing.
+    session.peer.read(clock::now(), Side::Outgoing);
     let mut router = session.router.try_clone().unwrap();
     let reader = std::thread::spawn(move || while router.read(&mut [0; 4096]).is_ok_and(|length| length > 0) {});
+    let event = tokio::time::timeout(TIMEOUT, session.peer.links.outgoing.event()).await;
+    assert!(matches!(event, Ok(Event::Writable)), "{event:?}");
     run_until(&mut session.peer, |peer| peer.links.outgoing.is_synchronized()).await;
     assert_eq!(session.peer.fsm.next_deadline(), None);
     session.router.shutdown(std::net::Shutdown::Both).unwrap();
@@ -402,4 +434,42 @@ async fn routes_that_only_the_local_kernel_has_are_not_delivered() {
     run_until(&mut session.peer, |peer| peer.links.outgoing.adj_out().is_some_and(is_queued)).await;
     let Link::Connected(link) = &session.peer.links.outgoing else { panic!("not connected") };
     assert!(link.connection.is_flushed() && !link.connection.is_delivered());
+    assert!(!session.peer.links.outgoing.is_synchronized());
+}
+
+/// The announcer unbinds an address unless it is outstanding, so that must be published before the route is sent.
+#[tokio::test]
+async fn a_route_is_outstanding_while_it_waits_for_room() {
+    let mut session = Connected::blocked().await;
+    session.routes.send(host_routes(6001, Until::Forever));
+    session.peer.routes_changed = true;
+    session.peer.run_ready_work();
+    assert_eq!(session.status().outstanding.len(), 6001);
+
+    let queued = session.link().connection.queued_offset();
+    session.peer.send(clock::now(), Side::Outgoing, Outgoing::Keepalive);
+    assert_eq!(session.link().connection.queued_offset(), queued, "a KEEPALIVE is redundant behind other output");
+}
+
+#[tokio::test]
+async fn the_polls_for_an_acknowledgement_slow_down_and_end_with_it() {
+    let mut session = Connected::blocked().await;
+    let mut polled_at = clock::now() + HOUR;
+    for _ in 0..4 {
+        session.link().check_delivery(polled_at);
+        polled_at = session.peer.links.outgoing.next_deadline().unwrap();
+    }
+    session.link().check_delivery(polled_at);
+    assert_eq!(session.peer.links.outgoing.next_deadline(), Some(polled_at + Duration::from_millis(5)));
+
+    let session = Connected::advertising(Until::Forever, |_| ()).await;
+    assert_eq!(session.peer.next_deadline(), None);
+}
+
+#[tokio::test]
+async fn a_router_that_keeps_sending_leaves_time_for_other_sessions() {
+    let mut session = Connected::advertising(Until::Forever, |_| ()).await;
+    session.router.write_all(&encode(&Outgoing::Keepalive, &Session::default())).unwrap();
+    session.peer.links.outgoing.event().await;
+    assert!(futures::future::poll_immediate(session.peer.wait_for_event()).await.is_none());
 }

@@ -5,7 +5,7 @@ use std::thread;
 use super::*;
 use crate::base::vip::PeerHost;
 use crate::host::net::tcp_sockets::{self, Selector};
-use crate::protocols::bgp::LocalEnd;
+use crate::protocols::bgp::{Hops, LocalEnd};
 use crate::wire::bgp::Open;
 
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -60,4 +60,50 @@ async fn a_vip_is_no_source_for_an_attempt() {
     let vip = "127.0.0.2".parse().unwrap();
     let peer = PeerSettings { source: LocalEnd::Address(vip), avoid_source: vec![vip], ..peer };
     assert!(matches!(reach(&peer, &config(), Probe::Connect, TIMEOUT).await, Err(Error::SourceIsVip(..))));
+}
+
+#[tokio::test]
+async fn a_router_that_waits_for_the_open_gets_one() {
+    let (listener, peer) = router();
+    let open = encode(&Outgoing::Open(peer.fsm_config(&config(), 0).open()), &Session::default());
+    let router = thread::spawn(move || {
+        let (mut stream, _) = listener.accept().unwrap();
+        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+        let mut received = vec![0; open.len()];
+        stream.read_exact(&mut received).unwrap();
+        assert_eq!(received, open);
+    });
+    // The attempt ends by itself if the router is slow to close.
+    let result = reach(&peer, &config(), Probe::Open, TIMEOUT).await.unwrap();
+    assert!(matches!(result, Reach::Closes | Reach::Answers { asn: None, .. }), "{result:?}");
+    router.join().unwrap();
+}
+
+#[tokio::test]
+async fn a_wrong_as_is_a_mismatch_only_for_an_attempt_that_sends_an_open() {
+    let bad_peer_as = Notification::plain((2, 2));
+    for probe in [Probe::Connect, Probe::Open] {
+        let (listener, peer) = router();
+        let config = config();
+        let mut reaching = Box::pin(reach(&peer, &config, probe, TIMEOUT));
+        assert!(futures::future::poll_immediate(&mut reaching).await.is_none());
+        let (mut stream, _) = listener.accept().unwrap();
+        stream.write_all(&encode(&Outgoing::Notification(bad_peer_as.clone()), &Session::default())).unwrap();
+        let result = reaching.await.unwrap();
+        assert_eq!(matches!(result, Reach::Mismatch(_)), probe == Probe::Open, "{result:?}");
+        assert_eq!(result == Reach::Rejects(bad_peer_as.clone()), probe == Probe::Connect, "{result:?}");
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs root"]
+async fn a_closed_port_a_distant_router_and_a_missing_route_are_told_apart() {
+    crate::host::namespace::isolate();
+    let attempt = async |address: &str, hops| {
+        let peer = PeerSettings::new(PeerHost::Address(address.parse().unwrap()), 179, Some(65000));
+        reach(&PeerSettings { hops, ..peer }, &config(), Probe::Connect, TIMEOUT).await.unwrap()
+    };
+    assert_eq!(attempt("127.0.0.1", Hops::Default).await, Reach::Refused);
+    assert_eq!(attempt("198.51.100.1", Hops::Default).await, Reach::OutOfReach);
+    assert!(matches!(attempt("198.51.100.1", Hops::Multihop).await, Reach::Failed(_)));
 }

@@ -30,6 +30,12 @@ fn only_a_peer_off_our_networks_with_ttl_1_is_out_of_reach() {
     assert!(out_of_reach("198.51.100.1", 1));
     assert!(!out_of_reach("198.51.100.1", 50));
     assert!(!out_of_reach("127.0.0.1", 1));
+
+    let secured = |lowest_ttl| {
+        let peer = "198.51.100.1:179".parse().unwrap();
+        Target { peer, password: None, ttl: 255, lowest_ttl, source: LocalEnd::Any, vrf: None }.is_out_of_reach()
+    };
+    assert_eq!([Some(255), Some(254)].map(secured), [true, false]);
 }
 
 #[tokio::test]

@@ -133,6 +133,12 @@ pub(super) fn listen() -> TcpListener {
     TcpListener::bind("127.0.0.1:0").unwrap()
 }
 
+fn expect_no_connection(listener: &TcpListener) {
+    listener.set_nonblocking(true).unwrap();
+    assert_eq!(listener.accept().map(drop).map_err(|error| error.kind()), Err(ErrorKind::WouldBlock));
+    listener.set_nonblocking(false).unwrap();
+}
+
 /// This host, with these addresses on its loopback.
 fn loopback(addresses: &[&str]) -> HostAddresses {
     [("lo".to_owned(), addresses.iter().map(|text| text.parse().unwrap()).collect())].into()
@@ -185,6 +191,12 @@ impl Running {
     }
 
     fn join(self) {
+        // A stop takes at most `TIMEOUT`.
+        let deadline = clock::now() + TIMEOUT * 2;
+        while !self.thread.is_finished() {
+            assert!(clock::now() < deadline, "the speaker has not stopped");
+            thread::park_timeout(Duration::from_millis(1));
+        }
         self.thread.join().unwrap().unwrap();
     }
 }
@@ -196,7 +208,8 @@ struct Script {
 
 impl Script {
     fn accept(listener: &TcpListener) -> Self {
-        let (stream, _) = listener.accept().unwrap();
+        socket2::SockRef::from(listener).set_read_timeout(Some(TIMEOUT)).unwrap();
+        let (stream, _) = listener.accept().expect("the speaker has not connected");
         stream.set_read_timeout(Some(TIMEOUT)).unwrap();
         Self { stream }
     }

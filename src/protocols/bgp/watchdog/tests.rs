@@ -1,5 +1,6 @@
 use std::io::{ErrorKind, Read};
 use std::net::{TcpListener, TcpStream};
+use std::os::fd::AsRawFd as _;
 
 use super::*;
 use crate::base::clock;
@@ -130,4 +131,12 @@ fn a_wakeup_is_consumed_so_that_the_thread_does_not_spin() {
     let thread = WatchdogThread { registrations: sync_channel(1).1, connections: Vec::new(), wakeup };
     thread.sleep();
     assert!(!take_count(&thread.wakeup));
+}
+
+/// Deadlines count the time for which the machine is suspended.
+#[test]
+fn the_timer_runs_on_the_clock_of_the_deadlines() {
+    let guard = Watchdog::start().unwrap().guard(&loopback().0).unwrap();
+    let details = std::fs::read_to_string(format!("/proc/self/fdinfo/{}", guard.timer.as_raw_fd())).unwrap();
+    assert!(details.contains(&format!("clockid: {}\n", libc::CLOCK_BOOTTIME)), "{details}");
 }

@@ -1,10 +1,11 @@
 use std::net::Ipv4Addr;
 
 use super::*;
+use crate::base::captured_log::CapturedLog;
 use crate::base::clock;
 use crate::base::publish;
 use crate::base::vip::PeerHost;
-use crate::protocols::bfd::BfdSettings;
+use crate::protocols::bfd::{BfdSettings, scripted_handle};
 use crate::protocols::bgp::RouteSet;
 use crate::protocols::bgp::fsm::Input;
 use crate::protocols::bgp::other_speaker::Endpoints;
@@ -84,7 +85,8 @@ async fn bfd_starts_a_second_after_established_or_three_after_a_stalled_connecti
         bfd.start_if_due(at(due - 1));
         assert_eq!((bfd.path.is_some(), bfd.next_deadline()), (false, Some(at(due))));
         bfd.start_if_due(at(due));
-        // A reconnect on the same path does not interrupt BFD.
+        // A reconnect on the same path does not interrupt BFD, even after one on another path.
+        peer.set_bfd_path(at(4500), "127.0.0.6:0".parse().unwrap(), remote);
         peer.set_bfd_path(at(5000), local_end, remote);
         assert_eq!((bfd_source(&peer), peer.bfd.as_ref().unwrap().next_deadline()), (Some(local_end.ip()), None));
     }
@@ -99,6 +101,13 @@ fn bfd_is_multihop_if_bgp_is() {
     assert_eq!(mode(Hops::Security(1), false, true), HopMode::Single);
     assert_eq!(mode(Hops::Security(2), false, true), HopMode::Multihop(254));
     assert_eq!(mode(Hops::Multihop, false, true), HopMode::Multihop(15));
+
+    let ibgp_mode = |remote: &str| {
+        let remote = SocketAddr::new(remote.parse().unwrap(), 179);
+        path_between(remote, remote, &PeerSettings::new(PeerHost::Address(remote.ip()), 179, None), true).reach
+    };
+    let expected = [HopMode::Single, HopMode::Single, HopMode::Multihop(1)];
+    assert_eq!(["127.0.0.9", "fe80::2", "198.51.100.1"].map(ibgp_mode), expected);
 }
 
 #[test]
@@ -121,11 +130,77 @@ async fn a_passive_peer_that_yields_to_another_speaker_stops_bfd() {
     peer.fsm.handle_both(clock::now(), &Input::Start);
     assert!(!peer.can_admit(clock::now()));
     assert_eq!(bfd_source(&peer), Some(own));
+    peer.on_bfd_change(clock::now());
 
     let endpoints = Endpoints { local: SocketAddr::new(own, 0), remote: peer.dialer.target.peer };
     peer.on_watch_result(clock::now(), Ok(WatchResult::Rejected(endpoints)));
     assert_eq!(statuses.get()[&peer.settings.key()].obstacle, Some(Obstacle::OtherSpeaker));
+    assert_eq!(statuses.get()[&peer.settings.key()].bfd, None);
     // Connections are rejected at once, instead of waiting for BFD.
     assert!(peer.can_admit(clock::now()));
     assert_eq!(bfd_source(&peer), None);
+}
+
+#[tokio::test]
+async fn a_passive_peer_that_waits_for_bfd_is_logged_once() {
+    let log = CapturedLog::start();
+    let (mut peer, _) = strict_peer(Connect::Passive, LocalEnd::Address([127, 0, 0, 7].into()));
+    let bfd = peer.bfd.as_mut().unwrap();
+    for obstacle in [Some("down"), Some("down"), None] {
+        bfd.track_passive_obstacle(clock::now(), obstacle, &peer.settings, &peer.context.status);
+        assert_eq!(bfd.next_deadline().is_some(), obstacle.is_some());
+    }
+    assert_eq!(log.values("bfd_blocks_session", "reason"), ["down"]);
+}
+
+#[tokio::test]
+async fn each_change_of_bfd_is_logged_once_and_a_failure_is_a_warning_except_during_a_stop() {
+    const EVENTS: [&str; 5] = ["bfd_state", "bfd_timers", "bfd_down", "bfd_socket_failed", "bfd_packet_ignored"];
+    type Edit = fn(&mut SessionStatus);
+    let fail: Edit = |status| (status.view.state, status.failures) = (bfd::State::Down, status.failures + 1);
+    let come_up: Edit = |status| status.view.state = bfd::State::Up;
+    let steps: [(Edit, bool, &[&str]); 10] = [
+        (|status| status.view.interval = Some(Duration::from_secs(1)), false, &[]),
+        (come_up, false, &["bfd_state"]),
+        (|status| status.view.interval = Some(Duration::from_millis(50)), false, &["bfd_timers"]),
+        (|status| status.view.detection_time = Some(Duration::from_millis(150)), false, &["bfd_timers"]),
+        (|status| status.error = Some("no route".to_owned()), false, &["bfd_socket_failed"]),
+        (|status| status.discard_reason = Some("TTL 254".to_owned()), false, &["bfd_packet_ignored"]),
+        (|_| (), false, &[]),
+        (fail, false, &["bfd_down"]),
+        (come_up, false, &["bfd_state"]),
+        (fail, true, &["bfd_state"]),
+    ];
+    let (mut peer, _) = strict_peer(Connect::Active, LocalEnd::Any);
+    let bfd = peer.bfd.as_mut().unwrap();
+    let (status, handle) = scripted_handle();
+    bfd.handle = handle;
+    for (index, (edit, is_stopping, expected)) in steps.into_iter().enumerate() {
+        let log = CapturedLog::start();
+        status.update(edit);
+        bfd.read_change(&peer.settings, &peer.context.status, is_stopping);
+        assert_eq!(Vec::from_iter(EVENTS.into_iter().filter(|event| log.count(event) > 0)), expected, "step {index}");
+    }
+}
+
+#[tokio::test]
+async fn bfd_ends_the_backoff_only_when_it_comes_up_and_a_stop_waits_for_its_admin_down() {
+    let (mut peer, _) = strict_peer(Connect::Active, LocalEnd::Any);
+    let bfd = peer.bfd.as_mut().unwrap();
+    let (status, handle) = scripted_handle();
+    bfd.handle = handle;
+    // The third was Up for a moment that the session has not seen.
+    for (state, up_count, expected) in
+        [(bfd::State::Up, 1, true), (bfd::State::Up, 1, false), (bfd::State::Down, 2, false)]
+    {
+        status.update(|status| (status.view.state, status.up_count) = (state, up_count));
+        assert_eq!(bfd.read_change(&peer.settings, &peer.context.status, false).has_recovered, expected);
+    }
+
+    peer.strict_bfd_obstacle();
+    peer.on_stop_request(StopCause::HandlesDropped);
+    let mut running = Box::pin(peer.run());
+    assert!(futures::future::poll_immediate(&mut running).await.is_none());
+    status.update(|status| status.view.state = bfd::State::AdminDown);
+    crate::host::namespace::expect("the end of the peer", running).await;
 }

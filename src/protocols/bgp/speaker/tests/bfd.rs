@@ -78,12 +78,6 @@ impl Router {
         self.answer(State::Down, |packet| packet.state != State::Up);
         script.expect(&notification(error::CEASE_BFD_DOWN));
     }
-
-    fn expect_no_connection(&self) {
-        self.listener.set_nonblocking(true).unwrap();
-        assert_eq!(self.listener.accept().map(drop).map_err(|error| error.kind()), Err(ErrorKind::WouldBlock));
-        self.listener.set_nonblocking(false).unwrap();
-    }
 }
 
 #[test]
@@ -123,7 +117,7 @@ fn strict_mode_connects_when_bfd_comes_up_unless_the_path_flaps() {
     let router = Router::new(STRICT);
     let running = router.start();
     running.wait(&router.peer, |status| status.obstacle == Some(Obstacle::BfdDown));
-    router.expect_no_connection();
+    expect_no_connection(&router.listener);
     router.bring_up();
     router.fail(Script::with_route(&router.listener));
 
@@ -131,7 +125,7 @@ fn strict_mode_connects_when_bfd_comes_up_unless_the_path_flaps() {
     router.bring_up();
     running.wait(&router.peer, |status| status.bfd.as_ref().is_some_and(|bfd| bfd.up_count == 2));
     running.while_paused(|| assert_eq!(running.wait(&router.peer, |_| true).since, first.since));
-    router.expect_no_connection();
+    expect_no_connection(&router.listener);
     running.stop("");
 }
 
@@ -148,6 +142,18 @@ fn strict_mode_holds_an_incoming_connection_until_bfd_is_up() {
     running.while_paused(|| assert_eq!(script.available(), Vec::<Vec<u8>>::new()));
     router.bring_up();
     script.come_up();
+    drop(script);
+    running.stop("");
+}
+
+#[test]
+fn a_peer_that_no_longer_uses_bfd_has_no_bfd_status() {
+    let router = Router::new(STRICT);
+    let running = router.start();
+    running.wait(&router.peer, |status| status.bfd.is_some());
+    running.set(vec![PeerSettings { bfd: None, ..router.peer.clone() }]).unwrap();
+    let script = Script::with_route(&router.listener);
+    assert_eq!(running.wait(&router.peer, PeerStatus::established).bfd, None);
     drop(script);
     running.stop("");
 }

@@ -379,3 +379,58 @@ fn a_passive_peer_is_accepted_after_a_change_and_rejected_after_its_removal() {
     drop(new);
     running.stop("");
 }
+
+#[test]
+fn a_passive_peer_keeps_its_session_through_a_reload_and_is_rejected_once_it_is_active() {
+    let listener = listen();
+    let peer = PeerSettings { connect: Connect::Passive, ..settings(&listener) };
+    let stays = PeerSettings { host: PeerHost::Address(Ipv4Addr::new(127, 0, 0, 9).into()), ..peer.clone() };
+    let running = Running::start(vec![peer.clone(), stays.clone()], routes(Until::Forever));
+    let old = Script::dial(end_v4(&running));
+    old.come_up();
+    running.set(vec![peer.clone(), stays.clone()]).unwrap();
+    running.routes.send(RouteSet::default());
+    old.expect(&withdrawn());
+
+    running.set(vec![settings(&listener), stays]).unwrap();
+    old.expect(&notification((6, 6)));
+    Script::dial(end_v4(&running)).expect(&notification((6, 5)));
+    drop(old);
+    let new = Script::accept(&listener);
+    Script::dial(end_v4(&running)).expect(&notification((6, 5)));
+    drop((new, listener));
+    running.stop("");
+}
+
+#[test]
+fn the_status_follows_a_first_password_and_a_removed_peer_leaves_none_behind() {
+    let listener = listen();
+    let plain = settings(&listener);
+    let signed = PeerSettings { password: Some("first".into()), ..plain.clone() };
+    drop(listener);
+    let running = Running::start(vec![plain], RouteSet::default());
+    running.set(vec![signed.clone()]).unwrap();
+    running.wait(&signed, |status| status.has_password);
+    running.set(vec![]).unwrap();
+    running.wait_for_peers(&[]);
+    let again = PeerSettings { password: Some("second".into()), ..signed };
+    let config = running.handle.with_current_passwords(config(vec![again]));
+    assert_eq!(config.peers[0].password.as_ref().unwrap().expose_secret(), "second");
+    running.stop("");
+}
+
+#[test]
+fn a_passive_peer_that_comes_back_during_its_graceful_shutdown_is_accepted_again() {
+    let peer = PeerSettings { connect: Connect::Passive, graceful_shutdown: Some(TIMEOUT * 2), ..settings(&listen()) };
+    let running = Running::start(vec![peer.clone()], routes(Until::Forever));
+    let old = Script::dial(end_v4(&running));
+    old.come_up();
+    running.set(vec![]).unwrap();
+    old.expect(&graceful_shutdown::marked());
+    running.set(vec![peer]).unwrap();
+    // Its task has lost the queue of connections, so another replaces it.
+    old.expect(&withdrawn());
+    drop(old);
+    Script::dial(end_v4(&running)).come_up();
+    running.stop("");
+}

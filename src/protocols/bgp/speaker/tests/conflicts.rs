@@ -19,10 +19,15 @@ fn the_session_stays_down_while_another_process_is_connected_to_the_router() {
     let running = Running::start(vec![peer.clone()], routes(Until::Forever));
     running.wait(&peer, |status| status.obstacle == Some(Obstacle::OtherSpeaker));
     Script::dial(incoming::end_of(&running)).expect(&notification(error::CEASE_CONNECTION_REJECTED));
+    // Even a bare connection could end the other speaker's session.
+    expect_no_connection(&listener);
+    let error = running.wait(&peer, |status| status.state == StateName::Active).last_error.unwrap();
+    assert!(error.cause.ends_with("a router accepts one session per address"), "{error:?}");
 
     other.wait().unwrap();
     theirs.expect_end();
-    running.wait(&peer, |status| status.state == StateName::OpenSent);
+    // A speaker that does not listen may be the predecessor, and is not awaited.
+    assert_eq!(running.wait(&peer, |status| status.state == StateName::OpenSent).last_error, Some(error));
     drop(Script::with_route(&listener));
     running.stop("");
 }

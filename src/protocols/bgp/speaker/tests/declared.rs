@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use super::*;
 use crate::base::vip::{Route, Via};
-use crate::protocols::bgp::Loading;
+use crate::protocols::bgp::declared::Sessions;
+use crate::protocols::bgp::{Connect, Loading};
 use crate::wire::bgp::{Communities, Message, decode};
 
 /// A declaration with the values that the flags have in these tests.
@@ -179,4 +180,50 @@ fn a_connect_retry_time_replaces_the_backoff() {
     assert!(clock::now() - closed_at >= Duration::from_millis(750));
     drop(listener);
     running.stop("");
+}
+
+#[test]
+fn a_declared_peer_whose_listener_cannot_be_opened_has_that_problem() {
+    let occupant = listen();
+    let flags = SpeakerConfig { listen_port: occupant.local_addr().unwrap().port(), ..config(Vec::new()) };
+    let running = Running::start_with(flags.clone(), RouteSet::default());
+    let mut peer = declared("a", &occupant);
+    peer.settings.connect = Connect::Passive;
+    running.runtime.block_on(running.handle.declare(vec![peer])).unwrap();
+    // Commands are handled in order.
+    assert!(matches!(running.runtime.block_on(running.handle.set_peers(flags)), Err(Error::PortInUse(_))));
+    let problem = running.handle.problems().get()["a"].to_string();
+    assert!(problem.contains("the address is in use"), "{problem}");
+    running.stop("");
+}
+
+#[test]
+fn an_edit_does_not_displace_the_session_or_the_bfd_of_another_declaration() {
+    type Edit = fn(&mut PeerSettings, &PeerSettings);
+    let cases: [(Edit, &str); 2] = [
+        (|edited, other| edited.port = other.port, "is shared with another BGPPeer"),
+        (|edited, other| edited.bfd = other.bfd, "BFD"),
+    ];
+    for (edit, problem) in cases {
+        let mut peers = [declared("a", &listen()), declared("b", &listen())];
+        (peers[0].settings.port, peers[1].settings.port) = (1, 2);
+        peers[1].settings.bfd = Some(BfdSettings::default());
+        let before = Sessions::new(config(Vec::new())).merged(config(Vec::new()), &peers, false);
+        let [edited, other] = &mut peers;
+        edit(&mut edited.settings, &other.settings);
+        let after = before.merged(config(Vec::new()), &peers, false);
+        assert_eq!(after.problems.len(), 1, "{:?}", after.problems);
+        assert!(after.problems["a"].to_string().contains(problem), "{:?}", after.problems);
+    }
+}
+
+#[test]
+fn a_vrf_selects_the_source_and_a_description_is_no_reason_for_a_warning() {
+    let mut first = declared("a", &listen());
+    first.settings.vrf = Some("red".to_owned());
+    let mut second = DeclaredPeer { name: "b".into(), ..first.clone() };
+    second.settings.description = Some("the same router".to_owned());
+    let sessions = Sessions::new(config(Vec::new())).merged(config(Vec::new()), &[first, second], false);
+    assert_eq!(sessions.config.peers[0].source, LocalEnd::Interface("red".to_owned()));
+    assert!(sessions.problems.is_empty(), "{:?}", sessions.problems);
 }

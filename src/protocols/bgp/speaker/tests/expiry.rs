@@ -51,7 +51,8 @@ fn an_expired_route_causes_a_reset_and_a_reconnect() {
     let peer = settings(&listener);
     let running = Running::start(vec![peer.clone()], leased([vip()]));
     let script = Script::with_route(&listener);
-    let until = end_lease(&running, &peer, || ());
+    // The session has only the watchdog's grace period, so it must not wait for a CPU. This needs CAP_SYS_NICE.
+    let until = end_lease(&running, &peer, || drop(sockopt::scheduling::set_realtime_priority()));
     assert_eq!(end_of(&script), Err(ErrorKind::ConnectionReset));
     assert!(clock::now() >= until);
     let error = running.wait(&peer, |status| status.last_error.is_some()).last_error.unwrap();

@@ -92,8 +92,7 @@ fn a_passive_peer_gets_no_outgoing_connection() {
         drop(script);
         running.wait(&peer, |status| !status.established());
     }
-    listener.set_nonblocking(true).unwrap();
-    assert_eq!(listener.accept().unwrap_err().kind(), ErrorKind::WouldBlock);
+    expect_no_connection(&listener);
     running.stop("");
 }
 

@@ -57,6 +57,8 @@ fn another_address_replaces_a_vip_that_the_kernel_would_choose_as_the_source() {
     ip("address add 10.0.1.1/24 dev eth1");
     ip("address add 10.0.0.40/24 dev eth0");
     ip("address add 10.0.0.41/24 dev eth0");
+    ip("address add 10.0.0.2/24 dev eth0");
+    ip("rule add from 10.0.0.2 unreachable");
     ip("address add 10.0.0.1/24 dev eth0");
     let listener = router.enter(|| TcpListener::bind("10.0.0.254:0").unwrap());
     // One is the control plane's, and the other has a route.
@@ -118,6 +120,39 @@ fn a_peer_is_accepted_only_on_its_interface() {
     assert_eq!(status.found, Some("fe80::2".parse().unwrap()));
     drop(script);
     running.stop("");
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_link_local_peer_is_accepted_only_on_its_own_link() {
+    let router = router();
+    let peer = PeerSettings {
+        connect: Connect::Passive,
+        source: LocalEnd::Interface("eth0".to_owned()),
+        ..PeerSettings::new(PeerHost::Address("fe80::2".parse().unwrap()), 179, Some(65000))
+    };
+    let running = Running::start(vec![peer], RouteSet::default());
+    dial(&router, None, "fe80::1", "eth1", &running).expect(&notification(error::CEASE_CONNECTION_REJECTED));
+    dial(&router, None, "fe80::1", "eth0", &running).expect(&our_open());
+    running.stop("");
+}
+
+#[test]
+#[ignore = "needs root"]
+fn an_ipv6_vip_is_not_replaced_by_a_link_local_source() {
+    let router = router();
+    ip("address add fd00::40/64 dev eth0 nodad");
+    router.ip("address add fd00::fe/64 dev eth0 nodad");
+    let peer = PeerSettings {
+        avoid_source: vec!["fd00::40".parse().unwrap()],
+        source: LocalEnd::Interface("eth0".to_owned()),
+        ..PeerSettings::new(PeerHost::Address("fd00::fe".parse().unwrap()), 179, Some(65000))
+    };
+    for source in [peer.source.clone(), LocalEnd::Any] {
+        let target = PeerSettings { source, ..peer.clone() }.target(&config(Vec::new()));
+        let ends = target.ends(&|address| peer.avoid_source.contains(&address));
+        assert!(matches!(ends, Err(Error::NoSource(..))), "{ends:?}");
+    }
 }
 
 #[test]

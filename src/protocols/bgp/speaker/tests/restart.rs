@@ -50,7 +50,8 @@ fn expect_closed(script: &Script) {
 }
 
 fn restart(running: &Running) {
-    running.handle.stop_for_restart("maintenance", clock::now() + TIMEOUT);
+    // The deadline is too late to end a restart that waits for the wrong thing.
+    running.handle.stop_for_restart("maintenance", clock::now() + TIMEOUT * 10);
 }
 
 #[test]
