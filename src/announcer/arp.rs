@@ -223,7 +223,10 @@ impl Backend for LanBackend {
 mod tests {
     use super::*;
     use crate::announcer::Directive;
+    use crate::base::captured_log::CapturedLog;
     use crate::base::time::Until;
+    use crate::base::vip::Via;
+    use crate::host::namespace::{exhaust_timers, in_other_thread};
     use crate::host::net::Link;
 
     #[tokio::test]
@@ -242,5 +245,43 @@ mod tests {
         assert_eq!(backend.status().map(|status| status.lan_errors), Some(errors));
         backend.apply(&Directives::default());
         assert_eq!(backend.announcers.keys().map(|name| &**name).collect::<Vec<_>>(), ["eth0"]);
+    }
+
+    #[tokio::test]
+    async fn an_advertisement_that_allows_no_interface_opens_none() {
+        let links = publish::constant(Links::from([(1, Link::new("eth0", false, &[]))]));
+        let settings = ArpSettings::new(Duration::from_secs(3), Duration::from_secs(5), links);
+        let mut backend = LanBackend::new("eth0", settings, publish::constant(Facts::default()));
+        let vip = Vip::new([192, 0, 2, 1].into());
+        let mut directives = Directives::default();
+        directives.put(vip, Some(Directive::Announce(Announcement::new(Until::Forever).into())));
+        for (interface, announcers) in [(Interface::Usual, 1), (Interface::None, 0)] {
+            let announcement =
+                Announcement { interface, via: Via::Lan([].into()), ..Announcement::new(Until::Forever) };
+            directives.put(vip, Some(Directive::Announce(announcement.into())));
+            backend.apply(&directives);
+            // The backends of the flags no longer have it.
+            assert_eq!((backend.0.announcers.len(), directives.vips.len()), (announcers, 0));
+        }
+    }
+
+    #[tokio::test]
+    #[ignore = "needs root"]
+    async fn an_announcer_that_cannot_be_created_is_logged_and_tried_again() {
+        let log = CapturedLog::start();
+        let settings = ArpSettings::new(Duration::ZERO, Duration::ZERO, publish::constant(Links::default()));
+        let mut backend = ArpBackend::on_demand("eth0", settings, publish::constant(Facts::default()));
+        let announce = Directive::Announce(Announcement::new(Until::Forever).into());
+        let directives =
+            Directives { vips: [(Vip::new([192, 0, 2, 1].into()), announce)].into(), ..Directives::default() };
+        let failures = in_other_thread(|| {
+            let log = CapturedLog::start();
+            exhaust_timers();
+            backend.apply(&directives);
+            log.count("lan_socket_failed")
+        });
+        assert_eq!((failures, backend.announcers.len()), (1, 0));
+        backend.apply(&directives);
+        assert_eq!((log.count("lan_socket_failed"), backend.announcers.len()), (0, 1));
     }
 }

@@ -122,3 +122,31 @@ fn start_table(
     tasks.spawn("routing table sync", installer.run());
     Ok(Some(table))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::settings::tests::config;
+
+    #[test]
+    fn the_mode_decides_how_addresses_are_bound() {
+        let policy = |config: &Config| {
+            let BindPolicy { expires, detects_conflicts, binds_services } = bind_policy(config);
+            [expires, detects_conflicts, binds_services]
+        };
+        assert_eq!(policy(&config(&[], &[])), [false, false, true]);
+        assert_eq!(policy(&config(&[("metallbNamespace", "lb")], &[])), [false, false, false]);
+        let mut by_arp = config(&[("arp", "true"), ("bgp", "false")], &[]);
+        assert_eq!(policy(&by_arp), [true, true, true]);
+        by_arp.arp.as_mut().unwrap().take_address = true;
+        assert_eq!(policy(&by_arp), [true, false, true]);
+    }
+
+    #[test]
+    fn a_previous_leader_is_expected_for_the_lease_of_the_services_if_the_control_plane_has_none() {
+        let services =
+            config(&[("arp", "true"), ("bgp", "false"), ("controlplane", "false"), ("services", "true")], &[]);
+        let lease = services.services.as_ref().unwrap().lease.as_ref().unwrap().duration;
+        assert_eq!(lease_duration(&Config { election: None, ..services }), lease);
+    }
+}

@@ -119,4 +119,10 @@ mod tests {
         let error = with_timeout(Duration::from_millis(1), std::future::pending::<()>()).await.unwrap_err();
         assert_eq!(error.to_string(), "complete a netlink request: timed out after 0 s");
     }
+
+    #[tokio::test]
+    async fn a_request_that_the_kernel_does_not_answer_times_out() {
+        let request = with_timeout(Duration::from_millis(100), std::future::pending::<()>());
+        assert!(crate::host::namespace::expect("the timeout", request).await.is_err());
+    }
 }

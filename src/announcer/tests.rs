@@ -1,7 +1,8 @@
 //! Runs the announcer against a fake kernel that records its calls. The submodules use the real one.
 
 mod lan;
-mod node;
+pub(super) mod node;
+mod return_path;
 mod routing;
 mod speaker;
 
@@ -10,18 +11,21 @@ use std::net::IpAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use futures::StreamExt as _;
 use futures::channel::mpsc;
 
 use super::binder::Outcomes;
 use super::job::Job;
 use super::operation::{JobError, Operation, Request};
 use super::{Announcer, Backend, Binder, Directive, Directives};
+use crate::base::captured_log::CapturedLog;
 use crate::base::clock::now;
 use crate::base::keyed::Map;
 use crate::base::observed::{AnnouncerState, BackendStatus, BindFailure};
 use crate::base::publish;
 use crate::base::time::Until;
 use crate::base::vip::{Claim, Facts, Grant, Leftovers, Nodes, ObjectName, Owner, Preference, Tenure, Vip, by_address};
+use crate::host::namespace::expect_idle;
 use crate::host::net::{Binding, Form};
 
 /// A binder that records its calls in order.
@@ -231,6 +235,7 @@ async fn expired_ownership_withdraws_and_unbinds() {
 
 #[tokio::test]
 async fn an_address_that_cannot_be_bound_is_never_announced() {
+    let log = CapturedLog::start();
     let mut harness = start(holder(Duration::from_secs(60)), BTreeSet::new(), true);
     within_deadline("attempt", async {
         while harness.kernel.calls().is_empty() {
@@ -240,6 +245,7 @@ async fn an_address_that_cannot_be_bound_is_never_announced() {
     .await;
     let refused = Map::from([(vip(), BindFailure::local("refused"))]);
     within_deadline("reason", harness.state.wait_for(|state| state.failures == refused)).await.unwrap();
+    assert_eq!(log.values("address_change_failed", "reason"), ["refused"]);
     harness.facts.send(withdraw(Leftovers::Remove));
     harness.bound(false).await;
     assert_eq!(until(&harness.routes.get_and_update()), None);
@@ -310,10 +316,22 @@ async fn a_shutdown_unbinds_an_address_whose_withdrawal_is_never_confirmed() {
     harness.announced(true).await;
     harness.status.send(BackendStatus { outstanding: [vip()].into(), ..BackendStatus::default() });
 
+    // The time counts from the shutdown, and not from the start.
+    expect_idle().await;
     let began_at = now();
     harness.facts.update(|facts| facts.is_leaving = true);
     harness.bound(false).await;
     assert!(now() >= began_at + Duration::from_secs(5));
+    expect_idle().await;
+}
+
+#[tokio::test]
+async fn a_shutdown_gets_a_state_even_if_that_has_not_changed() {
+    let mut harness = start(Facts::default(), BTreeSet::new(), false);
+    tokio::task::yield_now().await;
+    assert!(!harness.state.has_changed().unwrap());
+    harness.facts.update(|facts| facts.is_leaving = true);
+    within_deadline("the state", harness.state.changed()).await.unwrap();
 }
 
 #[tokio::test]
@@ -542,4 +560,35 @@ async fn the_renewal_of_a_lease_without_claims_is_not_passed_to_the_backends() {
         tokio::task::yield_now().await;
     }
     assert!(!harness.routes.has_changed().unwrap());
+}
+
+#[tokio::test]
+async fn a_flood_of_notifications_does_not_hold_back_the_job_that_has_just_started() {
+    let kernel = start(Facts::default(), BTreeSet::new(), false).kernel;
+    let observed = kernel.clone();
+    let (report, calls_at_end) = tokio::sync::oneshot::channel();
+    let end = futures::stream::once(Box::pin(async move { report.send(observed.calls()).ok().and(None) }));
+    let removals = futures::stream::repeat(None).take(20).chain(end);
+    let (_facts, facts) = publish::channel(holder(Duration::from_secs(60)));
+    let (announcer, _state) = Announcer::new(kernel, BTreeSet::new(), true, facts, None::<FakeBackend>, removals);
+    tokio::spawn(announcer.run());
+    assert_ne!(within_deadline("the last notification", calls_at_end).await.unwrap(), [""; 0]);
+}
+
+#[test]
+fn a_shutdown_waits_for_an_unbind_unless_that_is_refused_or_the_address_may_be_another_owners() {
+    let bound = AnnouncerState { bound: [vip()].into(), ..AnnouncerState::default() };
+    let failed = |failure| AnnouncerState { failures: [(vip(), failure)].into(), ..bound.clone() };
+    let listing = |facts| Facts { is_incomplete: true, ..facts };
+    let cases = [
+        (Facts::default(), bound.clone(), true),
+        (listing(Facts::default()), bound.clone(), false),
+        (listing(withdraw(Leftovers::Remove)), bound.clone(), true),
+        (withdraw(Leftovers::Foreign), bound.clone(), false),
+        (Facts::default(), failed(BindFailure::local("refused")), false),
+        (Facts::default(), failed(BindFailure::timeout("no answer")), true),
+    ];
+    for (index, (facts, state, expected)) in cases.into_iter().enumerate() {
+        assert_eq!(super::unbinding::is_unbinding(&facts, &state), expected, "case {index}");
+    }
 }

@@ -338,3 +338,6 @@ async fn receive_claims(lan: &Result<Lan, LinkError>) -> std::io::Result<Vec<Obs
         Err(_) => std::future::pending().await,
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -153,7 +153,7 @@ mod tests {
     use super::*;
     use crate::base::observed::BindFailure;
     use crate::base::time::Until;
-    use crate::base::vip::{Announcement, Claim, Leftovers, Preference, Tenure};
+    use crate::base::vip::{Announcement, Claim, Leftovers, ObjectName, Preference, Route, Tenure};
 
     const CONTROL_PLANE: Vip = Vip::new(IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)));
     const SERVICE: Vip = Vip::new(IpAddr::V4(Ipv4Addr::new(192, 0, 2, 2)));
@@ -215,5 +215,48 @@ mod tests {
         // An address before the resume point is pending again.
         assert!(check.search_pending(&services, |vip| vip == vips[5]));
         assert!(!check.search_pending(&services, |_| false));
+    }
+
+    #[tokio::test]
+    async fn the_last_route_or_the_last_failure_completes_the_set() {
+        let preference = Preference::default();
+        let serving = facts(Grant::Advertise { until: Until::Forever, term: None, tenure: Tenure::First, preference });
+        let route = |vip: Vip| (vip.network(), Announcement::new(Until::Forever));
+        for is_bound in [true, false] {
+            let routes = publish::Sender::new(RouteSet::from_iter([route(CONTROL_PLANE)]));
+            let announcer = publish::Sender::<AnnouncerState>::default();
+            let (loading, state) = publish::channel(Loading::Incomplete);
+            let facts = publish::constant(serving.clone());
+            let check = CompletenessCheck::default();
+            let mut task = Box::pin(await_routes(check, facts, announcer.subscribe(), routes.subscribe(), loading));
+            futures::future::poll_immediate(&mut task).await;
+            assert_eq!(*state.get(), Loading::Incomplete);
+            if is_bound {
+                routes.send(RouteSet::from_iter([CONTROL_PLANE, SERVICE].map(route)));
+            } else {
+                announcer.update(|state| state.failures = [(SERVICE, BindFailure::local("bind"))].into());
+            }
+            futures::future::poll_immediate(&mut task).await;
+            assert_eq!(*state.get(), Loading::Complete);
+        }
+    }
+
+    #[test]
+    fn neither_an_undecided_election_nor_an_address_that_uses_arp_delays_the_end_of_rib() {
+        let elected = Nodes::Holder(ObjectName::new("kube-system", "lock"));
+        let undecided = Facts { control_plane: vec![Claim::new(CONTROL_PLANE, elected)].into(), ..Facts::default() };
+        assert!(is_complete(&undecided, &[], &[]));
+
+        let preference = Preference::default();
+        let serving = facts(Grant::Advertise { until: Until::Forever, term: None, tenure: Tenure::First, preference });
+        let mut without_bgp = CompletenessCheck { has_only_named_routes: true, resume_at: None };
+        assert!(without_bgp.is_complete(&serving, &AnnouncerState::default(), &RouteSet::default(), now()));
+
+        // A route that an advertisement names does.
+        let route =
+            Route { prefix_length: 24, peers: None, communities: Default::default(), local_pref: None, prepend: None };
+        let routed = Claim { via: Via::Routes([route].into()), ..Claim::new(SERVICE, Nodes::All) };
+        let serving = Facts { services: [(SERVICE, [routed].into())].into(), ..serving };
+        assert!(!without_bgp.is_complete(&serving, &AnnouncerState::default(), &RouteSet::default(), now()));
     }
 }

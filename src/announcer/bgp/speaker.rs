@@ -264,5 +264,7 @@ mod tests {
         ] {
             assert_eq!(offered(&[flag]), [V4, V6], "{flag:?}");
         }
+        let reloadable = Config { has_file: true, ..crate::settings::tests::config(&[], &[]) };
+        assert_eq!(settings(&reloadable, Ipv4Addr::LOCALHOST).peers[0].families, [V4, V6].into());
     }
 }

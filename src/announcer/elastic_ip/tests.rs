@@ -2,6 +2,7 @@ use std::sync::{Arc, Mutex};
 
 use super::*;
 use crate::announcer::backend::Directive;
+use crate::base::captured_log::CapturedLog;
 use crate::base::clock::sleep_until;
 use crate::base::provider::{AssignmentProgress, ProviderAccess, ProviderStatus};
 use crate::base::time::Until;
@@ -324,8 +325,86 @@ async fn an_assignment_is_verified_soon_and_then_ever_less_often_and_a_refusal_i
     }
 
     api.with(|provider| provider.refused = Some(second().address()));
+    sync.set_status(second(), ElasticIpStatus { here: Some(false), ..ElasticIpStatus::default() });
     backend.apply(&directives(holder(7_200_000).map(|directive| (second(), directive))));
     assert!(sync.step().await <= now() + Duration::from_millis(50));
     // A request that has failed may still take effect.
     assert_eq!(sync.state.get()[&second()].here, None);
+}
+
+#[tokio::test]
+async fn a_handover_cancels_a_request_long_before_the_lease_ends() {
+    let api = FakeApi::default();
+    api.with(|provider| provider.hangs = true);
+    let mut harness = Harness::start(holder(3_600_000), api.clone());
+    harness.wait_for_request("look").await;
+    crate::host::namespace::expect_idle().await;
+    api.with(|provider| provider.hangs = false);
+    harness.directive(None);
+    harness.wait(|status| status.here == Some(false)).await;
+    assert_eq!(api.changes(), [""; 0]);
+}
+
+#[tokio::test]
+async fn a_renewal_causes_no_request_and_a_lost_address_is_checked_again_soon() {
+    let api = FakeApi::default();
+    api.assign("other");
+    let log = CapturedLog::start();
+    let (mut sync, mut backend, _) = ElasticIpSync::new(api.clone(), &[vip()]);
+    backend.apply(&directives(holder(7_200_000).map(|directive| (vip(), directive))));
+    sync.step().await;
+    assert_eq!(log.values("elastic_ip_assigned", "from"), ["other"]);
+    assert_eq!(log.count("elastic_ip_released"), 0);
+
+    sync.check_at = now() + DEADLINE * 100;
+    api.with(|provider| provider.requests.clear());
+    backend.apply(&directives(holder(7_300_000).map(|directive| (vip(), directive))));
+    sync.step().await;
+    assert_eq!(api.with(|provider| provider.requests.len()), 0);
+
+    api.assign("successor");
+    assert_eq!(sync.run_round(sync.last_desired.clone()).await, RECHECK_DELAY);
+    assert_eq!(backend.status().unwrap().advertised.len(), 0);
+}
+
+#[tokio::test]
+async fn a_failure_is_logged_once_and_again_after_a_recovery() {
+    let log = CapturedLog::start();
+    let api = FakeApi::default();
+    let (mut sync, _backend, _) = ElasticIpSync::new(api.clone(), &[vip()]);
+    for is_empty in [true, true, false, true] {
+        api.with(|provider| provider.is_empty = is_empty);
+        let desired = sync.read_desired();
+        sync.run_round(desired).await;
+    }
+    assert_eq!(log.count("elastic_ip_failed"), 2);
+}
+
+#[test]
+fn an_assignment_is_confirmed_only_for_the_term_in_which_it_was_seen() {
+    let mut status = ElasticIpStatus::assigned(Some(7));
+    assert_eq!([7, 8].map(|term| status.is_here_in(term)), [true, false]);
+    status.forget_assignment();
+    assert!(!status.is_here_in(7));
+}
+
+#[tokio::test]
+async fn only_an_assignment_that_this_process_still_has_is_released_without_a_successor() {
+    for is_lost in [false, true] {
+        let api = FakeApi::default();
+        let (mut sync, mut backend, _) = ElasticIpSync::new(api.clone(), &[vip()]);
+        backend.apply(&directives(holder(7_200_000).map(|directive| (vip(), directive))));
+        sync.step().await;
+        sync.run_round(sync.last_desired.clone()).await;
+        backend.apply(&directives([(vip(), Directive::KeepLeftover)]));
+        if is_lost {
+            api.assign("successor");
+            sync.step().await;
+            // Another process on this device has the address now.
+            api.assign(OWN);
+        }
+        let desired = sync.read_desired();
+        sync.run_round(desired).await;
+        assert_eq!(api.changes().len(), if is_lost { 1 } else { 2 }, "{:?}", api.changes());
+    }
 }

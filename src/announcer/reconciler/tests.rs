@@ -1,5 +1,6 @@
 //! Compares the incremental decisions with those of a full pass, and counts the VIPs that an input affects.
 
+mod jobs;
 mod lasting_failures;
 mod retention;
 

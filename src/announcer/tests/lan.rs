@@ -65,6 +65,19 @@ async fn announcements_and_conflict_detection_follow_the_link() {
 
 #[tokio::test]
 #[ignore = "needs root"]
+async fn a_vip_is_bound_and_announced_again_on_a_recreated_interface() {
+    let switch = Switch::start().await;
+    let _node = Node::by_arp(&[], control_plane()).await;
+    switch.expect_announced(&[VIP], ETH0).await;
+    ip("link del eth0");
+    let mac = Mac([2, 0, 0, 0, 0, 0x20]);
+    switch.connect("eth0", mac).await;
+    switch.expect_announced(&[VIP], mac).await;
+    until("the address", || is_bound(VIP)).await;
+}
+
+#[tokio::test]
+#[ignore = "needs root"]
 async fn a_new_cluster_leaves_an_address_to_the_host_that_has_it() {
     let switch = Switch::start().await;
     switch.host.ip(&format!("address add {VIP}/32 dev br0"));

@@ -20,39 +20,39 @@ use crate::protocols::bgp::{HostAddresses, RouteSet, Speaker, SpeakerHandle};
 use crate::settings::tests::config;
 
 /// The control plane's address.
-pub(super) const VIP: &str = "10.0.0.40";
+pub(in crate::announcer) const VIP: &str = "10.0.0.40";
 /// The MAC addresses of the node's eth0 and eth1.
-pub(super) const ETH0: Mac = Mac([2, 0, 0, 0, 0, 0x10]);
-pub(super) const ETH1: Mac = Mac([2, 0, 0, 0, 0, 0x11]);
-pub(super) const HOUR: Duration = Duration::from_secs(3600);
+pub(in crate::announcer) const ETH0: Mac = Mac([2, 0, 0, 0, 0, 0x10]);
+pub(in crate::announcer) const ETH1: Mac = Mac([2, 0, 0, 0, 0, 0x11]);
+pub(in crate::announcer) const HOUR: Duration = Duration::from_secs(3600);
 
-pub(super) fn vip(address: &str) -> Vip {
+pub(in crate::announcer) fn vip(address: &str) -> Vip {
     Vip::new(address.parse().unwrap())
 }
 
-pub(super) fn service(address: &str) -> Claim {
+pub(in crate::announcer) fn service(address: &str) -> Claim {
     Claim { owner: Owner::Service(ObjectName::new("a", address)), ..Claim::new(vip(address), Nodes::Healthy) }
 }
 
-pub(super) fn grant(tenure: Tenure, lasting: Duration) -> Grant {
+pub(in crate::announcer) fn grant(tenure: Tenure, lasting: Duration) -> Grant {
     Grant::Advertise { until: Until::At(now() + lasting), term: Some(7), tenure, preference: Preference::default() }
 }
 
 /// This node leads for an hour, and serves these Services.
-pub(super) fn serving(claims: impl IntoIterator<Item = Claim>) -> Facts {
+pub(in crate::announcer) fn serving(claims: impl IntoIterator<Item = Claim>) -> Facts {
     let grants = [(Nodes::Healthy, grant(Tenure::Settled, HOUR))].into();
     Facts { services: by_address(claims), grants, ..Facts::default() }
 }
 
 /// A switch that is also a host on the LAN, with the addresses 10.0.0.254 and fe80::fe.
-pub(super) struct Switch {
-    pub(super) host: Neighbor,
-    pub(super) lan: Lan,
+pub(in crate::announcer) struct Switch {
+    pub(in crate::announcer) host: Neighbor,
+    pub(in crate::announcer) lan: Lan,
 }
 
 impl Switch {
     /// Isolates this thread, and connects its eth0 and eth1.
-    pub(super) async fn start() -> Self {
+    pub(in crate::announcer) async fn start() -> Self {
         const INDEX: u32 = 100;
         const MAC: Mac = Mac([2, 0, 0, 0, 0, 0xfe]);
         isolate();
@@ -71,7 +71,7 @@ impl Switch {
         switch
     }
 
-    pub(super) async fn connect(&self, name: &str, mac: Mac) {
+    pub(in crate::announcer) async fn connect(&self, name: &str, mac: Mac) {
         self.host.cable(name).await;
         ip(&format!("link set {name} address {mac}"));
         self.host.ip(&format!("link set {name} master br0"));
@@ -79,12 +79,12 @@ impl Switch {
     }
 
     /// Reads claims until `is_last` says so.
-    pub(super) async fn listen(&self, what: &str, mut is_last: impl FnMut(ObservedClaim) -> bool) {
+    pub(in crate::announcer) async fn listen(&self, what: &str, mut is_last: impl FnMut(ObservedClaim) -> bool) {
         expect(what, async { while !self.lan.receive_claims().await.unwrap().into_iter().any(&mut is_last) {} }).await;
     }
 
     /// Waits until each address has been announced from this MAC address.
-    pub(super) async fn expect_announced(&self, addresses: &[&str], mac: Mac) {
+    pub(in crate::announcer) async fn expect_announced(&self, addresses: &[&str], mac: Mac) {
         let mut missing: BTreeSet<IpAddr> = addresses.iter().map(|address| vip(address).address()).collect();
         self.listen(&format!("announcements of {addresses:?} from {mac}"), |seen| {
             if seen.mac == mac && seen.claim == ClaimKind::Announced {
@@ -96,7 +96,7 @@ impl Switch {
     }
 
     /// Asks for the addresses in order, and returns those that are answered. The last one must be.
-    pub(super) async fn answered(&self, addresses: &[&str]) -> BTreeSet<String> {
+    pub(in crate::announcer) async fn answered(&self, addresses: &[&str]) -> BTreeSet<String> {
         for address in addresses {
             self.lan.probe(vip(address).address()).unwrap();
         }
@@ -114,20 +114,20 @@ impl Switch {
 }
 
 /// A running announcer. Its BGP speaker does not run.
-pub(super) struct Node {
-    pub(super) facts: publish::Sender<Facts>,
-    pub(super) state: publish::Receiver<AnnouncerState>,
-    pub(super) routes: publish::Receiver<RouteSet>,
-    pub(super) host_addresses: publish::Receiver<HostAddresses>,
+pub(in crate::announcer) struct Node {
+    pub(in crate::announcer) facts: publish::Sender<Facts>,
+    pub(in crate::announcer) state: publish::Receiver<AnnouncerState>,
+    pub(in crate::announcer) routes: publish::Receiver<RouteSet>,
+    pub(in crate::announcer) host_addresses: publish::Receiver<HostAddresses>,
     /// The end of the shared lifetime, as running kernel jobs see it.
-    pub(super) shared_deadline: publish::Receiver<Option<Instant>>,
+    pub(in crate::announcer) shared_deadline: publish::Receiver<Option<Instant>>,
     _speaker: (Speaker, SpeakerHandle),
     _tasks: Tasks,
 }
 
 impl Node {
     /// Starts in BGP mode on eth0, unless the flags say otherwise.
-    pub(super) async fn start(flags: &[(&str, &str)], first: Facts) -> Self {
+    pub(in crate::announcer) async fn start(flags: &[(&str, &str)], first: Facts) -> Self {
         let config = config(&[&[("interface", "eth0"), ("address", VIP)], flags].concat(), &[]);
         let mut tasks = Tasks::default();
         let (facts, facts_rx) = publish::channel(first);
@@ -145,30 +145,30 @@ impl Node {
     }
 
     /// Starts in ARP mode, with a lease of ten minutes.
-    pub(super) async fn by_arp(flags: &[(&str, &str)], first: Facts) -> Self {
+    pub(in crate::announcer) async fn by_arp(flags: &[(&str, &str)], first: Facts) -> Self {
         let lease = [("leaseDuration", "600"), ("leaseRenewDuration", "300"), ("leaseRetry", "60")];
         let mode = [("bgp", "false"), ("arp", "true"), ("leaderElection", "true")];
         Self::start(&[&mode, &lease, flags].concat(), first).await
     }
 
-    pub(super) fn set_grant(&self, grant: Grant) {
+    pub(in crate::announcer) fn set_grant(&self, grant: Grant) {
         self.facts.update(|facts| facts.grants = [(Nodes::Healthy, grant)].into());
     }
 
-    pub(super) async fn wait(&mut self, is_reached: impl FnMut(&AnnouncerState) -> bool) {
+    pub(in crate::announcer) async fn wait(&mut self, is_reached: impl FnMut(&AnnouncerState) -> bool) {
         let result = tokio::time::timeout(TIMEOUT, self.state.wait_for(is_reached)).await;
         assert!(result.is_ok_and(|state| state.is_ok()), "still {:?}", self.state.get());
     }
 
     /// Waits until the warning about this address contains the text.
-    pub(super) async fn wait_warning(&mut self, address: &str, text: &str) {
+    pub(in crate::announcer) async fn wait_warning(&mut self, address: &str, text: &str) {
         let vip = vip(address);
         self.wait(|state| state.backend.warnings.get(&vip).is_some_and(|warning| warning.to_string().contains(text)))
             .await;
     }
 
     /// Waits until this address is announced to exactly these recipients.
-    pub(super) async fn wait_recipients(&mut self, address: &str, names: &[&str]) {
+    pub(in crate::announcer) async fn wait_recipients(&mut self, address: &str, names: &[&str]) {
         let vip = vip(address);
         self.wait(|state| {
             let recipients = state.backend.recipients.get(&vip).into_iter().flatten();
@@ -179,11 +179,11 @@ impl Node {
 }
 
 /// The seconds after which the kernel removes an address. `None` if it is not bound, or does not expire.
-pub(super) fn lifetime(address: &str) -> Option<u64> {
+pub(in crate::announcer) fn lifetime(address: &str) -> Option<u64> {
     let listing = ip(&format!("address show to {address}"));
     listing.split("valid_lft ").nth(1)?.split("sec").next()?.parse().ok()
 }
 
-pub(super) fn is_bound(address: &str) -> bool {
+pub(in crate::announcer) fn is_bound(address: &str) -> bool {
     !ip(&format!("address show to {address}")).is_empty()
 }

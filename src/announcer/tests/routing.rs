@@ -1,17 +1,18 @@
-//! What the announcer asks of the kernel for routed addresses: routing tables, retention and return paths.
-
-use std::collections::BTreeSet;
+//! What the announcer asks of the kernel for routed addresses: routing tables and retention.
 
 use super::node::{HOUR, Node, Switch, VIP, grant, lifetime, service, serving, vip};
-use crate::announcer::return_path::{self, Subscriptions};
-use crate::announcer::{Backend, Directive, Directives, TableBackend};
-use crate::base::observed::{AnnouncerState, BackendStatus};
+use crate::announcer::bgp::speaker;
+use crate::announcer::{Backend, Binder, Directive, Directives, TableBackend, backends};
+use crate::base::captured_log::CapturedLog;
+use crate::base::observed::BackendStatus;
 use crate::base::publish;
 use crate::base::tasks::Tasks;
 use crate::base::time::Until;
-use crate::base::vip::{Announcement, Claim, Facts, Grant, Leftovers, Nodes, Retention, Tenure};
-use crate::host::namespace::{Neighbor, expect, expect_idle, ip, isolate, pause_programs, run, until};
-use crate::host::net::{self, Addresses, LinkWatch};
+use crate::base::vip::{Announcement, Claim, Facts, Grant, Leftovers, Nodes, Retention, Route, Tenure, Via};
+use crate::host::namespace::{Neighbor, exhaust_sockets, expect, expect_idle, ip, isolate, until};
+use crate::host::net::{self, Addresses};
+use crate::settings::Config;
+use crate::settings::tests::config;
 use crate::wire::bgp::Origin;
 
 const TABLE: net::Table = net::Table { id: 198, protocol: 248, is_local: false };
@@ -75,10 +76,12 @@ fn routes() -> Vec<String> {
 #[tokio::test]
 #[ignore = "needs root"]
 async fn routes_are_added_restored_and_removed_and_those_of_others_stay() {
+    let log = CapturedLog::start();
     let mut table = Table::start(false, &["10.9.0.9"], Facts::default()).await;
     table.install(&["10.9.0.1", "fd09::1"]).await;
     assert_eq!(routes(), ["10.9.0.1", "10.9.0.9", "fd09::1"]);
     assert_eq!(table.wait(|_| true).await.recipients[&vip("10.9.0.1")][0].name, "table 198");
+    assert_eq!(log.values("kernel_route_changed", "message"), ["route added"; 2]);
     expect_idle().await;
 
     // The periodic check would take too long for this many removals.
@@ -99,16 +102,19 @@ async fn routes_are_added_restored_and_removed_and_those_of_others_stay() {
     until("the second listing", || routes().contains(&"fd09::1".to_owned())).await;
     table.install(&[]).await;
     assert_eq!(routes(), ["10.9.0.1", "10.9.0.9"]);
+    assert_eq!(log.values("kernel_route_changed", "message").last().unwrap(), "route removed");
 }
 
 #[tokio::test]
 #[ignore = "needs root"]
 async fn a_route_that_the_kernel_rejects_is_not_reported_as_advertised() {
+    let log = CapturedLog::start();
     let mut table = Table::start(false, &[], Facts::default()).await;
     ip("link set eth0 down");
     table.announce(&["10.9.0.1"]);
     let status = table.wait(|status| !status.route_errors.is_empty()).await;
     assert_eq!(status.advertised.len(), 0);
+    assert_eq!((log.count("kernel_route_failed"), log.count("kernel_route_changed")), (1, 0));
     ip("link set eth0 up");
     table.wait(|status| status.route_errors.is_empty() && status.advertised.len() == 1).await;
 
@@ -153,14 +159,96 @@ async fn an_address_whose_grant_has_ended_gets_its_route_only_after_a_renewal() 
     table.wait(|status| status.advertised.len() == 2).await;
 }
 
+/// The periodic check of the table would do the same, but only every 5 s.
+#[tokio::test]
+#[ignore = "needs root"]
+async fn renewals_and_retries_do_not_wait_for_the_periodic_check() {
+    let mut table = Table::start(false, &[], Facts::default()).await;
+    // No route is removed, because that would have the table checked too.
+    let addresses: Vec<String> = (1..=18).map(|number| format!("10.9.0.{number}")).collect();
+    let addresses: Vec<&str> = addresses.iter().map(String::as_str).collect();
+    let renewals = async {
+        for count in (2..=12).step_by(2) {
+            let claimed = serving([service(addresses[count - 1])]);
+            table.facts.send(Facts { grants: Default::default(), ..claimed.clone() });
+            table.announce(&addresses[..count]);
+            // The announcer must not unbind an address whose route may be added at any moment.
+            assert_eq!(table.wait(|_| true).await.outstanding.len(), count);
+            table.wait(|status| status.advertised.len() == count - 1).await;
+            table.facts.send(claimed);
+            table.wait(|status| status.advertised.len() == count).await;
+        }
+    };
+    expect("the renewals", renewals).await;
+
+    let retries = async {
+        for count in 13..=addresses.len() {
+            let foreign_route = format!("{} dev eth0 table 198 proto static", addresses[count - 1]);
+            ip(&format!("route add {foreign_route}"));
+            table.announce(&addresses[..count]);
+            table.wait(|status| !status.warnings.is_empty()).await;
+            ip(&format!("route del {foreign_route}"));
+            table.install(&addresses[..count]).await;
+        }
+    };
+    expect("the retries", retries).await;
+}
+
+#[tokio::test]
+#[ignore = "needs root"]
+async fn a_route_that_a_previous_run_has_added_since_the_last_listing_is_adopted_without_an_error() {
+    let log = CapturedLog::start();
+    let mut table = Table::start(false, &[], Facts::default()).await;
+    table.install(&["10.9.0.1"]).await;
+    ip("route add 10.9.0.2 dev eth0 table 198 proto 248");
+    table.install(&["10.9.0.1", "10.9.0.2"]).await;
+    assert_eq!(log.count("kernel_route_failed"), 0);
+}
+
+#[tokio::test]
+#[ignore = "needs root"]
+async fn routes_are_withdrawn_and_no_longer_confirmed_while_the_table_cannot_be_listed() {
+    let mut table = Table::start(false, &[], Facts::default()).await;
+    table.install(&["10.9.0.1", "10.9.0.2", "10.9.0.3"]).await;
+    // This thread can still run programs.
+    let (resume, resumed) = std::sync::mpsc::sync_channel(1);
+    let observer = std::thread::spawn(move || resumed.recv().map(|()| routes()));
+    ip("route del 10.9.0.3 table 198");
+    exhaust_sockets();
+    table.wait(|status| status.advertised.is_empty() && status.route_errors.len() == 3).await;
+
+    table.announce(&["10.9.0.2"]);
+    table.wait(|status| status.outstanding == [vip("10.9.0.2")].into()).await;
+    resume.send(()).unwrap();
+    assert_eq!(observer.join().unwrap().unwrap(), ["10.9.0.2"]);
+}
+
+#[tokio::test]
+#[ignore = "needs root"]
+async fn an_advertisement_yields_its_route_and_delays_no_other_backend_although_the_flags_leave_bgp_off() {
+    let _switch = Switch::start().await;
+    let route =
+        Route { prefix_length: 24, peers: None, communities: Default::default(), local_pref: None, prepend: None };
+    let routed = Claim { via: Via::Routes([route].into()), nodes: Nodes::All, ..service("10.9.0.1") };
+    let mut facts = Facts { control_plane: vec![Claim::new(vip(VIP), Nodes::Healthy)].into(), ..serving([routed]) };
+    let forever =
+        Grant::Advertise { until: Until::Forever, term: None, tenure: Tenure::Settled, preference: Default::default() };
+    facts.grants.insert(Nodes::All, forever);
+    let mut node = Node::by_arp(&[("metallbNamespace", "lb")], facts).await;
+    node.wait(|state| state.backend.advertised.contains_key(&vip(VIP))).await;
+    assert_eq!(Vec::from_iter(node.routes.get().routes.keys().map(ToString::to_string)), ["10.9.0.0/24"]);
+}
+
 #[tokio::test]
 #[ignore = "needs root"]
 async fn the_speaker_gets_the_settings_the_renewals_and_the_addresses_of_the_host() {
     let _switch = Switch::start().await;
+    let log = CapturedLog::start();
     let mut node = Node::start(&[("bgpOrigin", "egp")], serving([service("10.9.0.1")])).await;
     let prefix = vip("10.9.0.1").network();
     let routes = expect("the route", node.routes.wait_for(|set| set.routes.contains_key(&prefix))).await.unwrap();
     assert_eq!(routes.routes[&prefix].preference.origin, Origin::Egp);
+    assert_eq!((log.count("address_bound"), log.count("garp_sent")), (1, 0));
 
     let renewal = grant(Tenure::Settled, HOUR * 2);
     node.set_grant(renewal);
@@ -189,38 +277,64 @@ async fn a_retained_address_gets_a_lifetime() {
 
 #[tokio::test]
 #[ignore = "needs root"]
-#[expect(clippy::await_holding_lock, reason = "only other threads wait for it")]
-async fn return_paths_follow_the_vips_and_the_gateways_and_end_with_the_process() {
+async fn the_flags_select_the_table_the_type_and_the_protocol_and_a_previous_run_leaves_no_route() {
     let _switch = Switch::start().await;
-    ip("address add 10.1.0.1/24 dev eth1");
-    ip("route add default via 10.0.0.254");
-    ip("route add default via 10.1.0.254 metric 2000");
-    let (_watch, links) = LinkWatch::new().await.unwrap();
-    let facts = publish::Sender::new(serving([service("10.1.0.50")]));
-    let inputs = Subscriptions {
-        facts: facts.subscribe(),
-        announcer: publish::constant(AnnouncerState::default()),
-        links,
-        peers: publish::constant(Default::default()),
-        carried: publish::constant(BTreeSet::new()),
-    };
-    let mut tasks = Tasks::default();
-    let handle = return_path::start(&mut tasks, inputs, "eth0", 0x101e);
-    let is_marked = |address| run("nft", "list ruleset").contains(address);
-    until("the first VIP", || is_marked("10.1.0.50")).await;
-    let rules = ip("rule");
-    assert!(rules.contains("fwmark"), "{rules}");
+    ip(&format!("route add {VIP} dev eth0 table 77 proto 99"));
+    let flags = [("bgp", "false"), ("table", "true"), ("tableID", "77"), ("tableType", "2"), ("routingProtocol", "99")];
+    let mut node = Node::start(&flags, serving([service("10.9.0.1")])).await;
+    node.wait(|state| state.backend.advertised.len() == 1).await;
+    assert_eq!(ip("route show table 77 proto 99").trim(), "local 10.9.0.1 dev eth0 scope host");
+}
+
+#[tokio::test]
+#[ignore = "needs root"]
+async fn only_arp_prefers_the_interface_in_the_subnet_of_the_vip_to_that_of_the_default_route() {
+    let _switch = Switch::start().await;
+    ip("route add default dev eth1");
+    for (arp, bgp, interface) in [("true", "false", "eth0"), ("false", "true", "eth1")] {
+        let config = Config { interface: None, ..config(&[("address", VIP), ("arp", arp), ("bgp", bgp)], &[]) };
+        assert_eq!(backends::addresses(&config).await.unwrap().interface(), interface);
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs root"]
+async fn an_address_is_unbound_without_free_descriptors() {
+    let _switch = Switch::start().await;
+    let mut node = Node::start(&[], serving([service("10.9.0.1")])).await;
+    node.wait(|state| state.bound.len() == 1).await;
+    exhaust_sockets();
+    node.set_grant(Grant::Withdraw(Leftovers::Remove));
+    node.wait(|state| state.bound.is_empty()).await;
+}
+
+#[tokio::test]
+#[ignore = "needs root"]
+async fn links_that_cannot_be_listed_are_logged_once_and_tried_again_after_a_pause() {
+    let log = CapturedLog::start();
+    exhaust_sockets();
+    tokio::spawn(async { drop(speaker::watch_links(&mut Tasks::default()).await) });
     expect_idle().await;
+    assert_eq!(log.count("link_watch_failed"), 1);
+}
 
-    facts.send(serving([service("10.1.0.60")]));
-    until("the next VIP", || is_marked("10.1.0.60")).await;
-    ip("route replace default via 10.1.0.253 metric 2000");
-    until("the next gateway", || ip("route show table all").matches("default via 10.1.0.253").count() == 2).await;
+/// A socket on which a request hangs must not hold up the next ones.
+#[test]
+#[ignore = "needs root"]
+fn each_bind_and_unbind_has_a_netlink_socket_of_its_own() {
+    isolate();
+    let runtime = || tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    // The first socket stops working with its runtime.
+    let first = runtime();
+    let host = first.block_on(Addresses::open(Some("lo"), &[])).unwrap();
+    first.shutdown_background();
 
-    // The rules stay if the socket that claims their priorities is still open.
-    let pause = pause_programs();
-    handle.remove().await;
-    drop(pause);
-    let rules = ip("rule");
-    assert!(!rules.contains("fwmark"), "{rules}");
+    let address = vip(VIP).address();
+    let binding = net::Binding { address, interface: None, until: Until::Forever, gives_way: false };
+    let second = runtime();
+    second.block_on(async {
+        assert!(matches!(expect("the bind", Binder::bind(&host, &[binding])).await.unwrap()[..], [Ok(true)]));
+        assert!(matches!(expect("the unbind", Binder::unbind(&host, &[address])).await.unwrap()[..], [Ok(true)]));
+    });
+    second.shutdown_background();
 }

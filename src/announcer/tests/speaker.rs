@@ -1,5 +1,6 @@
 //! How the announcer sets up the BGP speaker.
 
+use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 
@@ -8,13 +9,17 @@ use tokio::net::{TcpListener, TcpStream};
 
 use super::node::vip;
 use crate::announcer::bgp::{restart, speaker};
+use crate::base::captured_log::CapturedLog;
+use crate::base::clock::now;
 use crate::base::peer::DeclaredPeer;
 use crate::base::publish;
 use crate::base::tasks::Tasks;
 use crate::base::time::Until;
 use crate::base::vip::{Announcement, Facts, PeerHost};
 use crate::host::namespace::expect;
-use crate::protocols::bgp::{Family, PeerSettings, RouteSet, Speaker};
+use crate::protocols::bgp::fsm::{Negotiated, StateName};
+use crate::protocols::bgp::{Family, PeerSettings, PeerStatus, RouteSet, Speaker};
+use crate::settings::Config;
 use crate::settings::tests::config;
 use crate::wire::bgp::{Capability, Message, Open, Outgoing, Session, decode, encode};
 
@@ -65,9 +70,9 @@ async fn a_declared_peer_avoids_the_vips_and_gets_its_end_of_rib_when_all_servic
     tokio::spawn(speaker.run(routes_rx, publish::constant(Default::default())));
 
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let peers = publish::constant(vec![declared(listener.local_addr().unwrap().port())]);
+    let peers = publish::Sender::new(vec![declared(listener.local_addr().unwrap().port())]);
     let vips = publish::Sender::<Vec<IpAddr>>::default();
-    tokio::spawn(speaker::follow_declared_peers(peers, vips.subscribe(), handle.clone()));
+    tokio::spawn(speaker::follow_declared_peers(peers.subscribe(), vips.subscribe(), handle.clone()));
     let (mut router, _) = expect("a connection", listener.accept()).await.unwrap();
     assert!(matches!(receive(&mut router).await, Message::Open(open) if open.supports_graceful_restart()));
     let capabilities = vec![Capability::Multiprotocol(Family::Ipv4Unicast), Capability::FourOctetAs(65000)];
@@ -86,4 +91,68 @@ async fn a_declared_peer_avoids_the_vips_and_gets_its_end_of_rib_when_all_servic
     let address = vip("10.88.0.40").address();
     vips.send(vec![address]);
     expect("the VIP", handle.config().wait_for(|config| config.peers[0].avoid_source == [address])).await.unwrap();
+    peers.send(Vec::new());
+    expect("the removal", handle.config().wait_for(|config| config.peers.is_empty())).await.unwrap();
+}
+
+#[test]
+fn declared_peers_get_graceful_restart_unless_it_would_keep_the_route_of_the_control_plane() {
+    let metallb = ("metallbNamespace", "lb");
+    let cases: [(&[(&str, &str)], bool); 4] = [
+        (&[("bgp", "false"), ("arp", "true")], false),
+        (&[metallb, ("bgp", "false"), ("arp", "true")], true),
+        (&[metallb], false),
+        (&[metallb, ("controlplane", "false")], true),
+    ];
+    for (flags, expected) in cases {
+        assert_eq!(restart::is_allowed_for_declared_peers(&config(flags, &[])), expected, "{flags:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_long_hold_time_is_logged_once_for_each_peer_and_one_that_never_expires_is_a_warning() {
+    let established = |port, hold_time| {
+        let families = [Family::Ipv4Unicast].into();
+        let negotiated =
+            Negotiated { hold_time, keepalive: None, families, extended_next_hop: false, session: Session::default() };
+        let status = PeerStatus::unknown(now(), false);
+        (
+            declared(port).settings.key(),
+            PeerStatus { state: StateName::Established, negotiated: Some(negotiated), ..status },
+        )
+    };
+    let peers = BTreeMap::from([established(1, Some(Duration::from_secs(90))), established(2, None)]);
+    for (fence, levels) in [(None, &["INFO", "WARN"][..]), (Some(("bgpASPathFence", "1")), &["WARN"])] {
+        let log = CapturedLog::start();
+        let config = config(&Vec::from_iter([("leaderElection", "true")].into_iter().chain(fence)), &[]);
+        let (statuses, receiver) = publish::channel(BTreeMap::new());
+        let mut task = Box::pin(speaker::warn_of_long_holds(receiver, config.election.clone().unwrap(), &config));
+        for current in [peers.clone(), peers.clone(), BTreeMap::new(), peers.clone()] {
+            statuses.send(current);
+            assert!(futures::future::poll_immediate(&mut task).await.is_none());
+        }
+        assert_eq!(log.values("hold_time_long", "level"), levels.repeat(2));
+        drop(statuses);
+        expect("the end of the task", task).await;
+    }
+}
+
+#[tokio::test]
+async fn a_peer_of_the_flags_is_offered_graceful_restart_only_with_that_flag() {
+    for graceful_restart in [None, Some(Duration::from_secs(120))] {
+        let flags = [("controlplane", "false"), ("metallbNamespace", "lb")];
+        let config = Config { graceful_restart, ..config(&flags, &[]) };
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let mut settings = speaker::settings(&config, Ipv4Addr::new(10, 0, 0, 1));
+        settings.peers = vec![declared(listener.local_addr().unwrap().port()).settings];
+        let (speaker, _handle) = Speaker::new(settings).unwrap();
+        let routes = publish::constant(RouteSet::default());
+        let (facts, state) = (publish::constant(Facts::default()), publish::constant(Default::default()));
+        let mut tasks = Tasks::default();
+        let speaker = restart::enable(&mut tasks, speaker, &config, &facts, &state, &routes);
+        tokio::spawn(speaker.run(routes, publish::constant(Default::default())));
+        let (mut router, _) = expect("a connection", listener.accept()).await.unwrap();
+        let Message::Open(open) = receive(&mut router).await else { panic!("not an OPEN") };
+        assert_eq!(open.supports_graceful_restart(), graceful_restart.is_some());
+    }
 }

@@ -207,3 +207,104 @@ fn a_pause_before_any_packet_ends_the_burst_until_a_renewal() {
         assert_eq!(send(&mut arp, 10_000)[0], packet_owners[sent_before_pause]);
     }
 }
+
+#[test]
+fn a_new_term_starts_the_announcements_again_and_a_handover_or_a_new_deadline_ends_them() {
+    let mut arp = announcing(&[Tenure::Settled]);
+    send(&mut arp, 0);
+    let next_term = |tenure| Announcement { term: Some(8), ..with_tenure(tenure) };
+    arp.insert(at(1), vip(0), &next_term(Tenure::Settled), true);
+    assert_eq!(send(&mut arp, 1), [vip(0)]);
+    assert_eq!(arp.status().advertised[&vip(0)], 8);
+
+    // The claim is older than the handover, so it is not the successor's.
+    arp.contest(at(2), vip(0));
+    arp.insert(at(3), vip(0), &next_term(Tenure::Ending), true);
+    assert_eq!((arp.next_turn(), arp.status().contested.len()), (None, 0));
+
+    let shorter = Announcement { deadline: Deadline::Fixed(Until::At(at(5))), ..next_term(Tenure::Settled) };
+    arp.insert(at(4), vip(0), &shorter, true);
+    assert_eq!([4, 5].map(|now| arp.is_owned(&vip(0), at(now))), [true, false]);
+}
+
+/// One VIP whose first announcements are over. The next one is due at 5 s.
+fn settled() -> Announcements {
+    let mut arp = announcing(&[Tenure::Settled]);
+    for now in [0, 50, 300, 1000, 2000] {
+        assert_eq!(send(&mut arp, now), [vip(0)]);
+    }
+    arp
+}
+
+#[test]
+fn a_claim_is_reported_and_defended_and_only_a_periodic_announcement_probes() {
+    let mut arp = settled();
+    let observed =
+        ObservedClaim { address: vip(0).address(), mac: Mac([2, 0, 0, 0, 0, 7]), claim: ClaimKind::Announced };
+    arp.contest(at(3000), vip(0));
+    arp.record_conflict(at(3000), &observed, || "a host".to_owned());
+    assert!(arp.status().warnings[&vip(0)].cause.ends_with("a host announces the VIP without holding the lease"));
+
+    let probe = LanPacket::Probe(vip(0).address());
+    let defense = arp.due(at(3050)).unwrap();
+    assert!(!arp.packets(defense).contains(&probe));
+    assert!(arp.sent(at(3050), defense, 2).ends_problem);
+    assert_eq!(arp.status().contested.len(), 0);
+    let periodic = arp.due(at(6050)).unwrap();
+    assert!(arp.packets(periodic).contains(&probe));
+}
+
+#[test]
+fn another_host_or_the_end_of_a_leader_change_is_a_new_conflict() {
+    let mut arp = announcing(&[Tenure::Settled]);
+    arp.lease = Duration::from_secs(5);
+    let reports = [(7, 0), (7, 1000), (8, 2000), (8, 5000), (8, 6000), (8, 36_000)].map(|(host, now)| {
+        let observed =
+            ObservedClaim { address: vip(0).address(), mac: Mac([2, 0, 0, 0, 0, host]), claim: ClaimKind::Announced };
+        arp.record_conflict(at(now), &observed, String::new).map(|conflict| conflict.is_expected)
+    });
+    assert_eq!(reports, [Some(true), None, Some(true), Some(false), None, Some(false)]);
+}
+
+#[test]
+fn periodic_announcements_are_spaced_whether_or_not_they_can_be_sent() {
+    for is_sent in [true, false] {
+        let mut arp = announcing(&[Tenure::Settled; 2]);
+        for now in [0, 50, 300, 1000, 2000] {
+            send(&mut arp, now);
+        }
+        let turn = arp.due(at(5000)).unwrap();
+        if is_sent {
+            arp.sent(at(5000), turn, 3);
+        } else {
+            arp.failed(at(5000), turn, 3, "no".to_owned());
+        }
+        assert_eq!(arp.next_turn(), Some(at(5501)));
+    }
+}
+
+#[test]
+fn a_send_error_is_reported_until_the_retry_a_second_later_succeeds() {
+    let mut arp = announcing(&[Tenure::Settled]);
+    let turn = arp.due(at(0)).unwrap();
+    assert!(arp.failed(at(0), turn, 2, "no buffer".to_owned()));
+    assert_eq!((arp.is_failing(), arp.next_turn()), (true, Some(at(1000))));
+    assert_eq!(arp.status().lan_errors[&vip(0)], "no buffer");
+
+    arp.link_down(at(1), no_carrier());
+    assert_eq!(arp.due(at(1000)), None);
+    arp.link_up(at(1000));
+    let turn = arp.due(at(1000)).unwrap();
+    assert!(arp.sent(at(1000), turn, 2).ends_problem);
+    assert_eq!((arp.is_failing(), arp.status().lan_errors.len()), (false, 0));
+}
+
+#[test]
+fn the_primary_interface_answers_an_announcement_of_a_secondary_one() {
+    let mut arp = settled();
+    let via = crate::base::vip::Via::Lan(["eth1".into()].into());
+    let primary = Announcement { interface: Interface::Named("eth0".into()), via, ..with_tenure(Tenure::Settled) };
+    arp.insert(at(3000), vip(0), &primary, true);
+    arp.handle_own_claim(at(3000), vip(0), |_| false);
+    assert_eq!((arp.next_turn(), arp.status().advertised.len()), (Some(at(3050)), 1));
+}

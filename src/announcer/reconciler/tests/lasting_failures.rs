@@ -15,14 +15,14 @@ fn timeout() -> BindFailure {
 }
 
 /// A node that has been given `count` addresses, and has not bound them yet.
-fn new_owner(expires: bool, count: u32) -> Node {
+pub(super) fn new_owner(expires: bool, count: u32) -> Node {
     let mut node = Node::new(expires, BTreeSet::new());
     node.facts.services = (0..count).map(|number| (vip(number), Arc::from([service(number, placed())]))).collect();
     node.renew_role();
     node
 }
 
-fn owner(expires: bool, count: u32) -> Node {
+pub(super) fn owner(expires: bool, count: u32) -> Node {
     let mut node = new_owner(expires, count);
     node.settle();
     node
