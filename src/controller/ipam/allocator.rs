@@ -239,7 +239,7 @@ impl Allocator {
     }
 
     /// The timeout for a write that must end within this node's `term`. `None` if the term is over.
-    fn write_timeout(&self, term: u64) -> Option<Duration> {
+    pub(super) fn write_timeout(&self, term: u64) -> Option<Duration> {
         let nodes = Nodes::Holder(self.lease.clone());
         let (until, current_term) = allocation_grant(&self.writer.facts.get(), &nodes)?;
         let remaining = until.end().map_or(WRITE_TIMEOUT, |end| end.saturating_since(now()));

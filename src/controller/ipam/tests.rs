@@ -4,29 +4,35 @@ mod allocation;
 mod dhcp;
 mod pool_watch;
 mod recording;
+mod usage;
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
+use std::net::IpAddr;
 use std::sync::{Arc, Mutex};
 
 use kube::client::Body;
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 
+use crate::base::captured_log::CapturedLog;
 use crate::base::clock::now;
 use crate::base::publish;
 use crate::base::time::Until;
-use crate::base::vip::{Facts, Grant, Leftovers, Nodes, ObjectName, Preference, Tenure};
+use crate::base::vip::{Facts, Grant, Interface, Leftovers, Nodes, ObjectName, Preference, Tenure};
 use crate::controller::pools::Pools;
 use crate::controller::pools::config_map::Pool;
 use crate::controller::reconcile::tests::{self as reconcile, host};
-use crate::controller::reconcile::{DesiredServices, ServiceCache};
+use crate::controller::reconcile::{DesiredServices, HostState, ServiceCache};
 use crate::controller::request::watched::WatchedService;
 use crate::controller::writer::ServiceWriter;
-use crate::host::namespace::expect;
+use crate::host::namespace::{expect, expect_idle};
 use crate::integrations::kube::events::Notice;
 use crate::integrations::kube::{Endpoint, Endpoints};
 use crate::settings::{Election, PoolName, ServicesConfig};
+
+/// The addresses of the cluster's Nodes.
+const NODES: [&str; 2] = ["10.0.0.201", "10.0.0.202"];
 
 /// A request for one Service, or for the list of all.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -176,13 +182,16 @@ impl Api {
             services.values().map(|one| WatchedService::with_labels(serde_json::from_value(one.clone()).unwrap()));
         cache.replace_labelled(watched.map(|service| (service.object, service.labels, service.extra)));
         cache.replace_endpoints(std::iter::empty());
-        DesiredServices { is_incomplete: false, ..cache.reconcile(&host()).desired }
+        let nodes = Some(NODES.map(|address| address.parse::<IpAddr>().unwrap()).into());
+        DesiredServices { is_incomplete: false, ..cache.reconcile(&HostState { nodes, ..host() }).desired }
     }
 }
 
 fn config(pools: &Pools) -> ServicesConfig {
     match pools {
-        Pools::ConfigMap(_) => ServicesConfig { pool: Some(pool_name()), ..reconcile::config(Election::None) },
+        Pools::ConfigMap(_) => {
+            ServicesConfig { pool: Some(pool_name()), interface: Interface::Usual, ..reconcile::config(Election::None) }
+        }
         Pools::Objects(_) => reconcile::config(Election::Each),
     }
 }

@@ -113,6 +113,7 @@ async fn an_address_whose_write_has_timed_out_goes_to_no_other_service() {
 #[tokio::test]
 async fn a_rejected_write_blocks_no_other_service_and_no_address_and_is_repeated() {
     for code in [400, 403] {
+        let log = CapturedLog::start();
         let (node, _) = start("10.0.0.1-10.0.0.9", &["rejected", "web"]);
         node.api.set_faults(move |request, _| match request {
             Request::Write("rejected") => Response::Failure(code),
@@ -122,12 +123,14 @@ async fn a_rejected_write_blocks_no_other_service_and_no_address_and_is_repeated
         assert_eq!(node.address_of("web").await, "10.0.0.1");
         node.api.set_faults(|_, _| Response::Normal);
         assert_eq!(node.address_of("rejected").await, "10.0.0.2");
+        assert_eq!(log.count("ip_allocation_failed"), 1);
     }
 }
 
 #[tokio::test]
 async fn a_write_that_conflicts_is_repeated_without_news_from_the_watch() {
     let (mut node, _) = start("10.0.0.1-10.0.0.9", &["web"]);
+    let log = CapturedLog::start();
     let mut conflicts = 0..2;
     node.api.set_faults(move |request, _| match request {
         Request::Write(_) if conflicts.next().is_some() => Response::Failure(409),
@@ -136,6 +139,7 @@ async fn a_write_that_conflicts_is_repeated_without_news_from_the_watch() {
     node.lead(1, Tenure::First);
     assert_eq!(node.notice("AddressAssigned").await, "allocated 10.0.0.1 from the pool");
     assert!(node.notices.is_empty());
+    assert_eq!((log.count("ip_allocated"), log.count("ip_allocation_failed")), (1, 0));
     assert_eq!(node.address_of("web").await, "10.0.0.1");
 }
 
@@ -201,4 +205,116 @@ async fn an_address_that_a_service_brings_from_another_cluster_is_replaced_with_
     assert!(warning.starts_with("the Service came with 10.5.0.1, "), "{warning}");
     let expected = json!({ADDRESSES: "10.0.0.1", ALLOCATED: "10.0.0.1", REPLACED: "10.5.0.1=10.0.0.1"});
     assert_eq!(node.api.service("web")["metadata"]["annotations"], expected);
+}
+
+#[tokio::test]
+async fn a_write_ends_with_the_lease_and_none_begins_in_another_term() {
+    let (node, writer) = Node::new(Pool::default());
+    let config = config(&Pools::ConfigMap(node.pool.get()));
+    let source = PoolSource::ConfigMap(node.pool.subscribe());
+    let allocator = Allocator { lease: lease(), config, source, writer, errors: Default::default() };
+    node.lead(1, Tenure::Settled);
+    assert_eq!([1, 2].map(|term| allocator.write_timeout(term)), [Some(Duration::from_secs(2)), None]);
+
+    for remaining in [Duration::from_secs(1), Duration::ZERO] {
+        let until = Until::At(now() + remaining);
+        let preference = Preference::default();
+        set_grant(&node.facts, Grant::Advertise { until, term: Some(1), tenure: Tenure::Settled, preference });
+        let timeout = allocator.write_timeout(1);
+        assert!(timeout.is_none_or(|timeout| !timeout.is_zero() && timeout <= remaining), "{timeout:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_service_that_is_created_later_gets_an_address_with_the_warnings_of_the_pool() {
+    let (mut node, _) = start("10.0.0.1-10.0.0.9", &["web"]);
+    node.lead(1, Tenure::First);
+    node.notice("AddressAssigned").await;
+    let data = [("range-global", "10.0.0.1-10.0.0.9"), ("rnage-b", "10.0.1.1-10.0.1.9")];
+    node.pool.send(Pool::new(data.map(|(key, text)| (key.to_owned(), text.to_owned())).into()));
+    expect_idle().await;
+    node.api.create("next", 20, &json!({}));
+    node.sync();
+    assert_eq!(node.address_of("next").await, "10.0.0.2");
+    assert!(node.notice("Refused").await.contains("rnage-b"));
+}
+
+#[tokio::test]
+async fn a_pool_that_changes_while_the_services_are_listed_applies_to_the_first_round() {
+    let (node, _) = start("10.0.0.1-10.0.0.9", &["web"]);
+    let pool = node.pool.clone();
+    node.api.set_faults(move |request, _| {
+        if request == Request::List {
+            pool.send(range("10.0.1.1-10.0.1.9"));
+        }
+        Response::Normal
+    });
+    node.lead(1, Tenure::First);
+    assert_eq!(node.address_of("web").await, "10.0.1.1");
+}
+
+#[tokio::test]
+async fn a_service_that_lacks_its_second_family_is_written_only_once() {
+    let (node, _) = start("10.0.0.1-10.0.0.9", &[]);
+    node.api.create("web", 1, &json!({}));
+    node.api.edit("web", |web| {
+        web["spec"]["ipFamilies"] = json!(["IPv4", "IPv6"]);
+        web["spec"]["ipFamilyPolicy"] = json!("PreferDualStack");
+    });
+    node.sync();
+    node.lead(1, Tenure::First);
+    assert_eq!(node.address_of("web").await, "10.0.0.1");
+
+    // Neither this holder nor one that only lists the allocation writes it again.
+    let (other, _) = start("10.0.0.1-10.0.0.9", &[]);
+    other.api.services.send(Services::clone(&node.api.services.get()));
+    other.lead(1, Tenure::First);
+    for node in [node, other] {
+        node.api.create("next", 2, &json!({}));
+        node.api.set_faults(|request, _| {
+            assert_ne!(request, Request::Read("web"));
+            Response::Normal
+        });
+        node.sync();
+        assert_eq!(node.address_of("next").await, "10.0.0.2");
+    }
+}
+
+/// No change in the watch wakes the allocator.
+#[tokio::test]
+async fn a_list_of_nodes_that_comes_back_is_replaced_again_after_a_delay() {
+    let (node, _) = start("10.0.0.1-10.0.0.9", &[]);
+    node.api.create("web", 1, &json!({}));
+    node.api.edit("web", |web| web["status"] = json!({"loadBalancer": {"ingress": NODES.map(|ip| json!({"ip": ip}))}}));
+    let listing = node.api.service("web");
+    node.sync();
+    node.lead(1, Tenure::First);
+    assert_eq!(node.address_of("web").await, "10.0.0.1");
+    node.api.edit("web", |web| *web = listing);
+    assert_eq!(node.address_of("web").await, "10.0.0.1");
+}
+
+#[tokio::test]
+async fn a_new_holder_writes_what_it_has_set_aside_as_a_follower_and_lists_only_its_namespace() {
+    let (node, writer) = Node::new(Pool::default());
+    let model = Arc::new(Model { pools: vec![pool("lan", &["10.0.0.1-10.0.0.1"])], ..Model::default() });
+    let pools = Pools::Objects(model.clone());
+    // Only the name of its pool is missing.
+    node.api.create("web", 1, &json!({}));
+    node.api.edit("web", |web| web["status"] = json!({"loadBalancer": {"ingress": [{"ip": "10.0.0.1"}]}}));
+    node.desired.send(node.api.desired(&pools));
+
+    let api = node.api.clone();
+    let namespaced = server(move |method, uri, body| {
+        if uri.path().contains("/namespaces/") { api.respond(method, uri.path(), body) } else { Some(failure(403)) }
+    });
+    let writer = ServiceWriter { api: namespaced, ..writer };
+    let config = ServicesConfig { namespace: Some("a".to_owned()), ..config(&pools) };
+    let source = PoolSource::Objects(publish::constant(Some(model)));
+    let mut allocator =
+        Box::pin(Allocator { lease: lease(), config, source, writer, errors: Default::default() }.run());
+    assert!(futures::future::poll_immediate(&mut allocator).await.is_none());
+    tokio::spawn(allocator);
+    node.lead(1, Tenure::First);
+    assert_eq!(node.api.wait_annotation("web", ALLOCATED_FROM, true).await.unwrap(), "lan");
 }

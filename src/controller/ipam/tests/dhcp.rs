@@ -8,7 +8,9 @@ use dhcproto::{Decodable as _, Encodable as _};
 use tokio::net::UdpSocket;
 
 use super::*;
-use crate::base::annotations::{ADDRESSES, DHCP_HOSTNAME, LEASED_IPV4, MAC_ADDRESS, REQUESTED_IP};
+use crate::base::annotations::{
+    ADDRESSES, DHCP_HOSTNAME, INTERFACE, LEASED_IPV4, LEASED_IPV6, MAC_ADDRESS, REQUESTED_IP,
+};
 use crate::base::time::Instant;
 use crate::controller::ipam::DhcpLeaser;
 use crate::host::namespace::{Neighbor, isolate};
@@ -41,6 +43,10 @@ impl Node {
 async fn only_the_holder_runs_a_client_and_only_one_for_each_service() {
     let node = start("missing0", json!({}));
     assert_eq!(node.clients().await, 0);
+    let preference = Preference::default();
+    let grant = Grant::Advertise { until: Until::Forever, term: Some(1), tenure: Tenure::Settled, preference };
+    node.facts.update(|facts| facts.grants = [(Nodes::Holder(ObjectName::new("a", "other")), grant)].into());
+    assert_eq!(node.clients().await, 0);
     // A Service that is not listed yet would count as deleted.
     node.desired.update(|desired| desired.is_incomplete = true);
     node.lead(1, Tenure::Settled);
@@ -61,6 +67,43 @@ async fn only_the_holder_runs_a_client_and_only_one_for_each_service() {
     assert_eq!(node.clients().await, 0);
     node.lead(2, Tenure::Settled);
     assert_eq!(node.clients().await, 2);
+}
+
+#[tokio::test]
+async fn an_address_outlasts_a_local_error_and_ends_with_its_request_although_others_remain() {
+    let (mut node, writer) = Node::new(Pool::default());
+    node.api.create("web", 1, &json!({ADDRESSES: "0.0.0.0,::", LEASED_IPV4: "10.0.0.7", LEASED_IPV6: "fd00::7"}));
+    node.api.edit("web", |web| {
+        web["spec"]["ipFamilies"] = json!(["IPv4", "IPv6"]);
+        web["spec"]["ipFamilyPolicy"] = json!("RequireDualStack");
+    });
+    node.sync();
+    tokio::spawn(DhcpLeaser { nodes: Nodes::Holder(lease()), interface: "missing0".into(), writer }.run());
+    node.lead(1, Tenure::Settled);
+    for _ in 0..2 {
+        node.notice("NoAddress").await;
+    }
+    assert_eq!(node.api.annotation("web", LEASED_IPV6).as_deref(), Some("fd00::7"));
+
+    // Neither the other family nor another Service takes the place of the lease.
+    node.api.edit("web", |web| web["metadata"]["annotations"][ADDRESSES] = json!("0.0.0.0"));
+    node.api.create("mail", 2, &json!({ADDRESSES: "::"}));
+    node.api.edit("mail", |mail| mail["spec"]["ipFamilies"] = json!(["IPv6"]));
+    node.sync();
+    node.api.wait_annotation("web", LEASED_IPV6, false).await;
+    assert_eq!(node.api.annotation("web", LEASED_IPV4).as_deref(), Some("10.0.0.7"));
+
+    for name in ["web", "mail"] {
+        node.api.edit(name, |service| service["metadata"]["annotations"][ADDRESSES] = json!("10.0.0.5"));
+    }
+    node.sync();
+    node.api.wait_annotation("web", LEASED_IPV4, false).await;
+
+    // A new request cancels the release.
+    node.api.edit("web", |web| web["metadata"]["annotations"][ADDRESSES] = json!("0.0.0.0"));
+    node.sync();
+    while node.notices.try_recv().is_ok() {}
+    node.notice("NoAddress").await;
 }
 
 /// A DHCP server at the other end of eth0.
@@ -174,4 +217,19 @@ async fn an_address_that_the_server_refuses_is_taken_from_the_service() {
     let text = node.notice("NoAddress").await;
     assert!(text.contains("refused the request"), "{text}");
     assert_eq!(node.api.annotation("web", LEASED_IPV4), None);
+}
+
+#[tokio::test]
+#[ignore = "needs root"]
+async fn a_client_has_the_interface_and_the_hostname_of_its_service_and_an_identity_from_its_uid() {
+    let mut server = Server::start(3600).await;
+    let node = start("missing0", json!({INTERFACE: "eth0", DHCP_HOSTNAME: "shop"}));
+    node.lead(1, Tenure::Settled);
+    let (_, first) = server.first(MessageType::Discover).await;
+    assert_eq!(first.opts().get(OptionCode::Hostname), Some(&DhcpOption::Hostname("shop".to_owned())));
+
+    node.api.edit("web", |web| web["metadata"]["uid"] = json!("another"));
+    node.sync();
+    let is_new = |(_, message): &(Instant, Message)| message.chaddr() != first.chaddr();
+    expect("another client", server.received.wait_for(|log| log.iter().any(is_new))).await.unwrap();
 }

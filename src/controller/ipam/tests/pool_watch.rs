@@ -34,3 +34,16 @@ async fn a_missing_config_map_is_an_empty_pool_and_a_forbidden_one_keeps_the_las
     assert_eq!(first_result(listing(&json!([]))).await, (Pool::default(), [not_found(&pool_name())].into(), vec![]));
     assert_eq!(first_result(failure(403)).await, (range("10.0.0.1-10.0.0.9"), Findings::new(), vec![]));
 }
+
+#[tokio::test]
+async fn a_transient_error_is_no_result_and_keeps_the_pool() {
+    let (requests, mut count) = publish::channel(0);
+    let api = server(move |_, _, _| {
+        requests.update(|count| *count += 1);
+        Some(failure(500))
+    });
+    let (pool, pool_rx) = publish::channel(range("10.0.0.1-10.0.0.9"));
+    tokio::spawn(watch_pool(pool_name(), api, pool, Publisher::new(&publish::Sender::default()), mpsc::channel(1).0));
+    expect("a retry", count.wait_for(|count| *count > 1)).await.unwrap();
+    assert_eq!(pool_rx.has_changed().ok(), Some(false));
+}

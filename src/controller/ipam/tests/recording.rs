@@ -71,6 +71,20 @@ async fn an_allocation_from_a_pool_object_replaces_the_status_and_its_owner() {
 }
 
 #[tokio::test]
+async fn the_owner_stays_while_the_service_keeps_one_of_its_addresses() {
+    let api = api(&json!({VIP_HOST: "n2"}));
+    api.edit("web", |web| {
+        web["status"] = json!({"loadBalancer": {"ingress": [{"ip": "10.0.0.1"}, {"ip": "fd00::1"}]}})
+    });
+    assert_eq!(write(&api, objects(), "10.0.0.1", |_| ()).await, WriteOutcome::Written);
+    assert_eq!(api.annotation("web", VIP_HOST).as_deref(), Some("n2"));
+
+    let api = self::api(&json!({VIP_HOST: "n2"}));
+    assert_eq!(write(&api, config_map(), "10.0.0.1", |_| ()).await, WriteOutcome::Written);
+    assert_eq!(api.annotation("web", VIP_HOST).as_deref(), Some("n2"));
+}
+
+#[tokio::test]
 async fn a_service_that_has_changed_or_has_its_own_address_is_left_alone() {
     type Edit = fn(&mut Value);
     let new_port: Edit = |web| web["spec"]["ports"][0]["port"] = json!(443);
