@@ -3,6 +3,8 @@
 # Sourced by gobgp-testbed/run, which defines its helpers, $repo, $cargo, $target, $testbed, $bin, $logs and $everything.
 
 readonly GATE_SEEDS=2000 FULL_SUITE_SEEDS=5000 CARGO_DENY=0.20.2
+# For each program of tests. --full needs several minutes.
+readonly UNIT_TEST_LIMIT=30m
 readonly LINTERS="
 python3         /usr/bin/python3
 shellcheck      shellcheck
@@ -169,7 +171,10 @@ build_prerequisites() {
 # default. They get a process of their own, because each program that they start briefly holds other tests' sockets.
 run_unit_tests() {
     local -x RUST_TEST_THREADS=${RUST_TEST_THREADS:-$((4 * $(nproc)))}
-    "$cargo" test --locked "${everything[@]}" "$@" && "$cargo" test --locked "${everything[@]}" --lib -- --ignored
+    # A test cannot time itself out while the code spins in its thread. The output names it after 60 seconds.
+    local runner="target.'cfg(unix)'.runner = 'timeout --verbose --foreground $UNIT_TEST_LIMIT'"
+    local test=("$cargo" test --locked --config "$runner" "${everything[@]}")
+    "${test[@]}" "$@" && "${test[@]}" --lib -- --ignored
 }
 
 # ---- static checks -------------------------------------------------------------------------------------------------
