@@ -23,6 +23,7 @@ async fn expect_gauges(own: [Option<f64>; 2], metallb: [Option<f64>; 2]) {
 }
 
 #[tokio::test]
+#[ignore = "registers metrics, which the tests of a scrape would see"]
 async fn all_nodes_export_the_usage_and_only_the_allocator_does_under_the_names_of_metallb() {
     let model = |range| {
         let pools = vec![pool("lan", &[range]), pool("other", &["10.0.1.1-10.0.1.2"])];
