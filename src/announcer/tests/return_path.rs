@@ -12,7 +12,7 @@ use crate::base::publish;
 use crate::base::tasks::Tasks;
 use crate::base::vip::{Facts, PeerHost};
 use crate::host::namespace::{exhaust_sockets, expect_idle, ip, is_up, pause_programs, run, until};
-use crate::host::net::{LinkWatch, Links};
+use crate::host::net::{Link, LinkWatch, Links};
 use crate::protocols::bgp::{PeerKey, PeerStatus};
 
 /// A node whose default route leads through eth0, and which serves 10.1.0.50 on the network of eth1.
@@ -114,10 +114,14 @@ async fn a_peer_is_the_gateway_of_its_link_for_as_long_as_it_is_in_a_subnet_of_t
 
     // Without a problem, nothing is retried that could hide a missed change.
     expect_idle().await;
-    node.peers.send([peer("10.1.0.253")].into());
+    node.peers.send([peer("10.1.0.253"), peer("10.3.0.254")].into());
     until("the next peer", || routes_via("10.1.0.253") == 1).await;
-    node.links.update(|links| links.values_mut().for_each(|link| link.has_carrier = link.name != "eth1"));
-    until("the link to go", || routes_via("10.1.0.253") == 0).await;
+    ip("address add 10.3.0.1/24 dev eth1");
+    node.links.update(|links| {
+        let eth1 = links.values_mut().find(|link| link.name == "eth1").unwrap();
+        *eth1 = Link::new("eth1", true, &["10.3.0.1/24".parse().unwrap()]);
+    });
+    until("the peer in the new subnet", || routes_via("10.3.0.254") == 1).await;
 }
 
 #[tokio::test]
