@@ -168,6 +168,11 @@ mod tests {
         }
     }
 
+    fn serving() -> Facts {
+        let preference = Preference::default();
+        facts(Grant::Advertise { until: Until::Forever, term: None, tenure: Tenure::First, preference })
+    }
+
     /// Runs the check while the `advertised` VIPs have a route and the `failed` ones could not be bound.
     fn is_complete(facts: &Facts, advertised: &[Vip], failed: &[Vip]) -> bool {
         let routes = advertised.iter().map(|vip| (vip.network(), Announcement::new(Until::Forever))).collect();
@@ -178,8 +183,7 @@ mod tests {
 
     #[test]
     fn routes_are_complete_when_every_served_address_is_advertised_or_has_failed() {
-        let preference = Preference::default();
-        let serving = facts(Grant::Advertise { until: Until::Forever, term: None, tenure: Tenure::First, preference });
+        let serving = serving();
         assert!(!is_complete(&serving, &[CONTROL_PLANE], &[]));
         assert!(!is_complete(&serving, &[SERVICE], &[]));
         assert!(is_complete(&serving, &[CONTROL_PLANE], &[SERVICE]));
@@ -219,8 +223,7 @@ mod tests {
 
     #[tokio::test]
     async fn the_last_route_or_the_last_failure_completes_the_set() {
-        let preference = Preference::default();
-        let serving = facts(Grant::Advertise { until: Until::Forever, term: None, tenure: Tenure::First, preference });
+        let serving = serving();
         let route = |vip: Vip| (vip.network(), Announcement::new(Until::Forever));
         for is_bound in [true, false] {
             let routes = publish::Sender::new(RouteSet::from_iter([route(CONTROL_PLANE)]));
@@ -247,8 +250,7 @@ mod tests {
         let undecided = Facts { control_plane: vec![Claim::new(CONTROL_PLANE, elected)].into(), ..Facts::default() };
         assert!(is_complete(&undecided, &[], &[]));
 
-        let preference = Preference::default();
-        let serving = facts(Grant::Advertise { until: Until::Forever, term: None, tenure: Tenure::First, preference });
+        let serving = serving();
         let mut without_bgp = CompletenessCheck { has_only_named_routes: true, resume_at: None };
         assert!(without_bgp.is_complete(&serving, &AnnouncerState::default(), &RouteSet::default(), now()));
 

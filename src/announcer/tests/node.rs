@@ -15,7 +15,7 @@ use crate::base::time::{Instant, Until};
 use crate::base::vip::{Claim, Facts, Grant, Nodes, ObjectName, Owner, Preference, Tenure, Vip, by_address};
 use crate::host::namespace::{Neighbor, TIMEOUT, expect, ip, is_up, isolate, until};
 use crate::host::net::lan::{ClaimKind, ObservedClaim};
-use crate::host::net::{Lan, Mac, removals};
+use crate::host::net::{Lan, LinkWatch, Links, Mac, removals};
 use crate::protocols::bgp::{HostAddresses, RouteSet, Speaker, SpeakerHandle};
 use crate::settings::tests::config;
 
@@ -25,6 +25,10 @@ pub(in crate::announcer) const VIP: &str = "10.0.0.40";
 pub(in crate::announcer) const ETH0: Mac = Mac([2, 0, 0, 0, 0, 0x10]);
 pub(in crate::announcer) const ETH1: Mac = Mac([2, 0, 0, 0, 0, 0x11]);
 pub(in crate::announcer) const HOUR: Duration = Duration::from_secs(3600);
+
+pub(in crate::announcer) async fn current_links() -> Links {
+    Links::clone(&LinkWatch::new().await.unwrap().1.get())
+}
 
 pub(in crate::announcer) fn vip(address: &str) -> Vip {
     Vip::new(address.parse().unwrap())

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use super::node::{Switch, service, serving, vip};
+use super::node::{Switch, current_links, service, serving, vip};
 use crate::announcer::return_path::{self, Handle, Subscriptions};
 use crate::base::captured_log::CapturedLog;
 use crate::base::clock::now;
@@ -12,7 +12,7 @@ use crate::base::publish;
 use crate::base::tasks::Tasks;
 use crate::base::vip::{Facts, PeerHost};
 use crate::host::namespace::{exhaust_sockets, expect_idle, ip, is_up, pause_programs, run, until};
-use crate::host::net::{Link, LinkWatch, Links};
+use crate::host::net::{Link, Links};
 use crate::protocols::bgp::{PeerKey, PeerStatus};
 
 /// A node whose default route leads through eth0, and which serves 10.1.0.50 on the network of eth1.
@@ -24,10 +24,6 @@ struct Node {
     carried: publish::Sender<BTreeSet<IpAddr>>,
     tasks: Tasks,
     _switch: Switch,
-}
-
-async fn current_links() -> Links {
-    Links::clone(&LinkWatch::new().await.unwrap().1.get())
 }
 
 impl Node {
@@ -58,12 +54,23 @@ impl Node {
     }
 }
 
+fn peer(address: &str) -> (PeerKey, PeerStatus) {
+    let key = PeerKey { host: PeerHost::Address(vip(address).address()), port: 179 };
+    (key, PeerStatus::unknown(now(), false))
+}
+
 fn is_marked(address: &str) -> bool {
     run("nft", "list ruleset").contains(address)
 }
 
 fn routes_via(gateway: &str) -> usize {
     ip("route show table all").matches(&format!("default via {gateway} ")).count()
+}
+
+/// Counts the IPv4 default routes in all tables, without running a program.
+fn default_routes() -> usize {
+    let tables = std::fs::read_to_string("/proc/thread-self/net/fib_trie").unwrap();
+    tables.matches("/0 universe UNICAST").count()
 }
 
 #[tokio::test]
@@ -99,14 +106,12 @@ async fn return_paths_follow_the_vips_and_the_gateways_and_end_with_the_process(
 
 #[tokio::test]
 #[ignore = "needs root"]
-async fn a_peer_is_the_gateway_of_its_link_for_as_long_as_it_is_in_a_subnet_of_that() {
+#[expect(clippy::await_holding_lock, reason = "only other threads wait for it")]
+async fn a_peer_is_the_gateway_of_its_link_while_that_has_its_subnet_and_a_carrier() {
     let log = CapturedLog::start();
     let mut node = Node::new().await;
     let _handle = node.start();
     until("the warning", || log.count("return_path_no_gateway") > 0).await;
-    let peer = |address| {
-        (PeerKey { host: PeerHost::Address(vip(address).address()), port: 179 }, PeerStatus::unknown(now(), false))
-    };
     node.facts.send(serving([service("10.1.0.60")]));
     node.peers.send([peer("10.1.0.254")].into());
     until("the peer", || routes_via("10.1.0.254") == 1).await;
@@ -122,6 +127,14 @@ async fn a_peer_is_the_gateway_of_its_link_for_as_long_as_it_is_in_a_subnet_of_t
         *eth1 = Link::new("eth1", true, &["10.3.0.1/24".parse().unwrap()]);
     });
     until("the peer in the new subnet", || routes_via("10.3.0.254") == 1).await;
+
+    // The route stays if the socket that claims its table is still open.
+    let pause = pause_programs();
+    let with_carrier = default_routes();
+    node.links.update(|links| links.values_mut().for_each(|link| link.has_carrier = link.name != "eth1"));
+    until("the loss of carrier", || default_routes() < with_carrier).await;
+    drop(pause);
+    assert_eq!(routes_via("10.3.0.254"), 0);
 }
 
 #[tokio::test]
@@ -129,8 +142,7 @@ async fn a_peer_is_the_gateway_of_its_link_for_as_long_as_it_is_in_a_subnet_of_t
 async fn a_return_path_that_the_kernel_rejects_is_logged_once_and_tried_again() {
     let log = CapturedLog::start();
     let mut node = Node::new().await;
-    let peer = PeerKey { host: PeerHost::Address(vip("10.1.0.254").address()), port: 179 };
-    node.peers.send([(peer, PeerStatus::unknown(now(), false))].into());
+    node.peers.send([peer("10.1.0.254")].into());
     // The task is not told of either change of the link.
     ip("link set eth1 down");
     let _handle = node.start();
@@ -158,8 +170,7 @@ async fn default_routes_that_cannot_be_listed_are_an_error() {
 async fn a_default_route_that_has_gone_with_its_link_is_no_longer_the_gateway() {
     let mut node = Node::new().await;
     ip("route add default via 10.1.0.254 metric 2000");
-    let peer = PeerKey { host: PeerHost::Address(vip("10.3.0.254").address()), port: 179 };
-    node.peers.send([(peer, PeerStatus::unknown(now(), false))].into());
+    node.peers.send([peer("10.3.0.254")].into());
     let _handle = node.start();
     until("the gateway", || routes_via("10.1.0.254") == 2).await;
     expect_idle().await;

@@ -3,19 +3,19 @@
 use std::net::Ipv4Addr;
 
 use super::*;
-use crate::announcer::tests::node::{ETH0, HOUR, Switch, VIP, vip};
+use crate::announcer::tests::node::{ETH0, HOUR, Switch, VIP, current_links, vip};
 use crate::base::captured_log::CapturedLog;
 use crate::base::publish;
 use crate::base::time::Until;
 use crate::base::vip::Tenure;
 use crate::host::namespace::{exhaust_sockets, expect, in_other_thread, ip, run, sysctl, until};
 use crate::host::net::lan::ClaimKind;
-use crate::host::net::{LinkWatch, Links, Mac};
+use crate::host::net::{Links, Mac};
 
 /// The announcer of eth0, which sees a change of the links only when the test publishes one.
 async fn start(edit: impl FnOnce(&mut ArpSettings)) -> (Switch, LinkAnnouncer, publish::Sender<Links>) {
     let switch = Switch::start().await;
-    let links = publish::Sender::new(Links::clone(&LinkWatch::new().await.unwrap().1.get()));
+    let links = publish::Sender::new(current_links().await);
     let mut settings = ArpSettings::new(HOUR, Duration::ZERO, links.subscribe());
     edit(&mut settings);
     (switch, LinkAnnouncer::new("eth0", InterfaceKind::Default, settings).unwrap(), links)
@@ -35,7 +35,12 @@ impl LinkAnnouncer {
 
     /// Reads the status again only when the announcer reports a change.
     async fn wait(&mut self, what: &str, is_reached: impl Fn(&BackendStatus) -> bool) {
-        expect(what, async { while !is_reached(&self.status()) && self.changed().await {} }).await;
+        let waiting = async {
+            while !is_reached(&self.status()) {
+                assert!(self.changed().await, "the announcer stopped before {what}");
+            }
+        };
+        expect(what, waiting).await;
     }
 }
 
