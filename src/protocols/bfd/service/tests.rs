@@ -80,14 +80,14 @@ async fn admin_down_after_up_is_no_failure_for_the_peer() {
 }
 
 /// A scripted BFD peer.
-struct Scripted {
+pub(in crate::protocols::bfd) struct Scripted {
     socket: UdpSocket,
     to: (IpAddr, u16),
     packet: Packet,
 }
 
 impl Scripted {
-    fn new(own: IpAddr, theirs: IpAddr) -> Self {
+    pub(in crate::protocols::bfd) fn new(own: IpAddr, theirs: IpAddr) -> Self {
         let socket = UdpSocket::bind((own, 3784)).unwrap();
         socket.set_read_timeout(Some(Duration::from_secs(5))).unwrap();
         socket.set_ttl(255).unwrap();
@@ -108,7 +108,7 @@ impl Scripted {
         Self { socket, to: (theirs, 3784), packet }
     }
 
-    fn send(&self, state: State) {
+    pub(in crate::protocols::bfd) fn send(&self, state: State) {
         let packet = Packet { state, ..self.packet };
         self.socket.send_to(&packet.encode(), self.to).unwrap();
     }

@@ -6,7 +6,7 @@ use socket2::SockRef;
 
 use super::*;
 use crate::host::namespace::{TIMEOUT, ip, isolate, until};
-use crate::protocols::bfd::service::tests::{handle, own_address, path, stopped_service};
+use crate::protocols::bfd::service::tests::{Scripted, handle, own_address, path, stopped_service};
 use crate::protocols::bfd::{Service, SessionHandle};
 
 /// A thread that has sent the first packet of one session.
@@ -50,12 +50,30 @@ async fn the_thread_pauses_after_each_burst_of_a_flood_and_not_otherwise() {
     drop((service, handle));
     until("the thread to exit", || running.is_finished()).await;
     let pauses = running.join().unwrap();
+    // The kernel does not count a pause whose timer expires while the thread is preempted.
     assert!((BURSTS / 2..BURSTS * 10).contains(&pauses), "{pauses} pauses");
     assert_eq!(shared.with_table(|table| table.sessions.len()), 0);
 }
 
 #[tokio::test]
-async fn a_packet_that_changes_nothing_wakes_no_reader_and_only_the_first_discard_is_reported() {
+async fn a_packet_that_changes_nothing_wakes_no_reader() {
+    let [local, remote] = [(); 2].map(|()| own_address());
+    let peer = Scripted::new(remote, local);
+    let (mut thread, _service, mut handle) = started(local, remote);
+    let queue = thread.listeners.values().next().unwrap().socket().try_clone().unwrap();
+    for is_news in [true, false] {
+        handle.status();
+        peer.send(State::Down);
+        until("the packet", || rustix::io::ioctl_fionread(&queue).unwrap() > 0).await;
+        thread.receive(clock::now());
+        let wakeup = futures::future::poll_immediate(handle.changed()).await;
+        assert_eq!(wakeup.is_some(), is_news);
+        assert_eq!(handle.status().view.state, State::Init);
+    }
+}
+
+#[tokio::test]
+async fn only_the_first_discard_is_reported_and_a_periodic_send_wakes_no_reader() {
     let (mut thread, _service, mut handle) = started(own_address(), own_address());
     for reason in ["first", "second"] {
         thread.sessions.values().for_each(|running| running.report_discard(reason));
