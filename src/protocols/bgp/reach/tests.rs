@@ -1,5 +1,5 @@
 use std::io::{Read, Write};
-use std::net::{Ipv4Addr, TcpListener};
+use std::net::{Ipv4Addr, Shutdown, TcpListener};
 use std::thread;
 
 use super::*;
@@ -72,11 +72,23 @@ async fn a_router_that_waits_for_the_open_gets_one() {
         let mut received = vec![0; open.len()];
         stream.read_exact(&mut received).unwrap();
         assert_eq!(received, open);
+        // The connection stays open until the thread is joined.
+        stream
     });
-    // The attempt ends by itself if the router is slow to close.
     let result = reach(&peer, &config(), Probe::Open, TIMEOUT).await.unwrap();
-    assert!(matches!(result, Reach::Closes | Reach::Answers { asn: None, .. }), "{result:?}");
+    assert!(matches!(result, Reach::Answers { asn: None, .. }), "{result:?}");
     router.join().unwrap();
+}
+
+#[tokio::test]
+async fn a_router_that_closes_without_a_message_is_reported_as_closing() {
+    let (listener, peer) = router();
+    let config = config();
+    let mut reaching = Box::pin(reach(&peer, &config, Probe::Open, TIMEOUT));
+    assert!(futures::future::poll_immediate(&mut reaching).await.is_none());
+    let (stream, _) = listener.accept().unwrap();
+    stream.shutdown(Shutdown::Write).unwrap();
+    assert_eq!(reaching.await.unwrap(), Reach::Closes);
 }
 
 #[tokio::test]
