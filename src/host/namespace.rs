@@ -5,6 +5,7 @@
 //! runtime. The kernel removes the namespace when they have ended.
 
 use std::fs::{self, File};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::os::fd::{AsFd, AsRawFd};
 use std::process::Command;
 use std::sync::{RwLock, RwLockWriteGuard};
@@ -12,6 +13,7 @@ use std::time::Duration;
 
 use rustix::thread::{CapabilitySet, LinkNameSpaceType, UnshareFlags, move_into_link_name_space};
 use rustix::time::{ClockId, clock_gettime};
+use tokio::net::TcpSocket;
 
 /// The timeout for immediate events, generous enough for a busy machine.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(20);
@@ -77,6 +79,15 @@ pub(crate) fn in_other_thread<T: Send>(action: impl FnOnce() -> T + Send) -> T {
         action()
     };
     std::thread::scope(|scope| scope.spawn(in_runtime).join().unwrap())
+}
+
+/// A loopback address that refuses connections for as long as the socket exists. The port of a closed listener would
+/// not do: another test may take it, or have a copy of the listener in a child process.
+pub(crate) fn closed_port() -> (TcpSocket, SocketAddr) {
+    let socket = TcpSocket::new_v4().unwrap();
+    socket.bind((Ipv4Addr::LOCALHOST, 0).into()).unwrap();
+    let address = socket.local_addr().unwrap();
+    (socket, address)
 }
 
 /// Writes a setting below `/proc/sys/net`.

@@ -8,6 +8,7 @@ use tokio::time::{sleep, timeout};
 use super::*;
 use crate::base::clock::now;
 use crate::base::publish;
+use crate::host::namespace::closed_port;
 use crate::ownership::health::HealthState;
 
 const LOOPBACK: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
@@ -69,13 +70,8 @@ async fn a_backend_may_have_a_host_name() {
 
 #[tokio::test]
 async fn a_client_is_reset_after_every_backend_has_refused() {
-    // Bound sockets that do not listen.
-    let sockets = [(); 2].map(|()| tokio::net::TcpSocket::new_v4().unwrap());
-    let mut backends = Vec::new();
-    for socket in &sockets {
-        socket.bind(LOOPBACK).unwrap();
-        backends.push(socket.local_addr().unwrap().to_string());
-    }
+    let ports = [(); 2].map(|()| closed_port());
+    let backends = Vec::from_iter(ports.iter().map(|(_, address)| address.to_string()));
     let (address, servers) = balancer_for(backends, ProbeProtocol::Unknown).await;
     let exchange = async { TcpStream::connect(address).await?.read(&mut [0]).await };
     let result = timeout(TIMEOUT, exchange).await.unwrap();

@@ -9,6 +9,7 @@ use tokio::net::TcpListener;
 
 use super::*;
 use crate::base::publish;
+use crate::host::namespace::closed_port;
 use crate::integrations::http::error_chain;
 use crate::integrations::http::tls::Trust;
 use crate::integrations::http::url::BaseUrl;
@@ -226,9 +227,8 @@ async fn a_rejection_by_a_ready_server_counts_at_once() {
 
 #[tokio::test]
 async fn a_refused_connection_means_that_the_server_is_down() {
-    let listener = TcpListener::bind(("127.0.0.1", 0)).await.unwrap();
-    let client = anonymous(&format!("http://{}", listener.local_addr().unwrap()), Vec::new());
-    drop(listener);
+    let (_reservation, address) = closed_port();
+    let client = anonymous(&format!("http://{address}"), Vec::new());
     let request = Request::get("/version").body(Vec::new()).unwrap();
     let (error, fault) = classify(client.request_text(request).await.unwrap_err());
     assert_eq!(fault, Fault::Unreachable, "{error}");

@@ -5,6 +5,7 @@ use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpListener;
 
 use super::*;
+use crate::host::namespace::closed_port;
 use crate::integrations::kube::local::SERVER_NAME;
 
 /// A request: its path, and whether it carried credentials.
@@ -133,9 +134,8 @@ async fn a_large_body_is_not_read() {
 
 #[tokio::test]
 async fn a_closed_port_is_reported_as_refused() {
-    let listener = TcpListener::bind(("127.0.0.1", 0)).await.unwrap();
-    let url = format!("http://{}/readyz", listener.local_addr().unwrap());
-    drop(listener);
+    let (_reservation, address) = closed_port();
+    let url = format!("http://{address}/readyz");
     let plain = prober(&url, None).check().await;
     assert!(matches!(&plain, Err(ProbeError::Refused(text)) if text.contains("Connection refused")), "{plain:?}");
 }

@@ -116,7 +116,11 @@ impl Connected {
 
     /// Requests a stop that may take an hour.
     fn stop(&mut self, routes: Routes) {
-        let request = StopRequest { text: String::new(), deadline: clock::now() + HOUR, routes };
+        self.stop_within(HOUR, routes);
+    }
+
+    fn stop_within(&mut self, limit: Duration, routes: Routes) {
+        let request = StopRequest { text: String::new(), deadline: clock::now() + limit, routes };
         self.peer.context.stop = publish::constant(Some(request));
         self.peer.on_stop_request(StopCause::Requested);
     }
@@ -235,10 +239,7 @@ async fn a_session_that_ends_with_undelivered_routes_is_reset() {
 #[tokio::test]
 async fn a_shutdown_does_not_wait_for_a_router_that_does_not_read() {
     let mut session = Connected::blocked().await;
-    let deadline = clock::now() + Duration::from_millis(200);
-    let request = StopRequest { text: String::new(), deadline, routes: Routes::Withdraw };
-    session.peer.context.stop = publish::constant(Some(request));
-    session.peer.on_stop_request(StopCause::Requested);
+    session.stop_within(Duration::from_millis(200), Routes::Withdraw);
     run_until(&mut session.peer, Peer::is_session_shut_down).await;
     assert_eq!(session.end(), Err(ErrorKind::ConnectionReset));
 }

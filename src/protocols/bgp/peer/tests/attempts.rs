@@ -3,7 +3,7 @@
 use secrecy::ExposeSecret as _;
 
 use super::*;
-use crate::host::namespace::{exhaust_sockets, isolate};
+use crate::host::namespace::{closed_port, exhaust_sockets, isolate};
 use crate::protocols::bgp::other_speaker::Endpoints;
 
 /// A peer that has been started, and has not run yet.
@@ -138,7 +138,8 @@ async fn a_kernel_that_does_not_list_sockets_is_logged_once_and_blocks_no_sessio
 
 #[tokio::test]
 async fn a_probe_tells_a_closed_port_from_silence() {
-    let (peer, _) = started(LOCALHOST, 1, |_| ());
+    let (_reservation, address) = closed_port();
+    let (peer, _) = started(LOCALHOST, address.port(), |_| ());
     let mut probe = dialer::Probe::start(peer.dialer.target.clone(), Duration::ZERO, |_| false);
     assert_eq!(probe.wait().await, ProbeResult::Refused);
 }
