@@ -72,6 +72,13 @@ async fn admin_down_after_up_is_no_failure_for_the_peer() {
         let status = wait(end, "fast packets", slow).await;
         assert_eq!(status.view.interval, Some(Duration::from_millis(50)));
     }
+
+    // New timers apply while the session stays up.
+    one.set_timers(BfdSettings { tx: Duration::from_millis(100), multiplier: 5, ..SETTINGS });
+    let slower = |status: &SessionStatus| status.view.detection_time == Some(Duration::from_millis(500));
+    let status = wait(&mut two, "new timers", slower).await;
+    assert_eq!((status.up_count, status.failures), (1, 0));
+
     one.take_down();
     let status = wait(&mut two, "Down", is(State::Down)).await;
     assert_eq!((status.failures, status.last_cause), (0, Some(Cause::RemoteAdminDown)));
