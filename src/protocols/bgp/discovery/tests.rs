@@ -20,10 +20,10 @@ fn router_socket(neighbor: &Neighbor) -> IcmpSocket {
 }
 
 /// Waits until the router has received a valid message of each of these types from the node.
-async fn expect_messages(router: &IcmpSocket, types: &[u8]) {
+async fn receive_messages(router: &IcmpSocket, types: &[u8]) {
     let mut missing = BTreeSet::from_iter(types);
     while !missing.is_empty() {
-        for datagram in expect("the node's messages", IcmpSocket::receive(Some(router))).await.unwrap() {
+        for datagram in IcmpSocket::receive(Some(router)).await.unwrap() {
             if datagram.from.ip().to_string() == "fe80::1" && ndp::decode(datagram.bytes(), datagram.hops).is_some() {
                 missing.remove(&datagram.bytes()[0]);
             }
@@ -53,13 +53,14 @@ async fn a_router_is_solicited_and_told_of_the_node_and_other_links_do_not_count
     let [first, second] = ["eth0", "eth1"].map(|name| Discovery::start(name).unwrap());
     let found = tokio::join!(look_up(&first), look_up(&second));
     assert_eq!(found, (Ok("fe80::2".to_owned()), Ok("fe80::3".to_owned())));
-    expect_messages(&router, &[ndp::ROUTER_SOLICITATION, ndp::ROUTER_ADVERTISEMENT]).await;
+    let messages = receive_messages(&router, &[ndp::ROUTER_SOLICITATION, ndp::ROUTER_ADVERTISEMENT]);
+    expect("the node's messages", messages).await;
 
     // Periodic advertisements would take too long for this many answers.
     for _ in 0..4 {
         let to = SocketAddrV6::new(ndp::ALL_ROUTERS, 0, 0, router.index);
         router.socket.get_ref().send_to(&ndp::router_solicitation(), &to.into()).unwrap();
-        let answer = expect_messages(&router, &[ndp::ROUTER_ADVERTISEMENT]);
+        let answer = receive_messages(&router, &[ndp::ROUTER_ADVERTISEMENT]);
         tokio::time::timeout(ADVERTISE_INTERVAL * 3 / 4, answer).await.expect("the solicitation is not answered");
     }
 }
