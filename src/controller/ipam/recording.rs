@@ -22,15 +22,12 @@ use crate::controller::pools::model::Model;
 use crate::controller::reconcile::ServiceVerdict;
 use crate::controller::request::evidence::Mark;
 use crate::controller::request::pooled::{self, PoolRequest};
-use crate::controller::request::record::Record;
+use crate::controller::request::record::{IMPLEMENTATION, Record};
 use crate::controller::request::watched::{Service, WatchedService};
 use crate::controller::request::{AddressSource, ServiceRequest, read};
 use crate::controller::writer::service_api::{Part, edit_service, set_marks};
 use crate::integrations::kube::{CallError, Rejection, Route};
 use crate::settings::ServicesConfig;
-
-/// The label of a Service that has its address from a pool, as kube-vip-cloud-provider writes it.
-const IMPLEMENTATION: (&str, &str) = ("implementation", "kube-vip");
 
 /// An allocation that is to be written.
 #[derive(Clone)]

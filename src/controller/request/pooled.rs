@@ -3,9 +3,11 @@
 use std::net::IpAddr;
 
 use super::evidence::Mark;
+use super::record::IMPLEMENTATION;
 use super::{AddressSource, ServiceObject, ServiceRequest, ServiceStatus, family_name, has_family};
 use crate::base::annotations::{
-    ADDRESSES, ALLOCATED_FROM, IGNORE, OPTIONS, POOL_LABELS, REQUESTED_ADDRESSES, REQUESTED_POOL, SHARING_KEY,
+    ADDRESSES, ALLOCATED, ALLOCATED_FROM, IGNORE, OPTIONS, POOL_LABELS, REQUESTED_ADDRESSES, REQUESTED_POOL,
+    SHARING_KEY,
 };
 use crate::base::labels::Labels;
 use crate::base::message::Message;
@@ -91,7 +93,7 @@ pub(in crate::controller) fn read(
             .push(Message::new(format!("{OPTIONS} has no effect with --metallbNamespace"), "use a BGPAdvertisement"));
     }
 
-    let addresses = match requested_addresses(object, &request) {
+    let addresses = match requested_addresses(object, &labels, &request) {
         Ok(addresses) => addresses,
         Err(error) => {
             request.errors.push(error.message());
@@ -133,6 +135,7 @@ pub(super) fn annotation<'a>(object: &'a ServiceObject, key: &str) -> Option<&'a
 #[derive(Debug)]
 enum RequestError {
     BothSources,
+    Overridden { text: String },
     Invalid { field: &'static str, text: String, reason: String },
     FamilyMismatch { field: &'static str, text: String, expected: String },
 }
@@ -143,6 +146,10 @@ impl RequestError {
             Self::BothSources => Message::new(
                 format!("both spec.loadBalancerIP and {REQUESTED_ADDRESSES} are set"),
                 "remove one of them",
+            ),
+            Self::Overridden { text } => Message::new(
+                format!("spec.loadBalancerIP {} was overridden by {ADDRESSES}, so the address stays", shortened(text)),
+                "remove spec.loadBalancerIP to keep the address, or only the annotation to change it",
             ),
             Self::Invalid { field, text, reason } => {
                 Message::new(format!("{field}: {} {reason}", shortened(text)), "request one address for each IP family")
@@ -156,7 +163,11 @@ impl RequestError {
 }
 
 /// Parses the addresses that the owner has chosen. There must be exactly one for each IP family of the Service.
-fn requested_addresses(object: &ServiceObject, request: &ServiceRequest) -> Result<RequestedAddresses, RequestError> {
+fn requested_addresses(
+    object: &ServiceObject,
+    labels: &Labels,
+    request: &ServiceRequest,
+) -> Result<RequestedAddresses, RequestError> {
     let (field, text) = match (annotation(object, REQUESTED_ADDRESSES), object.spec.requested_address()) {
         (None, None) => return Ok(RequestedAddresses::Any),
         (Some(_), Some(_)) => return Err(RequestError::BothSources),
@@ -184,7 +195,27 @@ fn requested_addresses(object: &ServiceObject, request: &ServiceRequest) -> Resu
         let names: Vec<&str> = expected.into_iter().map(family_name).collect();
         return Err(RequestError::FamilyMismatch { field, text: text.to_owned(), expected: names.join(" and ") });
     }
+    let would_renumber = request.addresses.iter().any(|address| !addresses.contains(address));
+    if would_renumber && is_spec_overridden(object, labels) {
+        return Err(RequestError::Overridden { text: text.to_owned() });
+    }
     Ok(RequestedAddresses::Exactly(addresses))
+}
+
+/// Whether the Service comes from a ConfigMap pool, where its annotation took the place of `loadBalancerIP`. That field
+/// then still has the earlier allocation, which nobody requests.
+fn is_spec_overridden(object: &ServiceObject, labels: &Labels) -> bool {
+    let (Some(in_spec), Some(annotated)) = (object.spec.requested_address(), object.annotation(ADDRESSES)) else {
+        return false;
+    };
+    let (label, value) = IMPLEMENTATION;
+    let is_allocation = match object.annotation(ALLOCATED) {
+        Some(allocated) => listed(allocated).any(|text| text == in_spec),
+        // kube-vip-cloud-provider keeps no record of its allocation.
+        None => labels.get(label).is_some_and(|text| text == value),
+    };
+    let was_in_address_pool = annotation(object, ALLOCATED_FROM).is_some();
+    is_allocation && !was_in_address_pool && annotated != in_spec
 }
 
 #[cfg(test)]
@@ -195,12 +226,17 @@ mod tests {
     use crate::settings::Election;
 
     fn parse(annotations: &[(&str, &str)], in_spec: Option<&str>) -> PooledService {
+        let (label, value) = IMPLEMENTATION;
+        parse_labelled(annotations, in_spec, [(label.to_owned(), value.to_owned())].into())
+    }
+
+    fn parse_labelled(annotations: &[(&str, &str)], in_spec: Option<&str>, labels: Labels) -> PooledService {
         let mut service = object("web", 1, 1, 80, "Cluster");
         service.spec.load_balancer_ip = in_spec.map(str::to_owned);
         service.spec.ip_families = vec!["IPv4".to_owned()];
         service.status.load_balancer.ingress = vec![Ingress { ip: Some("10.0.0.9".to_owned()) }, Ingress::default()];
         service.annotations = annotations.iter().map(|(key, text)| ((*key).to_owned(), (*text).to_owned())).collect();
-        read(&service, Labels::new(), &config(Election::Each)).unwrap()
+        read(&service, labels, &config(Election::Each)).unwrap()
     }
 
     #[test]
@@ -218,6 +254,43 @@ mod tests {
         assert_eq!(pool(&[former]), Some("old".into()));
         assert_eq!(pool(&[former, ("metallb.io/address-pool", "new")]), Some("new".into()));
         assert_eq!(pool(&[former, ("metallb.io/address-pool", "")]), None);
+    }
+
+    #[test]
+    fn an_overridden_spec_address_does_not_renumber_a_service() {
+        let allocated = (ALLOCATED, "10.0.0.1");
+        for annotations in [
+            vec![allocated, (ADDRESSES, "10.0.0.9")],
+            vec![allocated, (ADDRESSES, "web.example.com")],
+            vec![allocated, (ADDRESSES, "0.0.0.0")],
+            vec![allocated, (ADDRESSES, "10.0.0.1,10.0.0.9")],
+            vec![(ADDRESSES, "10.0.0.9")],
+        ] {
+            let PooledService { request, pool_request } = parse(&annotations, Some("10.0.0.1"));
+            assert_eq!(pool_request.addresses, RequestedAddresses::Invalid, "{annotations:?}");
+            let warning = request.errors.last().unwrap().to_string();
+            assert!(warning.starts_with(r#"spec.loadBalancerIP "10.0.0.1" was overridden"#), "{warning}");
+        }
+    }
+
+    #[test]
+    fn any_other_spec_address_is_a_request() {
+        let in_use = (ADDRESSES, "10.0.0.9");
+        for (annotations, in_spec) in [
+            (vec![in_use, (ALLOCATED_FROM, "lan")], "10.0.0.1"),
+            (vec![in_use, ("metallb.universe.tf/ip-allocated-from-pool", "lan")], "10.0.0.1"),
+            (vec![in_use, (ALLOCATED, "10.0.0.9")], "10.0.0.1"),
+            (vec![in_use, (ALLOCATED, "10.0.0.2")], "10.0.0.1"),
+            (vec![(ADDRESSES, "10.0.0.1")], "10.0.0.1"),
+            (vec![(ADDRESSES, "10.0.0.1")], "10.0.0.9"),
+        ] {
+            let requested = parse(&annotations, Some(in_spec)).pool_request.addresses;
+            assert_eq!(requested, RequestedAddresses::Exactly(vec![in_spec.parse().unwrap()]), "{annotations:?}");
+        }
+
+        // `kubectl replace` drops the label together with the name of the pool.
+        let replaced = parse_labelled(&[in_use], Some("10.0.0.1"), Labels::new());
+        assert_eq!(replaced.pool_request.addresses, RequestedAddresses::Exactly(vec![[10, 0, 0, 1].into()]));
     }
 
     #[test]

@@ -7,6 +7,9 @@ use crate::controller::request::evidence::Mark;
 use crate::controller::request::{ServiceObject, ServiceRequest, has_family};
 use crate::settings::{listed, virtual_ip};
 
+/// The label of a Service that has its address from a pool, as kube-vip-cloud-provider writes it.
+pub(crate) const IMPLEMENTATION: (&str, &str) = ("implementation", "kube-vip");
+
 /// An address annotation that the allocator wrote and may update.
 #[derive(Clone, Debug)]
 pub(crate) struct Record {

@@ -200,6 +200,10 @@ impl Examples {
         self.cluster.apply(lan)?;
         self.shell(switch)?;
         self.cluster.wait(SERVICES_ROLLOUT)?;
+        // A new Service shows that the allocator has started. `web` still has this address in `spec.loadBalancerIP`.
+        self.cluster.kubectl("expose deployment web --name second --port 80 --type LoadBalancer")?;
+        self.expect_service("second", &[lan_address(FIRST_POOL_HOST)], HTTP_PORT)?;
+        self.cluster.wait("delete service second")?;
         self.expect_web_at(lan_address(FIXED_HOST))?;
 
         let routed = routed.replace("10.77.0.1", &ROUTER.address().to_string());
