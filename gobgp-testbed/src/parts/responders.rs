@@ -13,6 +13,7 @@ use anyhow::{Result, ensure};
 use super::arp::{Kind, Observer};
 use crate::clock;
 use crate::site::Site;
+use crate::wait::{self, Fatal, TIMEOUT};
 
 /// The observer's number on the data network. It has its own host, so that the replies update no client's ARP cache.
 const OBSERVER_HOST: u8 = 74;
@@ -55,16 +56,20 @@ impl Responders {
         Ok(Self { samples, thread })
     }
 
-    /// The samples since `from`, oldest first.
+    /// The samples since `from`, oldest first. It waits for the next one, so that they cover the present.
     ///
     /// # Errors
     /// If the recording has failed.
     pub fn since(&self, from: Duration) -> Result<Vec<Sample>> {
-        ensure!(!self.thread.is_finished(), "the ARP observer has stopped");
-        let samples = self.samples.lock().unwrap_or_else(PoisonError::into_inner);
-        let start = samples.partition_point(|sample| sample.at < from);
-        let (_, recent_samples) = samples.split_at(start);
-        Ok(recent_samples.to_vec())
+        let now = clock::now();
+        wait::until("the ARP observer's next sample", TIMEOUT, || {
+            ensure!(!self.thread.is_finished(), Fatal("the ARP observer has stopped".to_owned()));
+            let samples = self.samples.lock().unwrap_or_else(PoisonError::into_inner);
+            ensure!(samples.last().is_some_and(|sample| sample.at >= now), "none yet");
+            let start = samples.partition_point(|sample| sample.at < from);
+            let (_, recent_samples) = samples.split_at(start);
+            Ok(recent_samples.to_vec())
+        })
     }
 }
 
