@@ -133,6 +133,15 @@ fn bring_up(host: &Host, net: Net, number: u8) -> Result<()> {
     Ok(())
 }
 
+/// While its link-local address is tentative, Linux solicits no neighbor for a reply from a VIP on `lo`.
+fn wait_for_dad(host: &Host) -> Result<()> {
+    wait::until("duplicate address detection to end", TIMEOUT, || {
+        let addresses = host.ip(&format!("-6 address show dev {} tentative", Net::Data.device()))?;
+        ensure!(addresses.is_empty(), "{} has {addresses}", host.name());
+        Ok(())
+    })
+}
+
 /// Waits until the client on the LAN has been redirected, and then follows the manual.
 fn turn_redirects_off(hosts: &Hosts, manual: &str) -> Result<()> {
     hosts.router.sysctl(&["net.ipv4.conf.all.send_redirects=1"])?;
@@ -281,6 +290,7 @@ impl Trial<'_> {
         bring_up(node, Net::Data, node_host_number(number))?;
         self.fixture.nodes.restart(self.site, number)?;
         let leader = self.wait_ready().context("after the reboot")?;
+        wait_for_dad(self.site.node(number)?)?;
 
         let followers = node_numbers().filter(|other| ![number, leader].contains(other));
         for other in followers.chain([leader]) {
