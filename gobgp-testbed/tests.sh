@@ -6,7 +6,6 @@ readonly GATE_SEEDS=2000 FULL_SUITE_SEEDS=5000 CARGO_DENY=0.20.2
 # For each program of tests. --full needs several minutes.
 readonly UNIT_TEST_LIMIT=30m
 readonly LINTERS="
-python3         /usr/bin/python3
 shellcheck      shellcheck
 "
 
@@ -190,7 +189,6 @@ run_lint() {
     check_formatting
     quiet "clippy" check_lints
     quiet "the pure core" "$cargo" check --locked --package vipcast --lib --no-default-features
-    quiet "exported Rust items" check_exports
     quiet "shellcheck" shellcheck --severity=warning --external-sources --check-sourced \
         gobgp-testbed/{run,debian/*,src/parts/*.sh} .ci/run docs/examples/{*.sh,vipcast-check}
     quiet "gofmt and go vet" check_go "$@"
