@@ -22,7 +22,7 @@ pub enum Release {
     Format5,
     /// The last release whose nodes publish neither impairments nor patience.
     Format6,
-    /// The first release that publishes them. The latest one writes the same format.
+    /// The first release that publishes them.
     Format7,
     /// The release that users run.
     Latest,
@@ -39,7 +39,7 @@ impl Release {
             Self::Format5 => "17bd208",
             Self::Format6 => "9af4179",
             Self::Format7 => "fa448e2",
-            Self::Latest => "f74ed11",
+            Self::Latest => "1f4b0e4",
         }
     }
 
