@@ -5,7 +5,8 @@
 //!
 //! | Step | Module |
 //! |---|---|
-//! | Admit or refuse each requested address | [`addresses`], [`reserved`], [`sharing`], [`on_nodes`], [`node_lists`] |
+//! | Leave out what strict mode does not allow | [`boundary`], [`titles`] |
+//! | Admit or refuse each requested address | [`addresses`], [`boundary`], [`reserved`], [`sharing`], [`on_nodes`], [`node_lists`] |
 //! | Displace an allocation that a Service has brought from elsewhere | [`arrivals`] |
 //! | Leave a Service its former addresses if it does not get the requested ones | [`failed_edits`] |
 //! | Choose the lease and the interface, and derive claims and demands | [`serving`], [`interfaces`], [`advertised`] |
@@ -18,6 +19,7 @@ pub(super) mod admission;
 mod advertised;
 mod allocation;
 mod arrivals;
+mod boundary;
 mod failed_edits;
 mod features;
 mod interfaces;
@@ -32,6 +34,7 @@ mod services;
 mod serving;
 mod sharing;
 mod status;
+mod titles;
 mod unserved;
 mod verdict;
 
@@ -52,6 +55,7 @@ use self::results::Results;
 use self::services::{ServiceOptions, ServiceTable};
 #[cfg(feature = "daemon")]
 pub(super) use self::serving::dedicated_lease;
+use self::titles::Titles;
 pub(crate) use self::unserved::UnservedReason;
 use crate::base::keyed::{Map, Set};
 use crate::base::labels::Labels;
@@ -111,6 +115,7 @@ pub struct ServiceCache {
     options: ServiceOptions,
     /// The allocations that follow edits of their Service.
     records: BTreeMap<ObjectName, Record>,
+    titles: Titles,
     /// The Services whose status another controller has replaced.
     overwrites: BTreeMap<ObjectName, Overwrites>,
     /// `None` unless pools and advertisements are declared by objects.
@@ -152,6 +157,7 @@ impl ServiceCache {
             services: ServiceTable::default(),
             options: ServiceOptions::default(),
             records: BTreeMap::new(),
+            titles: Titles::default(),
             overwrites: BTreeMap::new(),
             pooled: None,
             pods: PodCache::new(),
@@ -214,6 +220,8 @@ impl ServiceCache {
             }
             None => self.options.remove(&name),
         }
+        let before = self.services.request(&name).map(Arc::as_ref);
+        self.titles.apply(&name, object, before, request.as_ref());
         self.count_overwrite(&name, request.as_ref());
         self.services.put(&name, request, &mut self.dirty);
     }
@@ -234,6 +242,7 @@ impl ServiceCache {
         self.services.remove(name, &mut self.dirty);
         self.options.remove(name);
         self.records.remove(name);
+        self.titles.remove(name);
         self.overwrites.remove(name);
         if let Some(pooled) = &mut self.pooled {
             pooled.requests.remove(name);
@@ -267,6 +276,7 @@ impl ServiceCache {
 
         if let Some(before) = self.services.request(name) {
             failed_edits::release_removed(object, &mut request, before);
+            failed_edits::release_expired(&mut request, before);
         }
         // With invalid BGP options, the routes keep their previous attributes.
         if request.attributes.is_none() {

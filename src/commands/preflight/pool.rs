@@ -58,10 +58,7 @@ fn check_content(subject: String, pool_name: &PoolName, pool: Option<&Pool>) -> 
     if !findings.is_empty() {
         return findings.into_iter().map(Check::from_finding).collect();
     }
-    let strictness = if pool.is_strict() {
-        "strict mode is on"
-    } else {
-        "strict: \"true\" is recommended, because any Service can otherwise request any address"
-    };
+    let strictness =
+        if pool.is_strict() { "strict mode is on" } else { "strict: \"false\" lets any Service request any address" };
     vec![Check::pass(subject, format!("ConfigMap found; {strictness}"))]
 }

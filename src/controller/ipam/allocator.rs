@@ -324,8 +324,8 @@ fn replacement_warning(verdict: &ServiceVerdict, allocation: &Allocation) -> Opt
     let list = |addresses: &[IpAddr]| addresses.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
     let (namespace, name) = verdict.name.parts();
     Some(format!(
-        "the Service came with {}, which is outside its pool or held in another namespace, and now has {}; to get it \
-         back, make sure that nothing else uses it, and run: kubectl -n {namespace} annotate --overwrite service \
+        "the Service came with {}, which is outside its pool or held in another namespace, and now has {}; to request \
+         it again, make sure that nothing else uses it, and run: kubectl -n {namespace} annotate --overwrite service \
          {name} {ADDRESSES}={}",
         list(&lost),
         list(&allocation.addresses),

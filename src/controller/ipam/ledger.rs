@@ -652,7 +652,9 @@ mod tests {
 
     #[test]
     fn an_export_from_before_the_renumbering_is_renumbered_again() {
-        let pools = config_map("fd00::1-fd00::5");
+        let data = [("range-global", "fd00::1-fd00::5"), ("renumber-global", "true"), ("strict", "false")];
+        let pools =
+            Pools::ConfigMap(Arc::new(Pool::new(data.map(|(key, text)| (key.to_owned(), text.to_owned())).into())));
         let mut web = restored("web", 1, "fd09::3");
         let status = serde_json::json!({
             "loadBalancer": {"ingress": [{"ip": "fd00::3"}]}, "conditions": [{"type": "vipcast.io/Assigned"}],
@@ -661,6 +663,13 @@ mod tests {
         let mut cache = pooled(&[web]);
         cache.set_pools(&pools);
         assert_eq!(write(&mut Ledger::default(), START, &mut cache, &pools).as_deref(), Some("fd00::3"));
+
+        // Strict mode refuses the old address, so the Service keeps the new one without a write.
+        let strict = config_map("fd00::1-fd00::5");
+        cache.set_pools(&strict);
+        assert_eq!(write(&mut Ledger::default(), START, &mut cache, &strict), None);
+        let kept: IpAddr = "fd00::3".parse().unwrap();
+        assert_eq!(cache.reconcile(&host()).desired.verdicts[&name("web")].served, [kept]);
     }
 
     #[test]

@@ -4,6 +4,7 @@
 //! or addresses of either family. IPv4 addresses that end in 0 or 255 are never allocated, and
 //! `skip-end-ips-in-cidr` also excludes the first and last address of each CIDR.
 
+pub(crate) mod permits;
 #[cfg(feature = "daemon")]
 mod spelling;
 
@@ -13,7 +14,7 @@ use std::ops::Bound;
 use std::sync::{Arc, OnceLock};
 
 use super::model::range::{DASHES, RangeError, parse_range};
-use super::model::{AddressPool, Range, address, number};
+use super::model::{AddressPool, PoolId, Range, address, number};
 use super::node_addresses::{NodePorts, NodeRefusal, parse_ports};
 use super::renumbering::{Obstacle, Renumbering};
 use crate::base::message::Message;
@@ -37,6 +38,17 @@ const GLOBAL: &str = "global";
 
 /// The pool `0.0.0.0/32`, with which each Service gets its address by DHCP.
 const BY_DHCP: Range = (IpAddr::V4(Ipv4Addr::UNSPECIFIED), IpAddr::V4(Ipv4Addr::UNSPECIFIED));
+
+/// Whether the ConfigMap confines Services to their pools.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Strictness {
+    /// It has no pool, or `strict: "false"`.
+    Off,
+    /// It has a pool and no key `strict`. `allow-share` also applies across namespaces.
+    Default,
+    /// It has the key. `allow-share` applies only within a namespace.
+    Explicit,
+}
 
 /// The ConfigMap's data.
 #[derive(Clone, Debug, Default)]
@@ -72,23 +84,43 @@ impl Pool {
         }
     }
 
-    /// Whether strict mode is on. A misspelled value enables it rather than leaving the cluster unprotected.
-    pub(crate) fn is_strict(&self) -> bool {
-        self.get(STRICT).is_some_and(|(_, text)| !text.eq_ignore_ascii_case("false"))
+    /// A misspelled value turns strict mode on, rather than leaving the cluster unprotected.
+    pub(crate) fn strictness(&self) -> Strictness {
+        match self.get(STRICT) {
+            Some((_, text)) if text.eq_ignore_ascii_case("false") => Strictness::Off,
+            Some(_) => Strictness::Explicit,
+            None if self.has_pools() => Strictness::Default,
+            None => Strictness::Off,
+        }
     }
 
-    /// Why strict mode forbids an address in a namespace, as a phrase that follows the address.
-    pub(crate) fn violation(&self, namespace: &str, request: &ServiceRequest, address: IpAddr) -> Option<String> {
-        if !self.is_strict() {
-            return None;
-        }
-        // A DHCP pool has no range, and admits whatever the server has leased.
-        let is_leased = request.dhcp_requests.iter().any(|lease| lease.preferred_address == Some(address));
-        match self.for_namespace(namespace) {
-            Ok(pool) if pool.spans(address) || (is_leased && pool.ranges == [BY_DHCP]) => None,
-            Ok(pool) => Some(format!("is outside pool {} (strict mode)", pool.name)),
-            Err(error) => Some(format!("is not allowed in strict mode ({error})")),
-        }
+    pub(crate) fn is_strict(&self) -> bool {
+        self.strictness() != Strictness::Off
+    }
+
+    /// Whether `allow-share` applies only within a namespace.
+    fn separates_namespaces(&self) -> bool {
+        self.strictness() == Strictness::Explicit
+    }
+
+    /// The key of the pool that applies to a namespace, if that is valid.
+    pub(crate) fn pool_name(&self, namespace: &str) -> Result<PoolId, PoolError> {
+        Ok(self.for_namespace(namespace)?.name)
+    }
+
+    fn is_by_dhcp(&self, namespace: &str) -> bool {
+        self.for_namespace(namespace).is_ok_and(|pool| pool.ranges == [BY_DHCP])
+    }
+
+    /// Like [`Self::offers`], but an error in another range of the pool does not count.
+    pub(crate) fn has_range_with(&self, namespace: &str, address: IpAddr) -> bool {
+        self.pool_entry(namespace).is_some_and(|(_, text)| self.lists(text, address))
+    }
+
+    /// Whether any valid entry of a list contains an address.
+    fn lists(&self, text: &str, address: IpAddr) -> bool {
+        let mut ranges = entries(text).into_iter().filter_map(|entry| self.parse_ranges(&entry).ok()).flatten();
+        ranges.any(|(first, last)| (first..=last).contains(&address))
     }
 
     /// Whether the pool that applies to a namespace contains an address.
@@ -158,8 +190,7 @@ impl Pool {
     pub(crate) fn node_ports(&self, namespace: &str, address: IpAddr) -> Option<NodePorts> {
         let (pool_key, text) = self.pool_entry(namespace)?;
         // Each range counts alone, so that an error in another one does not revoke the address.
-        let mut ranges = entries(text).into_iter().filter_map(|entry| self.pool(pool_key, &entry).ok());
-        if !ranges.any(|range| range.spans(address)) {
+        if !self.lists(text, address) {
             return None;
         }
         let (key, ports) = match self.pool_setting(namespace, pool_key, NODE_PORTS) {
@@ -187,7 +218,7 @@ impl Pool {
         users: &[Arc<ServiceRequest>],
         is_in_namespace: impl Fn(&ServiceRequest) -> bool,
     ) -> bool {
-        let is_allowed = |user: &ServiceRequest| !self.is_strict() || is_in_namespace(user);
+        let is_allowed = |user: &ServiceRequest| !self.separates_namespaces() || is_in_namespace(user);
         // An empty list means that the users are unknown.
         self.may_share(namespace)
             && !users.is_empty()
@@ -263,8 +294,8 @@ impl Pool {
         Ok(ranges)
     }
 
-    /// Chooses addresses for a Service that already has the `assigned` ones. In strict mode, it shares an address only
-    /// with Services for which `is_in_namespace` is true.
+    /// Chooses addresses for a Service that already has the `assigned` ones. With the key `strict`, it shares an address
+    /// only with Services for which `is_in_namespace` is true.
     pub(crate) fn allocate(
         &self,
         namespace: &str,
@@ -317,7 +348,7 @@ impl Pool {
             taken,
             is_update,
             may_share: self.may_share(namespace),
-            is_allowed_user: &|other| !self.is_strict() || is_in_namespace(other),
+            is_allowed_user: &|other| !self.separates_namespaces() || is_in_namespace(other),
         };
         let mut addresses = search.find_for_families(&families)?;
 

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use super::arrivals::Origin;
 use super::results::Evaluation;
-use super::sharing::{AddressUsage, AddressUsages, Holders, Occupants};
+use super::sharing::{AddressUsage, AddressUsages, Holders, Occupants, shown_to};
 use super::{ReservedBy, ServiceCache, node_lists};
 use crate::base::annotations::OPTIONS;
 use crate::base::message::Message;
@@ -78,9 +78,10 @@ impl ServiceCache {
 
     /// Evaluates Services, the oldest first. `names` includes every Service that requests one of their addresses.
     pub(super) fn evaluate(&self, names: &BTreeSet<ObjectName>) -> Vec<Evaluation> {
+        let confined = names.iter().filter_map(|name| Some((name.clone(), self.confined_request(name)?))).collect();
         let mut fallbacks = BTreeMap::new();
         for _ in 0..MAX_FALLBACK_ROUNDS {
-            let services = self.admit_services(names, &fallbacks);
+            let services = self.admit_services(names, &confined, &fallbacks);
             let mut failed = Vec::new();
             for service in services.iter().filter(|service| !fallbacks.contains_key(service.name)) {
                 failed.extend(self.fallback_request(service).map(|request| (service.name.clone(), Arc::new(request))));
@@ -90,17 +91,21 @@ impl ServiceCache {
             }
             fallbacks.extend(failed);
         }
-        let services = self.admit_services(names, &fallbacks);
+        let services = self.admit_services(names, &confined, &fallbacks);
         services.into_iter().map(|service| self.evaluate_service(&service)).collect()
     }
 
-    /// Admits Services to their addresses, the oldest first. `fallbacks` take the place of their requests.
+    /// Admits Services to their addresses, the oldest first. `fallbacks`, or else the `confined` ones, take the place
+    /// of their requests.
     fn admit_services<'a>(
         &'a self,
         names: &'a BTreeSet<ObjectName>,
+        confined: &'a BTreeMap<ObjectName, Arc<ServiceRequest>>,
         fallbacks: &'a BTreeMap<ObjectName, Arc<ServiceRequest>>,
     ) -> Vec<AdmittedService<'a>> {
-        let request_of = |name: &ObjectName| fallbacks.get(name).or_else(|| self.services.request(name));
+        let request_of = |name: &ObjectName| {
+            fallbacks.get(name).or_else(|| confined.get(name)).or_else(|| self.services.request(name))
+        };
         let mut by_age: Vec<_> = names.iter().filter_map(|name| Some((name, request_of(name)?))).collect();
         by_age.sort_by_key(|(name, request)| (request.created, *name));
         let holders = Holders::of(&by_age);
@@ -113,7 +118,7 @@ impl ServiceCache {
         let mut services = Vec::with_capacity(by_age.len());
         for (name, request) in by_age {
             // Services that share an address are served by the same nodes.
-            let nodes = occupants.shared_nodes(request).unwrap_or_else(|| self.nodes(name, request));
+            let nodes = occupants.shared_nodes(name, request).unwrap_or_else(|| self.nodes(name, request));
             let joined = occupants.holders.joined(name, request);
             let mut guest_at = joined.clone();
             guest_at.retain(|address| occupants.holders.host_of_guest(name, request, *address).is_some());
@@ -179,8 +184,7 @@ impl ServiceCache {
             }
             let reserved_by = if on_node == Some(Ok(())) { None } else { self.reserved().reserved_by(address) };
             if let Some(refusal) = self.first_refusal(service, address, reserved_by, occupants) {
-                let remedy = self.admission.remedy(reserved_by, service.request);
-                service.refusals.push(Message::new(format!("{address} {refusal}"), remedy));
+                service.refusals.push(refusal);
                 // A reservation may be one node's mistake.
                 let is_held = !users.is_empty() || !self.admission.foreign_users(address).is_empty();
                 if origin == Origin::Elsewhere && is_held && reserved_by.is_none() {
@@ -203,6 +207,9 @@ impl ServiceCache {
                     *free_slots -= 1;
                 }
             }
+            if service.request.ingress.contains(&address) {
+                service.refusals.extend(self.consent_warning(service, address, occupants));
+            }
             service.addresses.push(address);
             if on_node == Some(Ok(())) {
                 service.on_nodes.push(address);
@@ -210,21 +217,24 @@ impl ServiceCache {
         }
     }
 
-    /// The first reason why a Service cannot use an address, as a phrase that follows the address.
+    /// The first reason why a Service cannot use an address.
     fn first_refusal(
         &self,
         service: &AdmittedService<'_>,
         address: IpAddr,
         reserved_by: Option<ReservedBy>,
         occupants: &Occupants<'_>,
-    ) -> Option<String> {
-        self.admission
-            .refusal(service.request, address)
+    ) -> Option<Message> {
+        let phrase = self
+            .admission
+            .refusal(service.name, service.request, address)
             .or_else(|| self.reservation_refusal(reserved_by?, service.request))
             .or_else(|| self.reserved().network_refusal(service.name, address))
-            .or_else(|| self.admission.strict_refusal(service.name, service.request, address, occupants.users(address)))
             .or_else(|| occupants.refusal(service, address, self.config.election))
-            .or_else(|| self.guest_refusal(service, address, &occupants.holders))
+            .or_else(|| self.guest_refusal(service, address, &occupants.holders));
+        // Strict mode comes last, because the command in its message removes no other obstacle.
+        let Some(phrase) = phrase else { return self.boundary_refusal(service, address, occupants) };
+        Some(Message::new(format!("{address} {phrase}"), self.admission.remedy(reserved_by, service.request)))
     }
 
     /// Why a Service cannot use a reserved address, as a phrase that follows the address.
@@ -255,7 +265,7 @@ impl ServiceCache {
 
         let mut kept = AddressUsages::new();
         for (name, request, address) in order {
-            if kept.get(&address).is_none_or(|usage| usage.refusal(request).is_none()) {
+            if kept.get(&address).is_none_or(|usage| usage.refusal(name, request).is_none()) {
                 // The nodes are not chosen yet, and are read only from admitted Services.
                 AddressUsage::add(&mut kept, address, name, request, &Nodes::All);
             }
@@ -267,12 +277,14 @@ impl ServiceCache {
     fn guest_refusal(&self, service: &AdmittedService<'_>, address: IpAddr, holders: &Holders<'_>) -> Option<String> {
         let holder = holders.host_of_guest(service.name, service.request, address)?;
         let setting = self.overriding_setting(service, holder)?;
-        Some(format!("is held by {holder}, so a Service of another namespace cannot share it with its own {setting}"))
+        let holder = shown_to(service.name, holder);
+        Some(format!("is held by {holder}, so this one cannot share it with its own {setting}"))
     }
 
     /// The first setting of a guest that would affect the holder's traffic.
     fn overriding_setting(&self, guest: &AdmittedService<'_>, holder: &ObjectName) -> Option<&'static str> {
-        let request = guest.request;
+        // Both are compared as they were written, whatever strict mode leaves of them.
+        let request = self.services.request(guest.name)?;
         let held = self.services.request(holder)?;
         let hints = self.options.hints.get(guest.name);
         let has_attributes = request.attributes.as_ref().is_some_and(|own| *own != Attributes::default());

@@ -1,11 +1,9 @@
 //! Decides whether a Service may use an address, apart from port conflicts. Performs no I/O.
 //!
-//! A *refusal* is the reason why it may not, worded to follow the address in an Event. There are three sets of rules:
+//! A *refusal* is the reason why it may not, worded to follow the address in an Event. There are two sets of rules:
 //!
 //! - Addresses that would break the LAN or another load balancer are always refused.
 //! - A control-plane VIP may be shared only if that is enabled, and on other ports.
-//! - In *strict mode*, a key of the pool ConfigMap, an address must be in the pool of the Service's namespace, and is
-//!   shared across namespaces only with consent.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -13,9 +11,9 @@ use std::net::IpAddr;
 use ipnetwork::IpNetwork;
 
 use super::ReservedBy;
+use super::sharing::shown_to;
 use crate::base::annotations::SHARE_WITH;
 use crate::base::keyed::{Map, Set};
-use crate::base::message::Message;
 use crate::base::vip::ObjectName;
 use crate::controller::index::AddressIndex;
 use crate::controller::pools::config_map::Pool;
@@ -124,48 +122,10 @@ impl Admission {
         self.is_network_address(address) || self.foreign_addresses.by_address.contains(&address)
     }
 
-    /// Why strict mode denies a Service a new address that `users` have, as a phrase that follows the address.
-    pub(crate) fn strict_refusal(
-        &self,
-        name: &ObjectName,
-        request: &ServiceRequest,
-        address: IpAddr,
-        users: &[&ObjectName],
-    ) -> Option<String> {
-        // An assigned address is not checked, so that an error in the ConfigMap cannot take a Service down.
-        if !self.pool.is_strict() || request.ingress.contains(&address) {
-            return None;
-        }
-
-        let (namespace, _) = name.parts();
-        if let Some(violation) = self.pool.violation(namespace, request, address) {
-            return Some(violation);
-        }
-        if users.iter().any(|user| self.shares_with(user, namespace)) {
-            return None;
-        }
-        let user = users.first()?;
-        Some(format!("is used by {user}, which does not list {namespace} in {SHARE_WITH} (strict mode)"))
-    }
-
     /// Whether `service` lets the Services in `namespace` share its addresses.
-    fn shares_with(&self, service: &ObjectName, namespace: &str) -> bool {
+    pub(super) fn shares_with(&self, service: &ObjectName, namespace: &str) -> bool {
         let allowed = self.share_annotations.get(service).map_or("", String::as_str);
-        let (own_namespace, _) = service.parts();
-        own_namespace == namespace || listed(allowed).any(|entry| entry == namespace || entry == "*")
-    }
-
-    /// A warning for each address that a Service keeps although strict mode would no longer admit it.
-    pub(crate) fn warnings(&self, name: &ObjectName, request: &ServiceRequest, accepted: &[IpAddr]) -> Vec<Message> {
-        let (namespace, _) = name.parts();
-        let remedy = "add it to the pool or choose a different address";
-        let mut warnings = Vec::new();
-        for &address in accepted {
-            if let Some(violation) = self.pool.violation(namespace, request, address) {
-                warnings.push(Message::new(format!("{address} {violation} but stays assigned"), remedy));
-            }
-        }
-        warnings
+        listed(allowed).any(|entry| entry == namespace || entry == "*")
     }
 
     /// Why a Service cannot share a control-plane VIP, as a phrase that follows the address.
@@ -194,7 +154,7 @@ impl Admission {
     }
 
     /// Why a Service cannot use an address, as a phrase that follows the address.
-    pub(crate) fn refusal(&self, request: &ServiceRequest, address: IpAddr) -> Option<String> {
+    pub(crate) fn refusal(&self, name: &ObjectName, request: &ServiceRequest, address: IpAddr) -> Option<String> {
         if self.is_broadcast(address) {
             return Some("is the broadcast address of a node's subnet".to_owned());
         }
@@ -206,7 +166,7 @@ impl Admission {
         if self.is_network_address(address) {
             return Some("is the network address of a node's subnet".to_owned());
         }
-        let other = self.foreign_users(address).first()?;
+        let other = shown_to(name, self.foreign_users(address).first()?);
         Some(format!("is assigned to {other} by another load balancer"))
     }
 }

@@ -8,6 +8,7 @@ use std::net::IpAddr;
 use super::ServiceCache;
 use super::addresses::AdmittedService;
 use crate::base::vip::ObjectName;
+use crate::controller::pools::config_map::permits::Permit;
 use crate::controller::request::{AddressSource, has_family};
 
 /// What is known about the origin of a Service's address.
@@ -39,25 +40,35 @@ impl ServiceCache {
         let (namespace, _) = service.name.parts();
         // In strict mode, only the pool of the namespace counts. An invalid one might contain the address.
         let is_outside = pool.lacks(address) || (pool.is_strict() && pool.excludes(namespace, address));
+        if is_outside && !pool.permits_address(Permit::Addresses, service.name, address) {
+            return false;
+        }
 
         // A user may have joined the Service before the backup, by its request or by its own `allow-share`.
         let may_have_joined = |user: &&ObjectName| {
             let is_requested = self.records.get(*user).is_none_or(|record| record.pinned == Some(address));
             is_requested || pool.may_share(user.parts().0)
         };
-        !is_outside && (pool.may_share(namespace) || users.iter().all(may_have_joined))
+        pool.may_share(namespace) || users.iter().all(may_have_joined)
     }
 
-    /// The allocated addresses that need a mark while the status lacks them.
+    /// The addresses that need a mark while the status lacks them: allocated ones, and those that strict mode admits
+    /// only because the Service has had them.
     pub(super) fn confirmed_addresses(&self, service: &AdmittedService<'_>) -> Box<[IpAddr]> {
-        let request = service.request;
-        let Some(record) = self.records.get(service.name) else { return Box::default() };
+        let AdmittedService { name, request, .. } = *service;
         // The status of an ignored or deleted Service is written only once.
         let is_left_alone = request.address_source == AddressSource::Withdrawn && !request.is_status_ours;
         if self.config.pool.is_none() || is_left_alone {
             return Box::default();
         }
-        let confirmed = record.confirmed.iter().chain(&service.inherited).copied();
-        confirmed.filter(|address| has_family(&request.families, *address)).collect()
+        let assigned = request.addresses.iter().copied().filter(|address| request.ingress.contains(address));
+        let mut confirmed: Vec<IpAddr> =
+            assigned.filter(|_| request.is_status_ours).chain(self.titles.of(name)).collect();
+        confirmed.retain(|address| self.is_out_of_bounds(name, *address));
+        // The mark is a title, so an edit of the annotations must not earn one outside the pool.
+        let allocated = self.records.get(name).into_iter().flat_map(|record| &record.confirmed);
+        confirmed.extend(allocated.filter(|address| !self.is_out_of_bounds(name, **address)));
+        confirmed.extend(&service.inherited);
+        confirmed.into_iter().filter(|address| has_family(&request.families, *address)).collect()
     }
 }

@@ -35,6 +35,21 @@ pub(super) fn release_removed(object: &ServiceObject, request: &mut ServiceReque
     request.former_addresses = former.into();
 }
 
+/// Lets go of an address whose DHCP lease has ended, even if the Service gets no other.
+pub(super) fn release_expired(request: &mut ServiceRequest, before: &ServiceRequest) {
+    if request.uid != before.uid || request.dhcp_requests.is_empty() || before.dhcp_requests.is_empty() {
+        return;
+    }
+    // The status may show it for several more versions of the Service.
+    let was_leased = |address: &IpAddr| {
+        let is_lease = before.dhcp_requests.iter().any(|lease| lease.preferred_address == Some(*address));
+        let is_gone = before.ingress.contains(address) && !before.addresses.contains(address);
+        (is_lease || is_gone) && !before.former_addresses.contains(address)
+    };
+    request.former_addresses =
+        request.former_addresses.iter().copied().filter(|address| !was_leased(address)).collect();
+}
+
 impl ServiceCache {
     /// The request of a Service together with the former addresses that it keeps. `None` if there are none.
     pub(super) fn fallback_request(&self, service: &AdmittedService<'_>) -> Option<ServiceRequest> {
@@ -81,6 +96,9 @@ impl ServiceCache {
     fn may_be_reallocated(&self, name: &ObjectName, former: IpAddr) -> bool {
         let Some(record) = self.records.get(name) else { return false };
         let (namespace, _) = name.parts();
-        !record.pins_family(former.is_ipv6()) && !self.admission.pool.offers(namespace, former)
+        // Nor does it choose an address outside the pool. That one has come with another cluster's export.
+        let mut successors = record.addresses.iter().filter(|new| new.is_ipv6() == former.is_ipv6());
+        let is_imported = successors.any(|new| self.is_out_of_bounds(name, *new));
+        !is_imported && !record.pins_family(former.is_ipv6()) && !self.admission.pool.offers(namespace, former)
     }
 }

@@ -30,7 +30,7 @@ impl ServiceCache {
         let pods = self.egress_pods(name);
         let is_denied = pods.is_some() && self.endpoints.sync == EndpointSync::Denied;
         let egress_warnings = requests.add_to(needs, name, request, addresses, holder, &pods.unwrap_or_default());
-        if is_excluded {
+        if is_excluded || self.is_vlan_refused(name) {
             needs.vlan = None;
         }
         warnings.extend(self.results.needs.vlan_warning(needs));

@@ -105,7 +105,7 @@ impl ServiceCache {
             return self.pool_warnings(addresses);
         }
         if pool.is_strict() {
-            return self.admission.warnings(service.name, service.request, addresses);
+            return self.boundary_warnings(service.name, service.request, addresses);
         }
 
         // An address that the owner has chosen need not be in a pool.

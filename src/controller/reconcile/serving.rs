@@ -183,7 +183,9 @@ impl ServiceCache {
         if let Some(advertised) = advertised {
             Arc::make_mut(&mut hints).groups = Some(advertised.node_groups());
         }
-        if let Some(vlan) = self.options.features.get(name).and_then(|requests| requests.vlan.as_ref()) {
+        if let Some(vlan) = self.options.features.get(name).and_then(|requests| requests.vlan.as_ref())
+            && !self.is_vlan_refused(name)
+        {
             Arc::make_mut(&mut hints).vlan_parent = Some(vlan.parent.as_str().into());
         }
         Demand {

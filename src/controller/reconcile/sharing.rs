@@ -15,6 +15,14 @@ use crate::controller::request::evidence::Mark;
 use crate::controller::request::{Port, ServiceRequest};
 use crate::settings::Election;
 
+/// Stands for a Service whose name a tenant must not learn.
+pub(super) const FOREIGN_SERVICE: &str = "a Service of another namespace";
+
+/// How the messages about the Service `reader` refer to an `other` one. Its owner reads them in Events.
+pub(super) fn shown_to(reader: &ObjectName, other: &ObjectName) -> String {
+    if reader.parts().0 == other.parts().0 { other.to_string() } else { FOREIGN_SERVICE.to_owned() }
+}
+
 /// The Services that already use an address.
 pub(super) struct AddressUsage<'a> {
     /// The Service that came first, which messages name.
@@ -52,14 +60,15 @@ impl<'a> AddressUsage<'a> {
     }
 
     /// Why a Service cannot share the address, as a phrase that follows the address.
-    pub(super) fn refusal(&self, request: &ServiceRequest) -> Option<String> {
+    pub(super) fn refusal(&self, name: &ObjectName, request: &ServiceRequest) -> Option<String> {
         for port in &request.ports {
             if let Some(other) = self.ports.get(port) {
+                let other = shown_to(name, other);
                 return Some(format!("is already used by {other} on port {}/{}", port.port, port.protocol));
             }
         }
 
-        let first_user = self.first_user;
+        let first_user = shown_to(name, self.first_user);
         if self.request.is_local != request.is_local {
             return Some(format!("cannot be shared with {first_user}, which has a different externalTrafficPolicy"));
         }
@@ -89,30 +98,37 @@ impl<'a> Occupants<'a> {
         usage.map_or(&[], |usage| &usage.users)
     }
 
+    /// The user that has had an address first, even if no status shows it yet.
+    pub(super) fn holder(&self, address: IpAddr) -> Option<&'a ObjectName> {
+        let users = self.users(address);
+        let recorded = self.holders.0.get(&address).filter(|holder| users.contains(holder));
+        recorded.or(users.first()).copied()
+    }
+
     /// The nodes of the Services that this one can share an address with.
-    pub(super) fn shared_nodes(&self, request: &ServiceRequest) -> Option<Nodes> {
+    pub(super) fn shared_nodes(&self, name: &ObjectName, request: &ServiceRequest) -> Option<Nodes> {
         let mut usages = request.addresses.iter().filter_map(|address| self.admitted.get(address));
-        usages.find(|usage| usage.refusal(request).is_none()).map(|usage| usage.nodes.clone())
+        usages.find(|usage| usage.refusal(name, request).is_none()).map(|usage| usage.nodes.clone())
     }
 
     /// Why other Services keep this one from an address, as a phrase that follows the address.
     pub(super) fn refusal(&self, service: &AdmittedService<'_>, address: IpAddr, election: Election) -> Option<String> {
         if let Some(kept) = self.kept.get(&address)
             && !kept.users.contains(&service.name)
-            && let Some(refusal) = kept.refusal(service.request)
+            && let Some(refusal) = kept.refusal(service.name, service.request)
         {
             return Some(refusal);
         }
 
         let usage = self.admitted.get(&address)?;
-        if let Some(refusal) = usage.refusal(service.request) {
+        if let Some(refusal) = usage.refusal(service.name, service.request) {
             return Some(refusal);
         }
         // With `--servicesElection` the plan keeps connected addresses on one node, whichever leases they have.
         if usage.nodes != service.nodes && election != Election::Each {
             return Some(format!(
                 "cannot be shared with {}, which is announced from different nodes",
-                usage.first_user
+                shown_to(service.name, usage.first_user)
             ));
         }
         None

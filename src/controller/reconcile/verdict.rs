@@ -69,7 +69,7 @@ impl ServiceCache {
         renumbering.take_if(|renumbering| renumbering.new.is_err() && service.displaced.contains(&renumbering.old));
         let mut settled = admitted.clone();
         settled.retain(|address| renumbering.as_ref().is_none_or(|renumbering| renumbering.old != *address));
-        refusals.extend(self.admission.warnings(name, request, &settled));
+        refusals.extend(self.boundary_warnings(name, request, &settled));
         refusals.extend(self.pool_warnings(&settled));
 
         let addresses = self.without_conflicts(admitted, &mut refusals);

@@ -135,6 +135,8 @@ pub(crate) struct FeatureRequests {
     pub(crate) egress: Option<Arc<egress::EgressRequest>>,
     pub(crate) flush: Option<Flush>,
     pub(crate) vlan: Option<Vlan>,
+    /// The interface that the Service would have without its VLAN.
+    pub(crate) overridden_interface: Option<Interface>,
     /// Whether the Service names a VLAN, but no valid one is known.
     pub(crate) has_invalid_vlan: bool,
 }
@@ -152,6 +154,7 @@ impl FeatureRequests {
             egress: egress::EgressRequest::read(&mut annotations, previous.egress),
             flush: Flush::read(&mut annotations, previous.flush),
             vlan: Vlan::read(&mut annotations, previous.vlan),
+            overridden_interface: None,
             has_invalid_vlan: false,
         };
 
@@ -168,7 +171,7 @@ impl FeatureRequests {
                 .push(Message::new(format!("{VLAN} has no effect because Service addresses are not bound"), remedy));
         }
         if let Some(vlan) = &requests.vlan {
-            request.interface = Some(Interface::Named(vlan.name()));
+            requests.overridden_interface = request.interface.replace(Interface::Named(vlan.name()));
         }
 
         // Replies must reach the node that translated the connection.

@@ -54,7 +54,7 @@ impl ServiceObject {
     }
 
     /// Whether vipcast wrote the addresses in the status.
-    pub(super) fn is_status_ours(&self) -> bool {
+    pub(in crate::controller) fn is_status_ours(&self) -> bool {
         self.status.conditions.iter().any(|condition| condition.kind == ASSIGNED)
     }
 

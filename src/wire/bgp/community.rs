@@ -19,6 +19,9 @@ const WELL_KNOWN: [(&str, u32); 9] = [
     ("no-export-subconfed", 0xffff_ff03), // RFC 1997
     ("no-peer", 0xffff_ff04),             // RFC 3765
 ];
+/// Those of them that cannot make a route attract more traffic, or a router drop it.
+const NARROWING: [&str; 6] =
+    ["graceful-shutdown", "no-llgr", "no-export", "no-advertise", "no-export-subconfed", "no-peer"];
 
 /// The Type octet of an extended community, which selects the Global Administrator format (RFC 7153 §5.1).
 const TWO_OCTET_AS: u8 = 0;
@@ -77,6 +80,12 @@ impl Community {
             Self::Extended([kind, ..]) => kind & NON_TRANSITIVE == 0,
             Self::Standard(_) | Self::Large { .. } => true,
         }
+    }
+
+    /// Whether it is a well-known community that only limits where a route goes, or how much it is preferred.
+    pub(crate) fn only_narrows(self) -> bool {
+        let mut names = WELL_KNOWN.iter().filter(|(_, number)| self == Self::Standard(*number)).map(|(name, _)| name);
+        names.any(|name| NARROWING.contains(name))
     }
 
     /// The encoded length in octets.

@@ -1,5 +1,6 @@
 //! Names the entries of the pool ConfigMap that were probably meant for vipcast, but do not work as intended.
 
+use super::permits::Permit;
 use super::{
     ALLOW_SHARE, CIDR, GLOBAL, INTERFACE, NODE_PORTS, Pool, PoolError, RANGE, RENUMBER, SEARCH_ORDER, SKIP_ENDS,
     STRICT, entries, is_pool_key,
@@ -15,13 +16,18 @@ use crate::settings::{PoolName, distance, shortened};
 const GLOBAL_SETTINGS: [(&str, &[&str]); 3] =
     [(STRICT, ANY_VALUE), (SEARCH_ORDER, &["asc", "desc"]), (SKIP_ENDS, BOOLEANS)];
 /// The keys that end in a namespace or in `global`, with their valid values.
-const NAMESPACED_SETTINGS: [(&str, &[&str]); 6] = [
+const NAMESPACED_SETTINGS: [(&str, &[&str]); 11] = [
     (CIDR, ANY_VALUE),
     (RANGE, ANY_VALUE),
     (INTERFACE, ANY_VALUE),
     (ALLOW_SHARE, BOOLEANS),
     (NODE_PORTS, ANY_VALUE),
     (RENUMBER, BOOLEANS),
+    (Permit::Addresses.name(), ANY_VALUE),
+    (Permit::Join.name(), ANY_VALUE),
+    (Permit::Dhcp.name(), BOOLEANS),
+    (Permit::Vlans.name(), ANY_VALUE),
+    (Permit::RouteOptions.name(), ANY_VALUE),
 ];
 const ANY_VALUE: &[&str] = &[];
 const BOOLEANS: &[&str] = &["true", "false"];
@@ -60,8 +66,12 @@ impl Pool {
         self.warnings.get_or_init(|| self.data.iter().filter_map(warning).take(MAX_WARNINGS).collect())
     }
 
-    /// Warns of a pool that another one hides, or that is larger than it looks.
+    /// Warns of an invalid permit, and of a pool that another one hides or that is larger than it looks.
     fn pool_warning(&self, key: &str, value: &str) -> Option<Message> {
+        if let Some((item, expected)) = self.invalid_permit(key, value) {
+            let cause = format!("pool key {key}: {} is invalid and has no effect", shortened(&item));
+            return Some(Message::new(cause, format!("expected {expected}")));
+        }
         if !is_pool_key(key) {
             return self.global_option_warning(key);
         }
@@ -230,6 +240,8 @@ mod tests {
             ("node-address-ports", "node-address-ports-global"),
             ("node-ports-global", "node-address-ports-global"),
             ("renumber", "renumber-global"),
+            ("allow-vlan-shop", "allow-vlans-shop"),
+            ("allow-dhcp", "allow-dhcp-global"),
         ] {
             assert_eq!(intended_key(key).as_deref(), Some(expected), "{key}");
         }
@@ -253,6 +265,9 @@ mod tests {
             ("node-address-ports-global", "80,https", "\"https\" is no port number"),
             ("node-address-ports-a", "1-1024", "\"1-1024\" is no port number"),
             ("renumber-global", "yes", "\"yes\" is invalid"),
+            ("allow-addresses-a.web", "10.1.0.1,10.1.0.x", "\"10.1.0.x\" is invalid"),
+            ("allow-route-options-global", "65000:1 local-pref med", "\"med\" is invalid"),
+            ("allow-dhcp-a", "yes", "\"yes\" is invalid"),
             ("strict", "off", "turns strict mode on"),
         ] {
             let found = causes(&[("cidr-global", "10.0.0.0/24"), (key, value)]);

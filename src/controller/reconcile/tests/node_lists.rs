@@ -166,7 +166,7 @@ fn an_annotation_does_not_hide_a_list_with_a_deleted_node() {
 
 #[test]
 fn the_address_in_the_spec_replaces_a_dual_stack_list() {
-    for (requested, expected) in [("10.0.0.50", Some(vec![ip(50)])), ("10.0.0.500", None)] {
+    for (requested, expected) in [("10.0.0.4", Some(vec![ip(4)])), ("10.0.0.50", None), ("10.0.0.500", None)] {
         let mut web = listing(&["10.0.0.11", "fd00::11"]);
         web.spec.load_balancer_ip = Some(requested.to_owned());
         let replaced = verdict(&mut with_config_map(&web), &host());

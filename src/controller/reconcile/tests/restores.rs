@@ -7,6 +7,8 @@ use crate::controller::request::evidence::Mark;
 use crate::controller::request::{ASSIGNED, Ingress, StatusCondition};
 
 const RANGE: (&str, &str) = ("range-global", "10.0.0.1-10.0.0.9");
+/// The same pool, which confines nobody.
+const OPEN: &[(&str, &str)] = &[RANGE, ("strict", "false")];
 
 /// A Service with an endpoint, as the allocator and the owner of 10.0.0.`last` have left it.
 fn restored(last: u8, port: u16) -> ServiceObject {
@@ -37,7 +39,8 @@ fn outcome(cache: &mut ServiceCache) -> (Vec<IpAddr>, bool) {
 #[test]
 fn an_allocation_outside_the_pools_is_replaced_and_never_claimed() {
     for data in [
-        &[RANGE][..],
+        OPEN,
+        &[RANGE],
         &[RANGE, ("strict", "true")],
         &[RANGE, ("strict", "true"), ("range-b", "10.0.0.50")],
         &[("range-b", "10.0.0.1")],
@@ -128,8 +131,10 @@ fn the_first_holder_keeps_an_address_that_another_namespace_has_joined() {
 
 #[test]
 fn a_substitution_moves_a_running_service() {
-    for (old, new) in [(1, 50), (1, 2), (50, 51), (50, 1)] {
-        assert_eq!(outcome(&mut cache(&[substituted(old, new)], &[RANGE])), (vec![ip(new)], false), "{old} {new}");
+    // In strict mode, it moves only into the pool.
+    for (old, new, confined) in [(1, 50, 1), (1, 2, 2), (50, 51, 50), (50, 1, 1)] {
+        assert_eq!(outcome(&mut cache(&[substituted(old, new)], OPEN)), (vec![ip(new)], false), "{old} {new}");
+        assert_eq!(outcome(&mut cache(&[substituted(old, new)], &[RANGE])), (vec![ip(confined)], false), "{old} {new}");
     }
 }
 
@@ -152,7 +157,7 @@ fn a_backup_that_is_applied_again_is_replaced_again() {
     assert_eq!(outcome(&mut cache(&[cleared], &[RANGE])), (vec![], true));
 
     let asked_back = annotated(substituted(9, 50), REPLACED, "10.0.0.50=10.0.0.50");
-    assert_eq!(outcome(&mut cache(&[asked_back], &[RANGE])), (vec![ip(50)], false));
+    assert_eq!(outcome(&mut cache(&[asked_back], OPEN)), (vec![ip(50)], false));
 }
 
 #[test]
@@ -160,7 +165,9 @@ fn a_service_that_returns_from_another_type_keeps_its_address() {
     // The API server clears the addresses, and leaves the conditions.
     let mut returned = assigned(restored(50, 80));
     returned.status.load_balancer.ingress.clear();
-    assert_eq!(outcome(&mut cache(&[returned], &[RANGE])), (vec![ip(50)], false));
+    assert_eq!(outcome(&mut cache(std::slice::from_ref(&returned), OPEN)), (vec![ip(50)], false));
+    // In strict mode, a process that has never seen the address cannot tell it from a forged one.
+    assert_eq!(outcome(&mut cache(&[returned], &[RANGE])), (vec![], false));
 }
 
 #[test]
@@ -200,7 +207,11 @@ fn a_restore_into_the_same_pool_keeps_the_address() {
     let kept = (vec![ip(5)], false);
     assert_eq!(outcome(&mut cache(&[restored(5, 80)], &[RANGE])), kept);
     // The namespace has got a pool of its own since the allocation.
-    assert_eq!(outcome(&mut cache(&[restored(5, 80)], &[RANGE, ("range-a", "10.0.0.20")])), kept);
+    assert_eq!(outcome(&mut cache(&[restored(5, 80)], &[OPEN, &[("range-a", "10.0.0.20")]].concat())), kept);
+    assert_eq!(
+        outcome(&mut cache(&[restored(5, 80)], &[("range-global", "10.0.0.20"), ("allow-addresses-a", "10.0.0.5")])),
+        kept
+    );
 
     // A Service that shares the address is restored first.
     let joined = assigned(object("joined", 1, 5, 80, "Cluster"));
@@ -212,7 +223,7 @@ fn a_restore_into_the_same_pool_keeps_the_address() {
 }
 
 #[test]
-fn an_address_that_the_owner_chose_is_served_outside_the_pools() {
+fn an_address_that_the_owner_chose_is_not_replaced_outside_the_pools() {
     let mut pinned = restored(50, 80);
     pinned.annotations.insert(PINNED.to_owned(), ip(50).to_string());
     let mut annotated = restored(1, 80);
@@ -220,7 +231,8 @@ fn an_address_that_the_owner_chose_is_served_outside_the_pools() {
     let mut kept = restored(50, 80);
     kept.annotations.remove(ALLOCATED);
     for web in [pinned, annotated, kept, object("web", 1, 50, 80, "Cluster")] {
-        assert_eq!(outcome(&mut cache(&[web], &[RANGE])), (vec![ip(50)], false));
+        assert_eq!(outcome(&mut cache(std::slice::from_ref(&web), OPEN)), (vec![ip(50)], false));
+        assert_eq!(outcome(&mut cache(&[web], &[RANGE])), (vec![], false));
     }
 }
 
@@ -232,7 +244,7 @@ fn a_running_service_is_not_renumbered() {
     shrunk.apply(&restored(50, 80));
     assert_eq!(outcome(&mut shrunk), (vec![ip(50)], false));
 
-    let mut without_status = cache(&[restored(50, 80)], &[RANGE]);
+    let mut without_status = cache(&[restored(50, 80)], OPEN);
     without_status.config.writes_status = false;
     assert_eq!(outcome(&mut without_status), (vec![ip(50)], false));
 

@@ -1,5 +1,7 @@
 //! Tests the table of docs/concepts/security.md: what the author of a Service can and cannot do.
 
+mod boundary;
+
 use super::assignments::{assigned, pool};
 use super::*;
 use crate::base::annotations::VIP_HOST;
@@ -200,7 +202,10 @@ fn a_guest_cannot_change_how_an_address_is_announced() {
             let all = running(&[with(&guest, key, value), assigned(web(1))]).reconcile(&host());
             assert_eq!((&all.desired.claims, &all.demands), (&alone.desired.claims, &alone.demands), "{key}");
             let refusals = &all.desired.verdicts[&guest.full_name()].refusals;
-            assert!(refusals[0].cause.starts_with("10.0.0.1 is held by a/web, "), "{key}: {refusals:?}");
+            assert!(
+                refusals[0].cause.starts_with("10.0.0.1 is held by a Service of another namespace, "),
+                "{key}: {refusals:?}"
+            );
         }
     }
 }

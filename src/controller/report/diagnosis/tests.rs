@@ -192,7 +192,8 @@ fn a_mistake_in_the_annotations_is_one_finding_and_a_deliberate_choice_none() {
         if service.annotations.contains_key("vipcast.io/allocated-ips") {
             service.status.load_balancer.ingress = vec![Ingress { ip: Some(address.to_owned()) }];
         }
-        Node::on_lan(&service, config_map(&[("range-global", "10.0.0.1-10.0.0.5")])).expect_lasting(expected);
+        let pools = config_map(&[("range-global", "10.0.0.1-10.0.0.5"), ("strict", "false")]);
+        Node::on_lan(&service, pools).expect_lasting(expected);
     }
 }
 
@@ -232,6 +233,7 @@ fn external_ips_are_reported_unless_the_service_requests_an_address() {
 fn only_a_marked_pool_renumbers_and_only_what_it_has_allocated() {
     let range = ("cidr-global", "fd02::/120");
     let marked = ("renumber-global", "true");
+    let open = ("strict", "false");
     let allocated = web(&[(ADDRESSES, "fd01::7"), ("vipcast.io/allocated-ips", "fd01::7")]);
     let mut running = allocated.clone();
     running.status.load_balancer.ingress = vec![Ingress { ip: Some("fd01::7".to_owned()) }];
@@ -239,12 +241,16 @@ fn only_a_marked_pool_renumbers_and_only_what_it_has_allocated() {
     pinned.spec.load_balancer_ip = Some("fd01::8".to_owned());
     let cases: [(_, &[_], _); 7] = [
         (&allocated, &[range, marked], ""),
-        (&running, &[range], "fd01::7 is no longer in a pool"),
-        (&running, &[("cidr-a", "fd02::/120"), marked], "fd01::7 is no longer in a pool"),
+        (&running, &[range], "fd01::7 is outside pool cidr-global"),
+        (&running, &[("cidr-a", "fd02::/120"), marked], "fd01::7 is outside pool cidr-a"),
         (&running, &[("cidr-a", "fd02::/120"), ("renumber-a", "True"), ("strict", "true")], ""),
         (&running, &[("cidr-global", "fd02::/120,fd03::/120"), marked], "both fd02::7 and fd03::7 have its host"),
-        (&pinned, &[range, marked], "fd01::8 is outside its pool but is not renumbered, because the Service requests"),
-        (&web(&[(ADDRESSES, "fd01::7")]), &[range, marked], "because the Service requests it"),
+        (
+            &pinned,
+            &[range, marked, open],
+            "fd01::8 is outside its pool but is not renumbered, because the Service requests",
+        ),
+        (&web(&[(ADDRESSES, "fd01::7")]), &[range, marked, open], "because the Service requests it"),
     ];
     for (service, data, expected) in cases {
         let mut node = Node::on_lan(service, config_map(data));
