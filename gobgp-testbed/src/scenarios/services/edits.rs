@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use crate::clock;
 use crate::cluster::Cluster;
 use crate::events::event;
-use crate::expect::{MAIN_SLICE, NetworkChange, neighbor_host, print_timing};
+use crate::expect::{MAIN_SLICE, NetworkChange, neighbor_host, print_timing, wait_warning};
 use crate::http_status::{CONFLICT, OK};
 use crate::lab::Net;
 use crate::outcome::timing;
@@ -59,7 +59,9 @@ fn manifest(metadata: &Value, port: u16) -> Value {
 /// Creates a pool with one entry per line: a single address, a range with spaces, and an IPv6 address.
 fn create_pool(api: &Api) -> Result<()> {
     let range = format!("{} - {}", lan_ip(POOL_SECOND), lan_ip(POOL_LAST));
-    let pool = json!({"range-global": format!("{}\n{range}\n{IPV6_ADDRESS}\n", lan_ip(POOL_FIRST))});
+    let entries = format!("{}\n{range}\n{IPV6_ADDRESS}\n", lan_ip(POOL_FIRST));
+    // The last step turns strict mode on. Until then, Services also request addresses outside the pool.
+    let pool = json!({"range-global": entries, "strict": "false"});
     api.create(POOL, &json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": POOL_NAME}, "data": pool}))
 }
 
@@ -76,7 +78,7 @@ fn wait_allocated(service: &Service, addresses: &[&str]) -> Result<()> {
 
 /// Waits until the Service is refused this address, and has none in its status.
 fn wait_refused(service: &Service, address: &str, reason: &str) -> Result<()> {
-    service.wait_event(&format!("Warning Refused: {address} {reason}; choose a different address"), TIMEOUT)?;
+    wait_warning(|| service.events(), &format!("Refused: {address} {reason}; choose a different address"))?;
     service.wait_status(&[], TIMEOUT)
 }
 
@@ -234,9 +236,7 @@ fn expect_strict_mode_enforced(api: &Api) -> Result<()> {
 
     // An address outside the pool stays with a Service that has it, but no other Service gets one.
     let reason = "is outside pool range-global (strict mode)";
-    let remedy = "add it to the pool or choose a different address";
-    existing_service
-        .wait_event(&format!("Warning Refused: {outside_ip} {reason} but stays assigned; {remedy}"), TIMEOUT)?;
+    wait_warning(|| existing_service.events(), &format!("Refused: {outside_ip} {reason} but stays assigned; "))?;
     let new_outside_ip = lan_ip(POOL_LAST + 2);
     let newcomer = Service::at(api, "outside", &new_outside_ip)?;
     wait_refused(&newcomer, &new_outside_ip, reason)?;
@@ -252,7 +252,8 @@ fn expect_strict_mode_enforced(api: &Api) -> Result<()> {
     })?;
 
     let guest = Service::at(api, "guest", &shared_ip)?;
-    let reason = "is used by kube-system/owner, which does not list default in vipcast.io/share-with (strict mode)";
+    let reason = "is used by a Service of another namespace, which does not list default in vipcast.io/share-with \
+         (strict mode)";
     wait_refused(&guest, &shared_ip, reason)?;
     api.merge(&owner_path, &json!({"metadata": {"annotations": {"vipcast.io/share-with": "default"}}}))?;
     guest.wait_status(&[&shared_ip], TIMEOUT)?;

@@ -7,6 +7,7 @@ use crate::cluster::Cluster;
 use crate::expect::wait_warning;
 use crate::json::Lookup as _;
 use crate::lab::management_address;
+use crate::parts::api::Api;
 use crate::parts::service::{ADDRESSES, Service};
 use crate::parts::vipcast::VipcastSpec;
 use crate::support::preflight::{Verdict, inspect};
@@ -21,8 +22,7 @@ pub(super) fn with_config_map(cluster: &mut Cluster) -> Result<()> {
     let api = cluster.api(1)?;
     api.grant_events()?;
     create_nodes(&api)?;
-    let data = json!({"range-global": "10.77.0.200", "strict-mode": "true", "cidr-shop": "10.77.0.130/28"});
-    api.create(POOL, &json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": POOL_NAME}, "data": data}))?;
+    create_pool(&api)?;
     for number in RUNNING_NODES {
         let spec = lan_spec(cluster, number)?.flag("servicesPool", POOL_NAME);
         cluster.site.vipcast(number, &spec)?;
@@ -67,7 +67,7 @@ pub(super) fn with_config_map(cluster: &mut Cluster) -> Result<()> {
     outside.set_address(Some("10.77.0.77"))?;
     annotate(&picky, &json!({"vipcast.io/preferred-nodes": "n2"}))?;
     tagged.delete()?;
-    expect_reported(cluster, &spec, &[(&first, "10.77.0.200 is no longer in a pool")])?;
+    expect_reported(cluster, &spec, &[(&first, "10.77.0.200 is outside pool range-global")])?;
     full.wait_status(&["10.77.0.210"], TIMEOUT)?;
     first.patch(&json!({"metadata": {"annotations": {ADDRESSES: null}}, "spec": {"loadBalancerIP": null}}))?;
     first.wait_status(&["10.77.0.211"], TIMEOUT)?;
@@ -81,6 +81,15 @@ pub(super) fn with_config_map(cluster: &mut Cluster) -> Result<()> {
     }
     wait_causes(cluster, "service", &["another controller keeps overwriting the status"])?;
     api.delete(&format!("{POOL}/{POOL_NAME}"))
+}
+
+/// The pool has a misspelled key and a CIDR that is larger than it looks. It allows what the Services request.
+fn create_pool(api: &Api) -> Result<()> {
+    let data = json!({
+        "range-global": "10.77.0.200", "strict-mode": "true", "cidr-shop": "10.77.0.130/28",
+        "allow-addresses-default": "10.77.0.76-77,10.99.0.0/16", "allow-vlans-default": "*",
+    });
+    api.create(POOL, &json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": POOL_NAME}, "data": data}))
 }
 
 /// A working Service has these causes as advice: in Normal Events and in the status, while `check` passes it.

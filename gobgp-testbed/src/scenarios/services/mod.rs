@@ -2,6 +2,7 @@
 
 mod bgp;
 mod bgp_edits;
+mod boundary;
 mod cilium;
 mod coexistence;
 mod conflicts;
@@ -113,6 +114,13 @@ pub(super) const SCENARIOS: &[Scenario] = &[
         description: "--bgp: other nodes' addresses and routers, the cluster's networks and its VIP are refused",
         tags: Tags::gate(),
         run: Run::Cluster(tenants::reserved),
+    },
+    Scenario {
+        name: "80-services-boundary",
+        description: "after an upgrade, a range confines addresses, sharing, VLANs and route options until the \
+             refusal's command is run; running Services keep their addresses, and check lists them",
+        tags: Tags::gate().needs_release(Release::Latest),
+        run: Run::Cluster(boundary::run),
     },
     Scenario {
         name: "80-services-leaving",

@@ -118,7 +118,7 @@ fn expect_holder_protected(cluster: &Cluster, api: &Api) -> Result<()> {
     api.merge(&path, &json!({"metadata": {"annotations": {ADDRESSES: address, INTERFACE: Net::Management.device()}}}))?;
 
     let events = || api.events("/api/v1/namespaces/kube-system/events", "Service", "guest");
-    wait_warning(events, "is held by default/web")?;
+    wait_warning(events, "is held by a Service of another namespace")?;
     wait_conditions(guest, &[])?;
     expect_bound_on(cluster, address, &[owner])
 }

@@ -31,6 +31,7 @@ fn start_nodes(cluster: &mut Cluster) -> Result<()> {
     let api = cluster.api(1)?;
     api.grant_events()?;
     make_pool(&api)?;
+    api.merge(&format!("{POOL}/kubevip"), &json!({"data": {"allow-addresses-default": UNSERVED_IP}}))?;
     Service::create(&api, "web", &[], &json!({}))?.set_endpoints(MAIN_SLICE, &[ready_on("n3")])?;
     Service::at(&api, "empty", UNSERVED_IP)?;
     for number in node_numbers() {

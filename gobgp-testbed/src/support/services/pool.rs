@@ -1,9 +1,13 @@
 //! An address pool in a ConfigMap.
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 use serde_json::json;
 
+use super::run_as_admin;
+use crate::cluster::Cluster;
 use crate::parts::api::Api;
+use crate::parts::service::Service;
+use crate::wait::{self, TIMEOUT};
 
 /// The API path of the collection that holds the pool's ConfigMap.
 pub(crate) const POOL: &str = "/api/v1/namespaces/kube-system/configmaps";
@@ -19,4 +23,15 @@ pub(crate) fn make_pool(api: &Api) -> Result<()> {
         "data": {"range-global": format!("10.90.1.1-10.90.1.{POOL_SIZE}")},
     });
     api.create(POOL, &config_map)
+}
+
+/// Waits for the Warning about `cause`, and runs the command that it offers to the administrator.
+pub(crate) fn allow(cluster: &Cluster, service: &Service, cause: &str) -> Result<()> {
+    let command = wait::until(&format!("a command in the Warning about {cause:?}"), TIMEOUT, || {
+        let events = service.events()?;
+        let warning = events.iter().find(|event| event.starts_with("Warning") && event.contains(cause));
+        let (_, command) = warning.and_then(|text| text.split_once("run: ")).with_context(|| format!("{events:#?}"))?;
+        Ok(command.to_owned())
+    })?;
+    run_as_admin(cluster, &command).map(drop)
 }

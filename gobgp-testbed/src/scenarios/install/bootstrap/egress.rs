@@ -16,8 +16,8 @@ use crate::parts::source_server::{PORT, SourceServer};
 use crate::site::Site;
 use crate::{clock, wait};
 
-/// The host number of the Service's address on the data network.
-const SERVICE_HOST: u8 = 81;
+/// The host number of the Service's address on the data network, which is in the README's range.
+const SERVICE_HOST: u8 = 211;
 /// The port of the Service and of the pod's readiness probe. Nothing listens on it, so the pod never becomes ready.
 const MAIL_PORT: u16 = 25;
 

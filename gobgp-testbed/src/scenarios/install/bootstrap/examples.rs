@@ -25,6 +25,8 @@ const METALLB: &str = "docs/configure/pools.md#metallbs-objects";
 const TROUBLESHOOTING: &str = "docs/troubleshooting.md";
 /// The host number of the address that the manual requests.
 const FIXED_HOST: u8 = 210;
+/// The host number of the address outside the range that the manual allows.
+const ALLOWED_HOST: u8 = 250;
 /// The host number of `web.example.com`.
 const NAMED_HOST: u8 = 215;
 /// The host number of the DHCP server's only address.
@@ -157,12 +159,13 @@ impl Examples {
     }
 
     fn confine_to_pool(&self) -> Result<()> {
-        self.follow(POOLS, "Strict mode")?;
-        let outside = lan_address(FIRST_POOL_HOST - 1);
+        let outside = lan_address(ALLOWED_HOST);
         let expose = "expose deployment web --name outside --port 80 --type LoadBalancer";
         self.cluster.kubectl(&format!("{expose} --load-balancer-ip {outside}"))?;
         wait::until("a refusal", TIMEOUT, || self.cluster.kubectl("describe service outside | grep Refused"))?;
         self.expect_service("outside", &[], HTTP_PORT)?;
+        self.follow(POOLS, "Strict mode")?;
+        self.expect_service("outside", &[outside], HTTP_PORT)?;
         self.cluster.wait("delete service outside")
     }
 

@@ -20,8 +20,8 @@ use crate::site::Site;
 use crate::wait::{self, TIMEOUT};
 
 const DAEMONSET: &str = "-n kube-system daemonset/vipcast-services";
-/// The host number of the Service's address on the data network.
-const SERVICE_HOST: u8 = 82;
+/// The host number of the Service's address on the data network, which is in the README's range.
+const SERVICE_HOST: u8 = 212;
 const PORT: u16 = 80;
 const DOWNLOADS_PER_POD: usize = 15;
 /// At one chunk per interval, the file takes 400 s.

@@ -14,7 +14,7 @@ use crate::parts::router::{Router, RouterConfig, RouterKind};
 use crate::parts::service::{SERVICES, Service, ready_on};
 use crate::support::services::mistakes::create;
 use crate::support::services::observe::wait_nodes;
-use crate::support::services::pool::{POOL, POOL_NAME};
+use crate::support::services::pool::{POOL, POOL_NAME, allow};
 use crate::support::services::{KUBE_SYSTEM_SERVICES, spec};
 use crate::wait::{self, TIMEOUT};
 
@@ -35,7 +35,7 @@ pub(in crate::scenarios::services) fn run(cluster: &mut Cluster) -> Result<()> {
 
     let web = rename(&api, &original, "web", FIRST_IP)?;
     wait_nodes(&router, FIRST_IP, &[1])?;
-    expect_substitution_followed(&api, &router, &web)?;
+    expect_substitution_followed(cluster, &api, &router, &web)?;
 
     // No process sees both the Service's address and its return.
     let absences = [
@@ -92,8 +92,8 @@ fn rename(api: &Api, original: &Service, name: &str, address: &str) -> Result<Se
     Ok(copy)
 }
 
-/// A running Service stays if the substituted address is taken, and moves if that is only outside the pool.
-fn expect_substitution_followed(api: &Api, router: &Router, web: &Service) -> Result<()> {
+/// A running Service stays if the substituted address is taken, and moves outside the pool once that is allowed.
+fn expect_substitution_followed(cluster: &Cluster, api: &Api, router: &Router, web: &Service) -> Result<()> {
     let other = create(api, "other", &[])?;
     wait_allocated(&other, &[SECOND_IP])?;
     substitute(web, SECOND_IP)?;
@@ -101,6 +101,7 @@ fn expect_substitution_followed(api: &Api, router: &Router, web: &Service) -> Re
     wait_nodes(router, FIRST_IP, &[1])?;
 
     substitute(web, OUTSIDE_IP)?;
+    allow(cluster, web, &format!("{OUTSIDE_IP} is outside pool"))?;
     wait_allocated(web, &[OUTSIDE_IP])?;
     wait_nodes(router, OUTSIDE_IP, &[1])?;
     wait_nodes(router, FIRST_IP, &[])?;

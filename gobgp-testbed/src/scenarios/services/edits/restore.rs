@@ -13,7 +13,7 @@ use crate::parts::router::{RouterConfig, RouterKind};
 use crate::parts::service::{ADDRESSES, SERVICES, Service};
 use crate::support::services::mistakes::create;
 use crate::support::services::observe::wait_nodes;
-use crate::support::services::pool::{POOL, POOL_NAME};
+use crate::support::services::pool::{POOL, POOL_NAME, allow};
 use crate::support::services::{KUBE_SYSTEM_SERVICES, SPARE_IP, run_as_admin, spec};
 use crate::wait::{self, TIMEOUT};
 
@@ -41,6 +41,7 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
     let chosen = create(&api, "chosen", &[])?;
     chosen.wait_status(&[NEXT_IP], TIMEOUT)?;
     chosen.patch(&json!({"spec": {"loadBalancerIP": SPARE_IP}}))?;
+    allow(cluster, &chosen, &format!("{SPARE_IP} is outside pool"))?;
     chosen.wait_status(&[SPARE_IP], TIMEOUT)?;
     let backups = [back_up(&shop)?, back_up(&chosen)?];
     // The EndpointSlices stay, so a restored Service can be advertised at once.
@@ -58,11 +59,15 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
     api.delete(&format!("{POOL}/{POOL_NAME}"))?;
     restore()?;
     shop.wait_status(&[PRODUCTION_IP], TIMEOUT)?;
+    chosen.wait_status(&[SPARE_IP], TIMEOUT)?;
     set_pool(&api, PRODUCTION_POOL)?;
 
     // An edit of the pool does not renumber the running Service.
     set_pool(&api, TEST_POOL)?;
-    wait_warning(|| shop.events(), &format!("{PRODUCTION_IP} is no longer in a pool but stays assigned"))?;
+    wait_warning(
+        || shop.events(),
+        &format!("{PRODUCTION_IP} is outside pool range-global (strict mode) but stays assigned"),
+    )?;
     shop.wait_status(&[PRODUCTION_IP], TIMEOUT)?;
     wait_nodes(&router, PRODUCTION_IP, &[1])?;
 
@@ -72,7 +77,8 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
     restore()?;
     shop.wait_status(&[TEST_IP], TIMEOUT)?;
     shop.wait_event(&format!("Normal AddressAssigned: allocated {TEST_IP} from the pool"), TIMEOUT)?;
-    let command = wait_replacement_warning(&shop)?;
+    // An address that the owner chose is not replaced.
+    allow(cluster, &chosen, &format!("{SPARE_IP} is outside pool"))?;
     wait_nodes(&router, SPARE_IP, &[1])?;
     let advertised = |address: &str| event("route_advertised").field("prefix", host_prefix(address));
     vipcast.wait_log_since(mark, &advertised(TEST_IP), TIMEOUT)?;
@@ -84,19 +90,25 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
     expect_copy_renumbered(&api, &shop)?;
 
     // Both steps that keep the old address: the Event's command afterwards, and an edit of the backup beforehand.
-    run_as_admin(cluster, &command)?;
+    run_as_admin(cluster, &wait_replacement_warning(&shop)?)?;
+    allow(cluster, &shop, &format!("{PRODUCTION_IP} is outside pool range-global (strict mode);"))?;
     shop.wait_status(&[PRODUCTION_IP], TIMEOUT)?;
     wait_nodes(&router, PRODUCTION_IP, &[1])?;
     shop.delete()?;
     wait_nodes(&router, PRODUCTION_IP, &[])?;
-    let [mut edited_backup, _] = backups;
-    let annotations = edited_backup.pointer_mut("/metadata/annotations").and_then(Value::as_object_mut);
-    annotations.context("no annotations")?.remove(ALLOCATED).context("no allocation")?;
-    api.create(SERVICES, &edited_backup)?;
+    let [shop_backup, _] = backups;
+    api.create(SERVICES, &without_allocation(shop_backup)?)?;
     shop.wait_status(&[PRODUCTION_IP], TIMEOUT)?;
     wait_nodes(&router, PRODUCTION_IP, &[1])?;
     shop.delete()?;
     api.delete(&format!("{POOL}/{POOL_NAME}"))
+}
+
+/// Turns the allocated address of a backup into a request.
+fn without_allocation(mut backup: Value) -> Result<Value> {
+    let annotations = backup.pointer_mut("/metadata/annotations").and_then(Value::as_object_mut);
+    annotations.context("no annotations")?.remove(ALLOCATED).context("no allocation")?;
+    Ok(backup)
 }
 
 /// Returns the command with which the Warning offers to get the old address back.
