@@ -512,7 +512,10 @@ impl ServiceCache {
         if host.cluster.node_names != before.cluster.node_names {
             dirty.services.extend(self.options.hints.keys().cloned());
         }
-        dirty.is_all |= host.cluster.subnets.is_empty() != before.cluster.subnets.is_empty();
+        if host.cluster.subnets != before.cluster.subnets {
+            let families = |host: &HostState| BTreeSet::from_iter(host.cluster.subnets.iter().map(IpNetwork::is_ipv6));
+            dirty.is_all |= families(host) != families(before);
+        }
         dirty.addresses.extend(host.vacant.changed_keys(&before.vacant));
     }
 

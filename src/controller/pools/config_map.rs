@@ -108,6 +108,10 @@ impl Pool {
         Ok(self.for_namespace(namespace)?.name)
     }
 
+    pub(crate) fn names_interface(&self, namespace: &str) -> bool {
+        self.setting(namespace, INTERFACE).is_some()
+    }
+
     fn is_by_dhcp(&self, namespace: &str) -> bool {
         self.for_namespace(namespace).is_ok_and(|pool| pool.ranges == [BY_DHCP])
     }

@@ -107,7 +107,7 @@ impl ServiceCache {
     /// Why an address is out of bounds, as a phrase that follows the address.
     fn outside_phrase(&self, name: &ObjectName, request: &ServiceRequest, address: IpAddr) -> Option<String> {
         let pool = &self.admission.pool;
-        if !self.is_out_of_bounds(name, address) || (is_leased(request, address) && pool.permits_dhcp(name)) {
+        if !self.is_out_of_bounds(name, address) || self.is_credible_lease(name, request, address) {
             return None;
         }
         let (namespace, _) = name.parts();
@@ -118,6 +118,23 @@ impl ServiceCache {
             }
             Err(error) => format!("is not allowed in strict mode ({error})"),
         })
+    }
+
+    /// Whether a DHCP server can have leased an address to a Service. The tenant can write the annotation that says so.
+    fn is_credible_lease(&self, name: &ObjectName, request: &ServiceRequest, address: IpAddr) -> bool {
+        let pool = &self.admission.pool;
+        if !is_leased(request, address) || !pool.permits_dhcp(name) {
+            return false;
+        }
+        // The nodes may have no address on a network that the administrator has chosen.
+        let (namespace, _) = name.parts();
+        let vlan = self.options.features.get(name).and_then(|features| features.vlan.as_ref());
+        if pool.names_interface(namespace) || vlan.is_some_and(|vlan| pool.permits_vlan(name, &vlan.name())) {
+            return true;
+        }
+        let subnets = &self.host.cluster.subnets;
+        let is_family_known = subnets.iter().any(|subnet| subnet.is_ipv6() == address.is_ipv6());
+        !is_family_known || subnets.iter().any(|subnet| subnet.contains(address))
     }
 
     /// Why a Service may not join the users of an address, as a phrase that follows the address.

@@ -46,8 +46,8 @@ impl Pool {
             }
         }
         findings.truncate(MAX_WARNINGS);
-        for message in self.warnings() {
-            findings.push(from_message(Severity::Warning, INVALID_OBJECT, object.clone(), message));
+        for message in self.data.iter().filter_map(|(key, value)| self.warning(key, value)).take(MAX_WARNINGS) {
+            findings.push(from_message(Severity::Warning, INVALID_OBJECT, object.clone(), &message));
         }
         // An empty pool beside others may be meant to keep a namespace from getting addresses.
         let has_addresses = self.data.iter().any(|(key, text)| is_pool_key(key) && !entries(text).is_empty());
@@ -58,12 +58,18 @@ impl Pool {
         findings
     }
 
-    /// A warning for each entry with a doubtful value, or with a key that is close to a known one.
+    /// The warnings that any tenant may read. The key of a permit can name a Service of another namespace.
     pub(in crate::controller) fn warnings(&self) -> &[Message] {
-        let warning = |(key, value): (&String, &String)| {
-            entry_warning(key, value.trim()).or_else(|| self.pool_warning(key, value))
-        };
-        self.warnings.get_or_init(|| self.data.iter().filter_map(warning).take(MAX_WARNINGS).collect())
+        self.warnings.get_or_init(|| {
+            let names_service = |key: &str| key.to_ascii_lowercase().starts_with("allow") && key.contains('.');
+            let entries = self.data.iter().filter(|(key, _)| !names_service(key));
+            entries.filter_map(|(key, value)| self.warning(key, value)).take(MAX_WARNINGS).collect()
+        })
+    }
+
+    /// Warns of an entry with a doubtful value, or with a key that is close to a known one.
+    fn warning(&self, key: &str, value: &str) -> Option<Message> {
+        entry_warning(key, value.trim()).or_else(|| self.pool_warning(key, value))
     }
 
     /// Warns of an invalid permit, and of a pool that another one hides or that is larger than it looks.
@@ -289,6 +295,7 @@ mod tests {
     fn only_entries_without_an_effect_get_a_warning() {
         let data = [
             ("Strict", "yes"),
+            ("allow-dhcp-b.payroll", "yes"),
             ("allow-share-a", "True"),
             ("cidr-a", "10.0.0.0/24"),
             ("cidr-global", "10.0.2.0/24"),

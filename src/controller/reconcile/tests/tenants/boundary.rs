@@ -234,6 +234,26 @@ fn dhcp_needs_consent() {
 }
 
 #[test]
+fn consent_to_dhcp_opens_no_distant_address() {
+    let mut host = host();
+    host.cluster.subnets.insert("10.0.0.0/24".parse().unwrap());
+    let by_pool = ("cidr-global", "0.0.0.0/32");
+    for (data, annotations, granted) in [
+        (&[by_pool][..], &[(LEASED[0], "10.0.0.50")][..], "10.0.0.50"),
+        (&[by_pool], &[(LEASED[0], "192.0.2.53")], ""),
+        (&[RANGE, ("allow-dhcp-a", "true")], &[(ADDRESSES, "0.0.0.0,192.0.2.53"), (REQUESTED_IP, "192.0.2.53")], ""),
+        (&[by_pool], &[(LEASED[0], "192.0.2.53"), (VLAN, "eth0.7")], ""),
+        // No node need have an address on these networks.
+        (&[by_pool, ("allow-vlans-a", "eth0.7")], &[(LEASED[0], "192.0.2.53"), (VLAN, "eth0.7")], "192.0.2.53"),
+        (&[by_pool, ("interface-a", "eth1")], &[(LEASED[0], "192.0.2.53")], "192.0.2.53"),
+        (&[by_pool], &[(ADDRESSES, "::"), (LEASED[1], "2001:db8::53")], "2001:db8::53"),
+    ] {
+        let mut cache = cache(&[annotated(requesting(web(1), "0.0.0.0"), annotations)], data);
+        assert_eq!(texts(&cache.desired_for(&host).verdicts[0].addresses), granted, "{data:?} {annotations:?}");
+    }
+}
+
+#[test]
 fn a_running_lease_is_renewed_until_it_ends() {
     let unleased = requesting(assigned(web(50)), "0.0.0.0");
     let leased = annotated(unleased.clone(), &[(LEASED[0], "10.0.0.50")]);
