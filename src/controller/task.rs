@@ -17,7 +17,7 @@ use crate::base::observed::AnnouncerState;
 use crate::base::peer::{DeclaredPeer, PeerProblems};
 use crate::base::publish;
 use crate::base::tasks::Tasks;
-use crate::base::vip::{Facts, Interface, Nodes, ObjectName};
+use crate::base::vip::{Facts, Nodes, ObjectName};
 use crate::controller::dataplane::effects::{Effects, Reporter};
 use crate::controller::dataplane::locator::Locator;
 use crate::controller::dataplane::{connections, egress, firewall, flush, vlan};
@@ -357,20 +357,21 @@ impl Controller<'_> {
         reporter: Reporter,
     ) {
         let Self { config, services, api, nodes, inputs, .. } = *self;
-        if services.closes_ports {
-            let filter = firewall::run(
-                outputs.desired.clone(),
-                reconciled.clone(),
-                inputs.announcer.clone(),
-                inputs.findings.clone(),
-            );
-            if config.metallb_namespace.is_some() {
-                tasks.spawn("Service firewall", firewall::with_ipvs(inputs.links.clone(), filter));
-            } else {
-                tasks.spawn("Service firewall", filter);
-            }
-        }
-        if config.metallb_namespace.is_some() || services.interface == Interface::None {
+        // Installations on one host differ in the Services that they select, so that identifies their kernel state.
+        let selection = ObjectName::new(services.namespace.as_deref().unwrap_or_default(), &services.class.name);
+        let instance = selection.hash_with("");
+
+        let filter = firewall::FilterTask {
+            mode: services.port_filter,
+            binding: firewall::Binding::of(config, services),
+            guard: firewall::guard(config, services, instance),
+            desired: outputs.desired.clone(),
+            announcer: inputs.announcer.clone(),
+            links: inputs.links.clone(),
+            findings: Publisher::new(&inputs.findings),
+        };
+        tasks.spawn("Service firewall", filter.run());
+        if !services.binds_addresses(config) {
             let unbound = firewall::unbound::UnboundTask {
                 answers_ping: config.answers_ping,
                 desired: outputs.desired.clone(),
@@ -386,9 +387,6 @@ impl Controller<'_> {
         let facts = inputs.facts.subscribe();
         let locator = Locator::new(&config.node_name, reconciled, &outputs.placements, facts, inputs.announcer.clone());
 
-        // Installations on one host differ in the Services that they select, so that identifies their VLAN interfaces.
-        let selection = ObjectName::new(services.namespace.as_deref().unwrap_or_default(), &services.class.name);
-        let instance = selection.hash_with("");
         let vlans = vlan::run(instance, locator.clone(), inputs.links.clone(), reporter.clone());
         tasks.spawn("VLANs", vlans);
         tasks.spawn("conntrack flush", flush::run(locator.clone(), reporter.clone()));

@@ -68,7 +68,7 @@ pub use reference::{compatibility, reference};
 pub(crate) use scalar::{go_bool, split_host_port};
 pub(crate) use scalar::{is_dns_subdomain, is_interface_name, listed, shortened};
 pub(crate) use services::ServicesConfig;
-pub use services::{Class, Election, PoolName, attributes};
+pub use services::{Class, Election, PoolName, PortFilter, attributes};
 pub use shutdown::{GRACE_PERIOD, SHUTDOWN_ALLOWANCE};
 pub(crate) use types::{ArpConfig, BgpConfig, Config, Priority};
 pub use types::{

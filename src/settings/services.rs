@@ -2,8 +2,8 @@
 
 use std::net::IpAddr;
 
-use super::LeaseConfig;
 use super::items::{self, Scope};
+use super::{Config, LeaseConfig};
 use crate::base::vip::{Attributes, Interface};
 
 /// Which Services vipcast manages, and how it serves them.
@@ -23,8 +23,7 @@ pub(crate) struct ServicesConfig {
     pub(crate) interface: Interface,
     /// Whether Endpoints are read in place of EndpointSlices.
     pub(crate) reads_endpoints: bool,
-    /// Whether traffic to a Service address is dropped unless it is for a Service port.
-    pub(crate) closes_ports: bool,
+    pub(crate) port_filter: PortFilter,
     /// Whether addresses are written to the Service status.
     pub(crate) writes_status: bool,
     /// The address pool. `None` disables allocation.
@@ -34,6 +33,11 @@ pub(crate) struct ServicesConfig {
 }
 
 impl ServicesConfig {
+    /// Whether vipcast binds the addresses. With MetalLB's objects or with BGP alone, it only announces them.
+    pub(crate) fn binds_addresses(&self, config: &Config) -> bool {
+        config.metallb_namespace.is_none() && self.interface != Interface::None
+    }
+
     /// Whether Services can have their own leases.
     pub(crate) fn has_own_leases(&self) -> bool {
         self.leases_on_demand || self.election == Election::Each
@@ -76,6 +80,17 @@ pub enum Election {
     One,
     /// Separate leases spread the Services across the nodes.
     Each,
+}
+
+/// Whether traffic to a bound Service address is dropped unless it is for a Service's port.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PortFilter {
+    /// It is not dropped.
+    Off,
+    /// It is dropped. A kernel that cannot do so causes a warning.
+    Default,
+    /// The administrator has asked for it, so such a kernel causes an error.
+    Required,
 }
 
 /// The name of the pool ConfigMap.

@@ -76,7 +76,8 @@ pub(crate) fn inspect_unprivileged(node: &Host, spec: &VipcastSpec) -> Result<Fi
     run_check(command, spec)
 }
 
-fn run_check(mut command: Command, spec: &VipcastSpec) -> Result<Findings> {
+/// Runs `vipcast check` through `command`, which names the program.
+pub(crate) fn run_check(mut command: Command, spec: &VipcastSpec) -> Result<Findings> {
     let output = command.args(spec.clone().check().switch("json").args()).output()?;
     let text = String::from_utf8(output.stdout)?;
     let code = output.status.code().context("vipcast check was killed by a signal")?;

@@ -2,9 +2,8 @@
 
 use super::{Check, Verdict};
 use crate::base::message::Message;
-use crate::base::vip::Interface;
 use crate::host::net::{Firewall, Link, Links};
-use crate::settings::Config;
+use crate::settings::{Config, PortFilter};
 
 /// Reports each such feature if the kernel refuses the table.
 pub(super) fn run_checks(config: &Config, links: &Links) -> Vec<Check> {
@@ -30,12 +29,16 @@ fn features(config: &Config, links: &Links) -> Vec<(&'static str, Verdict)> {
 
     let Some(services) = &config.services else { return features };
     features.push(("egress, if a Service requests it", Verdict::Warning));
-    // MetalLB's addresses are not bound, unless kube-proxy binds them for IPVS.
-    let has_metallb = config.metallb_namespace.is_some();
-    if services.closes_ports && (!has_metallb || links.values().any(Link::is_for_ipvs)) {
-        features.push(("port filter", Verdict::Wrong));
+    let binds_addresses = services.binds_addresses(config);
+    // For IPVS, kube-proxy binds them.
+    if binds_addresses || links.values().any(Link::is_for_ipvs) {
+        match services.port_filter {
+            PortFilter::Off => {}
+            PortFilter::Default => features.push(("port filter", Verdict::Warning)),
+            PortFilter::Required => features.push(("port filter", Verdict::Wrong)),
+        }
     }
-    if has_metallb || services.interface == Interface::None {
+    if !binds_addresses {
         features.push(("loop guard", Verdict::Warning));
         if config.answers_ping {
             features.push(("--servicesAnswerPing", Verdict::Warning));
@@ -55,11 +58,29 @@ mod tests {
     }
 
     #[test]
+    fn the_port_filter_is_an_error_only_if_it_is_requested_and_an_address_is_bound() {
+        let verdict = |flags: &[(&str, &str)], links: &Links| {
+            let flags = [&[("services", "true")], flags].concat();
+            let features = features(&config(&flags, &[]), links);
+            features.into_iter().find(|(name, _)| *name == "port filter").map(|(_, verdict)| verdict)
+        };
+        let bound = ("bgpAttachIPToInterface", "true");
+        let on = ("onlyAllowTrafficServicePorts", "true");
+        let off = ("onlyAllowTrafficServicePorts", "false");
+        let plain = Links::new();
+        let ipvs = Links::from([(2, Link::new("kube-ipvs0", false, &[]))]);
+        assert_eq!(verdict(&[bound], &plain), Some(Verdict::Warning));
+        assert_eq!(verdict(&[bound, on], &plain), Some(Verdict::Wrong));
+        assert_eq!(verdict(&[bound, off], &plain), None);
+        assert_eq!(verdict(&[on], &plain), None);
+        assert_eq!(verdict(&[], &ipvs), Some(Verdict::Warning));
+    }
+
+    #[test]
     fn only_a_feature_in_use_is_an_error() {
         let services = ("services", "true");
         assert_eq!(features(&config(&[], &[]), &Links::new()), []);
         assert!(errors(&[services]).is_empty());
-        assert_eq!(errors(&[services, ("onlyAllowTrafficServicePorts", "true")]), ["port filter"]);
         assert_eq!(errors(&[("symmetricReturnPath", "true")]), ["--symmetricReturnPath"]);
         assert_eq!(errors(&[("enableLoadBalancer", "true")]), ["load balancer on the VIPs"]);
         assert!(errors(&[("loadBalancers", "8443")]).is_empty());

@@ -199,7 +199,7 @@ pub struct ServicesConfig {
     /// Whether Endpoints are read in place of EndpointSlices.
     pub reads_endpoints: bool,
     /// Whether traffic to a Service address is dropped unless it is for a Service port.
-    pub closes_ports: bool,
+    pub port_filter: settings::PortFilter,
     /// Whether addresses are written to the Service status.
     pub writes_status: bool,
     /// The address pool. `None` disables allocation.
@@ -225,7 +225,7 @@ impl ServicesConfig {
 convert_fields! {
     ServicesConfig => settings::ServicesConfig,
     cloned: [
-        namespace, class, election, leases_on_demand, lease, interface, reads_endpoints, closes_ports, writes_status,
+        namespace, class, election, leases_on_demand, lease, interface, reads_endpoints, port_filter, writes_status,
         pool, reserved
     ]
 }

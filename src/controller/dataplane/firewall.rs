@@ -1,49 +1,143 @@
-//! Restricts traffic for Service addresses to the Services' ports (`--onlyAllowTrafficServicePorts`).
+//! Restricts the traffic for bound Service addresses to the Services' ports (`--onlyAllowTrafficServicePorts`).
 
 mod ports;
 pub(crate) mod unbound;
 
+use std::future::pending;
+use std::time::Duration;
+
+use tokio::task::block_in_place;
+
 use self::ports::OpenPorts;
-use crate::base::findings::Findings;
+use crate::base::clock::LazyTimer;
+use crate::base::findings::{Publisher, Severity};
 use crate::base::observed::AnnouncerState;
 use crate::base::publish;
-use crate::controller::reconcile::{DesiredServices, Reconciled};
-use crate::host::net::{Keeper, Link, Links, Ruleset};
+use crate::base::vip::Vip;
+use crate::controller::reconcile::DesiredServices;
+use crate::host::net::relay::{FilterTables, Guard};
+use crate::host::net::{Link, Links};
+use crate::settings::{Config, PortFilter, ServicesConfig};
 
-/// Keeps the nftables port filter in sync with the Services.
-pub(crate) async fn run(
-    mut desired: publish::Receiver<DesiredServices>,
-    mut reconciled: publish::Receiver<Reconciled>,
-    mut announcer: publish::Receiver<AnnouncerState>,
-    findings: publish::Sender<Findings>,
-) {
-    let mut ports = OpenPorts::default();
-    let filter = Keeper::start(&findings);
-    loop {
-        ports.update(&desired.get_and_update(), &announcer.get_and_update().bound_or_retained());
-        let has_egress = uses_egress(&reconciled.get());
-        let allowed = ports.allowed().clone();
-        if allowed.is_empty() {
-            filter.set(None);
+/// How much longer than a lease the guard outlasts the process. The IPv6 routes of a shared lifetime stay for 35 s.
+const GUARD_MARGIN: Duration = Duration::from_secs(40);
+
+/// Which Service addresses the announcer has on this node. For IPVS, kube-proxy binds them all.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::controller) enum Binding {
+    Always,
+    /// With BGP alone it binds none, but keeps those that kube-vip or an earlier process has left.
+    OnlyLeftovers,
+    /// With MetalLB's objects, it only answers for them.
+    Never,
+}
+
+impl Binding {
+    pub(in crate::controller) fn of(config: &Config, services: &ServicesConfig) -> Self {
+        if services.binds_addresses(config) {
+            Self::Always
+        } else if config.metallb_namespace.is_none() {
+            Self::OnlyLeftovers
         } else {
-            // Replies to egress connections do not arrive on a Service's port, so they need a rule of their own.
-            filter.set(Some(Ruleset::PortFilter { allowed, accepts_replies: has_egress }));
-        }
-        tokio::select! {
-            changed = desired.changed() => if changed.is_err() { return },
-            Ok(_) = reconciled.wait_for(|current| uses_egress(current) != has_egress) => {}
-            changed = announcer.changed() => if changed.is_err() { return },
+            Self::Never
         }
     }
 }
 
-/// Runs `filter` once the node uses IPVS, for which kube-proxy binds the addresses that vipcast does not.
-pub(crate) async fn with_ipvs(mut links: publish::Receiver<Links>, filter: impl Future<Output = ()>) {
-    if links.wait_for(|links| links.values().any(Link::is_for_ipvs)).await.is_ok() {
-        filter.await;
+/// The table that keeps filtering while the process is down.
+pub(in crate::controller) fn guard(config: &Config, services: &ServicesConfig, instance: u64) -> Guard {
+    // Without ARP, a bound address has no lifetime.
+    if services.binds_addresses(config) && config.arp.is_none() {
+        return Guard::new(instance, None);
+    }
+    let lease_duration = services.lease.as_ref().map_or(Duration::ZERO, |lease| lease.duration);
+    Guard::new(instance, Some(lease_duration + GUARD_MARGIN))
+}
+
+/// The task that keeps the port filter in step with the Services, and its inputs.
+pub(in crate::controller) struct FilterTask {
+    pub(in crate::controller) mode: PortFilter,
+    pub(in crate::controller) binding: Binding,
+    pub(in crate::controller) guard: Guard,
+    pub(in crate::controller) desired: publish::Receiver<DesiredServices>,
+    pub(in crate::controller) announcer: publish::Receiver<AnnouncerState>,
+    pub(in crate::controller) links: publish::Receiver<Links>,
+    pub(in crate::controller) findings: Publisher,
+}
+
+impl FilterTask {
+    pub(in crate::controller) async fn run(mut self) {
+        let severity = match self.mode {
+            PortFilter::Default => Severity::Warning,
+            PortFilter::Required => Severity::Error,
+            PortFilter::Off => {
+                block_in_place(|| self.guard.remove());
+                return pending().await;
+            }
+        };
+        // The guard of the previous process stays in force until the Services are known.
+        if self.desired.wait_for(|desired| !desired.is_incomplete).await.is_err() {
+            return;
+        }
+        if !self.is_needed() {
+            block_in_place(|| self.guard.remove());
+        }
+        while !self.is_needed() {
+            tokio::select! {
+                changed = self.links.changed() => if changed.is_err() { return },
+                Ok(()) = self.announcer.changed(), if self.binding == Binding::OnlyLeftovers => {}
+            }
+        }
+
+        let tables = FilterTables::new(self.guard, severity, self.findings);
+        let mut filter = Filter { tables, announcer: self.announcer, links: self.links };
+        let mut ports = OpenPorts::default();
+        let mut timer = LazyTimer::default();
+        loop {
+            ports.update(&self.desired.get_and_update(), &filter.announcer.get_and_update().bound_or_retained());
+            // Creating the tables is slower than an edit, so that precedes the first bind.
+            let allowed = if ports.is_idle() { None } else { Some(ports.allowed()) };
+            if filter.tables.is_outdated(allowed) {
+                // The tables must stay in this task, whose end the exit awaits.
+                block_in_place(|| filter.tables.apply(allowed));
+            }
+            tokio::select! {
+                changed = self.desired.changed() => if changed.is_err() { return },
+                changed = filter.announcer.changed() => if changed.is_err() { return },
+                () = timer.until(filter.tables.deadline()) => {}
+            }
+        }
+    }
+
+    /// Whether this node may have a Service's address.
+    fn is_needed(&mut self) -> bool {
+        let desired = self.desired.get();
+        let announcer = self.announcer.get_and_update();
+        let is_bound = match self.binding {
+            Binding::Always => true,
+            Binding::OnlyLeftovers => announcer.bound.iter().any(|vip| desired.claims.contains_key(vip)),
+            Binding::Never => false,
+        };
+        is_bound || has_ipvs(&self.links.get_and_update())
     }
 }
 
-fn uses_egress(reconciled: &Reconciled) -> bool {
-    !reconciled.needs.egress.is_empty()
+/// Leaves the guard in place when it is dropped, if an address stays bound.
+struct Filter {
+    tables: FilterTables,
+    announcer: publish::Receiver<AnnouncerState>,
+    links: publish::Receiver<Links>,
+}
+
+impl Drop for Filter {
+    fn drop(&mut self) {
+        let bound = self.announcer.get().bound_or_retained();
+        let has_ipvs = has_ipvs(&self.links.get());
+        self.tables.leave(|address| has_ipvs || bound.contains(&Vip::new(address)));
+    }
+}
+
+/// Whether kube-proxy binds every address that is in a status.
+fn has_ipvs(links: &Links) -> bool {
+    links.values().any(Link::is_for_ipvs)
 }

@@ -65,7 +65,7 @@ pub(in super::super) fn config(election: Election) -> ServicesConfig {
         lease: (election != Election::None).then_some(lease),
         interface: Interface::None,
         reads_endpoints: false,
-        closes_ports: false,
+        port_filter: crate::settings::PortFilter::Default,
         writes_status: true,
         pool: None,
         reserved: Vec::new(),

@@ -11,7 +11,7 @@ fn config() -> ServicesConfig {
         lease: None,
         interface: Interface::Usual,
         reads_endpoints: false,
-        closes_ports: false,
+        port_filter: crate::settings::PortFilter::Default,
         writes_status: true,
         pool: None,
         reserved: Vec::new(),

@@ -2,13 +2,14 @@
 //! egress and the relay.
 //!
 //! Each table is owned by a netlink socket (`NFT_TABLE_F_OWNER`, Linux 5.12), so the kernel removes it when the process
-//! exits and `nft flush ruleset` leaves it alone. Only the egress guard and what the relay leaves for the next process
-//! have no owner.
+//! exits and `nft flush ruleset` leaves it alone. Only the guards of egress and of the port filter, and what the relay
+//! leaves for the next process, have no owner.
 
 mod batch;
 mod egress;
 mod expr;
 mod keeper;
+mod port_filter;
 mod relay;
 mod return_path;
 mod rules;
@@ -22,16 +23,17 @@ use std::io::{self, ErrorKind};
 use std::net::IpAddr;
 
 use batch::Batch;
-use netlink_packet_netfilter::NetfilterMessage;
+use netlink_packet_netfilter::{NetfilterMessage, NetfilterProtoFamily};
 use rtnetlink::packet_core::{ErrorMessage, NetlinkMessage, NetlinkPayload};
 use rustix::buffer::spare_capacity;
 use rustix::net::{RecvFlags, recv};
 use socket2::{Domain, Protocol, Socket, Type};
 
 pub(crate) use self::keeper::Keeper;
+pub(crate) use self::port_filter::{FilterTables, Guard};
 pub(crate) use self::ruleset::Ruleset;
 pub(crate) use self::unbound::{LoopLinks, Pings};
-use super::step::StepError;
+use super::step::{StepError, ignore_missing};
 
 /// Runs after DNAT, so that route lookups see the same addresses as `rp_filter` and the reply do.
 const AFTER_DNAT: i32 = libc::NF_IP_PRI_NAT_DST + 10;
@@ -112,15 +114,6 @@ impl Firewall {
         task.await.unwrap_or_else(|error| (None, Err(io::Error::other(error))))
     }
 
-    /// Drops all traffic to the listed addresses except ICMP and the listed ports.
-    ///
-    /// # Errors
-    /// If the kernel rejects the update. The previous rules then stay in force.
-    pub fn allow(&mut self, allowed: &BTreeSet<Allowed>) -> io::Result<()> {
-        let accepts_replies = false;
-        self.replace(|batch| rules::port_filter(batch, allowed, accepts_replies))
-    }
-
     /// Redirects TCP connections for port `from` of `addresses` to the local port `to`, including the node's own
     /// connections.
     ///
@@ -141,6 +134,24 @@ impl Firewall {
         self.commit(batch)?;
         self.exists = true;
         Ok(())
+    }
+
+    /// Replaces a table that outlives the process with what `fill` adds, in one transaction.
+    fn replace_persistent(name: &str, fill: impl FnOnce(&mut Batch)) -> io::Result<()> {
+        let mut batch = Batch::begin(name);
+        // Adding the table first lets the deletion succeed whether or not it exists.
+        batch.add_persistent_table();
+        batch.delete_table();
+        batch.add_persistent_table();
+        fill(&mut batch);
+        Self::new()?.commit(batch)
+    }
+
+    /// Removes a table without an owner, if it exists.
+    fn remove_table(family: NetfilterProtoFamily, name: &str) -> io::Result<()> {
+        let mut batch = Batch::begin_in(family, name);
+        batch.delete_table();
+        ignore_missing(Self::new()?.commit(batch))
     }
 
     fn commit(&self, batch: Batch) -> io::Result<()> {

@@ -12,7 +12,7 @@ use crate::settings::options::{
     SERVICES_LEASE, SERVICES_NAMESPACE, SERVICES_POOL,
 };
 use crate::settings::scalar::{OFF, is_dns_label, is_dns_subdomain};
-use crate::settings::services::{Class, Election, PoolName, ServicesConfig};
+use crate::settings::services::{Class, Election, PoolName, PortFilter, ServicesConfig};
 use crate::settings::{HostFacts, LeaseConfig};
 
 /// The value of `--serviceInterface` that chooses the interface of each address by its subnet.
@@ -38,7 +38,7 @@ pub(super) fn parse_services(
     let attaches_ip = reader.switch(&BIND_SERVICE_ADDRESSES);
     let election = select_election(reader);
     let leases_on_demand = reader.switch(&ON_DEMAND_ELECTION);
-    let closes_ports = metallb::implied_switch(reader, &ONLY_SERVICE_PORTS);
+    let port_filter = parse_port_filter(reader);
 
     // A pool needs the lease even without an election, because only its holder allocates addresses.
     let has_pool = reader.text(&SERVICES_POOL).is_some();
@@ -55,7 +55,7 @@ pub(super) fn parse_services(
         leases_on_demand: leases_on_demand?,
         interface: if binds_addresses { interface } else { Interface::None },
         reads_endpoints: reads_endpoints?,
-        closes_ports: closes_ports?,
+        port_filter: port_filter?,
         writes_status: !disables_updates?,
         pool: pool?,
         reserved: Vec::new(),
@@ -65,6 +65,14 @@ pub(super) fn parse_services(
         config.reserved = vips::externally_managed_vips(reader);
     }
     Ok(Some(config))
+}
+
+fn parse_port_filter(reader: &mut Reader<'_>) -> Validated<PortFilter> {
+    if reader.is_default(&ONLY_SERVICE_PORTS) {
+        return Ok(PortFilter::Default);
+    }
+    let is_on = reader.switch(&ONLY_SERVICE_PORTS)?;
+    Ok(if is_on { PortFilter::Required } else { PortFilter::Off })
 }
 
 /// Whether Service addresses must be bound to an interface. With BGP alone they need not be, because kube-proxy

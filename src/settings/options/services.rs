@@ -207,9 +207,10 @@ options! { SERVICE_ROWS:
         ONLY_SERVICE_PORTS = switch(
             "onlyAllowTrafficServicePorts",
             &["enable_service_security"],
-            "drop traffic to Service addresses except on Service ports and ICMP",
+            "drop traffic to bound Service addresses except on Service ports, ICMP and replies",
         )
-        .differs("uses an nftables table that is removed when the process exits; requires Linux 5.12")
+        .default("true")
+        .differs("on by default; uses nftables")
         .kube_vip_keys(&["enableServiceSecurity"])
         .restart_with(reload::SERVICES);
 

@@ -26,7 +26,7 @@ fn the_namespace_alone_enables_services() {
 
     let services = config.services.unwrap();
     assert_eq!((services.election, services.interface), (Election::Each, Interface::Usual));
-    assert!(services.lease.is_some() && services.closes_ports);
+    assert!(services.lease.is_some() && services.port_filter == PortFilter::Default);
     assert!(!alone(&[("servicesHonorExcludeLabel", "false")]).unwrap().config.honors_exclude_label);
 }
 

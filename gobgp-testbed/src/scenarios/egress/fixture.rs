@@ -46,13 +46,13 @@ pub(super) fn wait_flow(flow: &Flow, length: usize, expected: IpAddr) -> Result<
     })
 }
 
-/// Lists the nftables tables, apart from the one that any Service in BGP mode causes.
-fn tables_without_loop_guard(node: &Host) -> Result<String> {
+/// Lists the nftables tables, apart from those that any Service causes: the loop guard, and the port filter's.
+fn egress_tables(node: &Host) -> Result<String> {
     let mut tables = String::new();
     for table in node.exec("nft", &["list", "tables"])?.lines() {
-        let is_guard =
-            table.contains("vipcast") && node.exec("nft", &[&format!("list {table}")])?.contains("loop-guard");
-        if !is_guard {
+        let rules = node.exec("nft", &[&format!("list {table}")])?;
+        let is_for_any_service = rules.contains("chain loop-guard") || rules.contains("chain services {");
+        if !is_for_any_service {
             tables.push_str(table);
             tables.push('\n');
         }
@@ -63,8 +63,7 @@ fn tables_without_loop_guard(node: &Host) -> Result<String> {
 /// Waits until a node has no table, interface or policy rule of vipcast, apart from the `expected` lines.
 pub(super) fn wait_clean(node: &Host, expected: &[&str]) -> Result<()> {
     wait::until(&format!("{} to have no egress state", node.name()), TIMEOUT, || {
-        let state =
-            [tables_without_loop_guard(node)?, node.ip("-br link")?, node.ip("rule")?, node.ip("-6 rule")?].concat();
+        let state = [egress_tables(node)?, node.ip("-br link")?, node.ip("rule")?, node.ip("-6 rule")?].concat();
         // vipcast's policy rules have no name, but they are the only ones that match a packet mark.
         let leftovers =
             Vec::from_iter(state.lines().filter(|line| line.contains("vipcast") || line.contains("fwmark")));

@@ -22,7 +22,7 @@ const DESTINATION_PORTS: &str = "kube-vip.io/egress-destination-ports";
 /// The length of the datagrams that show a flow's source address.
 const DATAGRAM_BYTES: usize = 1;
 
-/// Tests kube-vip's egress annotations in ARP mode, with the port filter enabled.
+/// Tests kube-vip's egress annotations in ARP mode, beside the port filter.
 pub(super) fn on_the_owner(cluster: &mut Cluster) -> Result<()> {
     let fixture = EgressFixture::start(cluster, AnnounceMode::Arp)?;
 
@@ -38,7 +38,7 @@ pub(super) fn on_the_owner(cluster: &mut Cluster) -> Result<()> {
 
     let mut vipcasts = Vec::new();
     for number in 1..=3 {
-        let spec = fixture.spec(cluster, number)?.switch("onlyAllowTrafficServicePorts").env("egress_clean", true);
+        let spec = fixture.spec(cluster, number)?.env("egress_clean", true);
         vipcasts.push(cluster.site.vipcast(number, &spec)?);
     }
 
@@ -76,7 +76,7 @@ pub(super) fn on_the_owner(cluster: &mut Cluster) -> Result<()> {
     wait_sources(&remote_pod, fixture.vips)?;
     wait_sources(&second_pod, node_addresses(OWNER))?;
 
-    // A crash of n3, which is now the owner, leaves no rule behind.
+    // A crash of n3, which is now the owner, leaves no rule for egress behind.
     vipcasts.last().context("no vipcast")?.kill();
     wait_clean(cluster.site.node(REMOTE_NODE)?, &[])
 }

@@ -4,12 +4,15 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use crate::base::keyed::Set;
-use crate::base::vip::{Interface, Vip};
+use crate::base::vip::Vip;
 use crate::controller::index::Index;
-use crate::controller::reconcile::{DesiredServices, ServiceVerdict};
+use crate::controller::reconcile::DesiredServices;
 use crate::host::net::Allowed;
 
 /// The accepted ports of each address. An address without any is not filtered.
+///
+/// The filter also covers the packets that the node forwards. It therefore omits an address that is only requested, which
+/// may be that of another host. One in a status is filtered before it is bound, so a failover changes no rule.
 #[derive(Debug, Default)]
 pub(super) struct OpenPorts {
     /// The inputs of the last update.
@@ -25,14 +28,19 @@ impl OpenPorts {
         &self.allowed
     }
 
+    /// Whether no address is filtered, and none is about to be.
+    pub(super) fn is_idle(&self) -> bool {
+        self.allowed.is_empty() && self.by_address.keys().next().is_none()
+    }
+
     pub(super) fn update(&mut self, desired: &DesiredServices, bound: &Set<Vip>) {
         let mut changed: BTreeSet<IpAddr> = bound.changed_keys(&self.bound).map(|vip| vip.address()).collect();
         for change in desired.verdicts.changes_since(&self.desired.verdicts) {
-            for address in change.old.into_iter().flat_map(|verdict| filtered_addresses(verdict)) {
+            for address in change.old.into_iter().flat_map(|verdict| &verdict.served) {
                 self.by_address.remove(address, change.key);
                 changed.insert(*address);
             }
-            for address in change.new.into_iter().flat_map(|verdict| filtered_addresses(verdict)) {
+            for address in change.new.into_iter().flat_map(|verdict| &verdict.served) {
                 self.by_address.insert(*address, change.key);
                 changed.insert(*address);
             }
@@ -51,11 +59,15 @@ impl OpenPorts {
         let ports = verdicts.clone().flat_map(|verdict| &verdict.request.ports);
         let mut desired_ports: BTreeSet<Allowed> =
             ports.map(|port| Allowed { address, protocol: port.number(), port: port.port }).collect();
-        if verdicts.clone().any(|verdict| verdict.request.skips_port_filter && verdict.pool_request.is_none()) {
+        let is_bound = self.bound.contains(&Vip::new(address));
+        let is_in_status = verdicts.clone().any(|verdict| verdict.request.ingress.contains(&address));
+        if !is_bound && !is_in_status {
+            desired_ports.clear();
+        } else if verdicts.clone().any(|verdict| verdict.request.skips_port_filter && verdict.pool_request.is_none()) {
             // A Service that opts out disables the filter for every Service that shares its address. One
             // from MetalLB's pools cannot.
             desired_ports.clear();
-        } else if desired_ports.is_empty() && self.bound.contains(&Vip::new(address)) {
+        } else if desired_ports.is_empty() && is_bound {
             // An address that is being removed keeps its previous ports until it is unbound.
             return;
         }
@@ -67,12 +79,6 @@ impl OpenPorts {
             self.allowed.put(*port, desired_ports.contains(port));
         }
     }
-}
-
-/// The addresses of a Service that need the filter. An address that is only advertised by BGP is never bound.
-fn filtered_addresses(verdict: &ServiceVerdict) -> &[IpAddr] {
-    let is_only_routed = verdict.pool_request.is_some() && verdict.interface == Interface::None;
-    if is_only_routed { &[] } else { &verdict.served }
 }
 
 #[cfg(test)]
@@ -101,5 +107,26 @@ mod tests {
         cache.remove(&name("web"));
         assert_eq!(numbers(&mut cache, &bound), [80]);
         assert_eq!(numbers(&mut cache, &Set::new()), [0_u16; 0]);
+    }
+
+    #[test]
+    fn a_requested_address_is_filtered_only_while_it_is_bound_or_in_a_status() {
+        let mut web = object("web", 1, 1, 80, "Cluster");
+        let mut cache = services(Election::None, std::slice::from_ref(&web), &[("web", &["n1"])]);
+        let address = IpAddr::from([10, 0, 0, 1]);
+        let filtered = Set::from([Allowed { address, protocol: 6, port: 80 }]);
+        let mut ports = OpenPorts::default();
+        assert!(ports.is_idle());
+
+        let requested = cache.reconcile(&host()).desired;
+        for (bound, expected) in [(false, Set::new()), (true, filtered.clone()), (false, Set::new())] {
+            ports.update(&requested, &bound.then_some(Vip::new(address)).into_iter().collect());
+            assert_eq!((ports.allowed(), ports.is_idle()), (&expected, false));
+        }
+
+        web.status = serde_json::from_str(r#"{"loadBalancer": {"ingress": [{"ip": "10.0.0.1"}]}}"#).unwrap();
+        cache.apply(&web);
+        ports.update(&cache.reconcile(&host()).desired, &Set::new());
+        assert_eq!(*ports.allowed(), filtered);
     }
 }

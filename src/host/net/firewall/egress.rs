@@ -21,16 +21,14 @@ use super::expr::{
     Field, INVALID, IP_CT_DIR_ORIGINAL, IPPROTO_TCP, NEW, Statement, TCP_ACK, clamp_mss, has_state, in_set,
     is_for_this_host, not_in_set, octets, padded_name, snat_to, snat_to_itself, update_set, verdict,
 };
-use super::rules::accept_allowed_ports;
+use super::port_filter::accept_allowed_ports;
 use super::sets::{add_addresses, add_networks, add_ports, family_set_name};
-use super::tunnel::{ACCEPTED, add_gate_chains, admit};
+use super::tunnel::{ACCEPTED, add_gate_chains, admit, drop_forwarded, to_tunnel_port};
 use super::{AFTER_DNAT, Allowed, Firewall, POSTROUTING, PREROUTING};
 use crate::host::net::egress::{GUARD_LIFETIME, NAME, Plan, Policy, Route, SENDER_LIFETIME};
 use crate::host::net::fwmark::{EgressMark, MarkMask};
 use crate::host::net::ip_version::IpVersion;
 use crate::host::net::netlink::Socket;
-use crate::host::net::step::ignore_missing;
-use crate::wire::udp::UDP;
 
 /// The first NAT chain that translates a connection wins, and CNI plugins masquerade at the standard priority.
 const BEFORE_MASQUERADING: i32 = libc::NF_IP_PRI_NAT_SRC - 10;
@@ -110,13 +108,7 @@ impl Firewall {
     /// Replaces the guard. It drops what would leave with another address than the Service's, and what comes out of the
     /// tunnel without having been admitted. No socket owns the table, so its pods expire instead.
     pub(in crate::host::net) fn guard_egress(plan: &Plan, mask: MarkMask) -> io::Result<()> {
-        let mut batch = Batch::begin(NAME);
-        // Adding the table first lets the deletion succeed whether or not it exists.
-        batch.add_persistent_table();
-        batch.delete_table();
-        batch.add_persistent_table();
-        add_guard(&mut batch, plan, mask);
-        Self::new()?.commit(batch)
+        Self::replace_persistent(NAME, |batch| add_guard(batch, plan, mask))
     }
 
     pub(in crate::host::net) fn remove_egress_guard() -> io::Result<()> {
@@ -127,12 +119,6 @@ impl Firewall {
     pub(in crate::host::net) fn remove_kube_vip_tables(prefix: &str) -> io::Result<()> {
         Self::remove_table(NetfilterProtoFamily::IPv4, &format!("{prefix}_v4"))?;
         Self::remove_table(NetfilterProtoFamily::IPv6, &format!("{prefix}_v6"))
-    }
-
-    fn remove_table(family: NetfilterProtoFamily, name: &str) -> io::Result<()> {
-        let mut batch = Batch::begin_in(family, name);
-        batch.delete_table();
-        ignore_missing(Self::new()?.commit(batch))
     }
 }
 
@@ -257,7 +243,7 @@ fn protect_tunnel(batch: &mut Batch, nodes: &BTreeSet<IpAddr>, port: u16, mtu: u
             batch.add_rule(INPUT, [is_tunnel.clone(), not_in_set(field, set), verdict(libc::NF_DROP)]);
         }
 
-        batch.add_rule(FORWARD, [is_tunnel, in_set(&[Field::Destination(family)], set), verdict(libc::NF_DROP)]);
+        batch.add_rule(FORWARD, [drop_forwarded(family, port, set)]);
         batch.add_rule(FORWARD, [into_tunnel(), family.matches(), clamp_mss(max_segment_size(family, mtu))]);
         batch.add_rule(POSTROUTING, [into_tunnel(), family.matches(), snat_to_itself(family)]);
     }
@@ -277,10 +263,6 @@ fn admit_senders(batch: &mut Batch, port: u16) {
         batch.add_dynamic_set(&set, KeyType::address(family), SENDER_LIFETIME);
         batch.add_rule(ACCEPTED, [to_tunnel_port(family, port), admit(), update_set(&set, &[Field::Source(family)])]);
     }
-}
-
-fn to_tunnel_port(family: IpVersion, port: u16) -> Statement {
-    [Field::Protocol.is(&[UDP]), Field::DestinationPort.is(&port.to_be_bytes()), family.matches()].concat()
 }
 
 fn from_tunnel() -> Statement {

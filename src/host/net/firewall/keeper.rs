@@ -38,11 +38,12 @@ impl Keeper {
 /// Calls `apply` after each change until it succeeds. A commit can be slow, so it runs on a blocking thread.
 async fn keep(
     mut desired: publish::Receiver<Option<Ruleset>>,
-    mut findings: Publisher,
+    findings: Publisher,
     mut apply: impl FnMut(Option<&Ruleset>) -> io::Result<()> + Send + 'static,
 ) {
-    let mut retry_delay: Option<Duration> = None;
+    let mut failures = Failures::new(findings);
     loop {
+        let retry_delay = failures.retry_delay;
         tokio::select! {
             changed = desired.changed() => if changed.is_err() { return },
             () = sleep(retry_delay.unwrap_or_default()), if retry_delay.is_some() => {}
@@ -52,24 +53,40 @@ async fn keep(
         // The task is cancelled only when the process exits.
         let Ok((result, rules, returned)) = task.await else { return };
         apply = returned;
+        failures.record(rules.as_ref(), result);
+    }
+}
 
-        if let (Err(error), Some(rules)) = (result, rules) {
-            let finding = diagnose(&rules, &error);
-            if retry_delay.is_none() {
-                log_failure(&rules, &error, &finding);
-            }
-            findings.set([finding].into());
-            retry_delay = Some(retry_delay.map_or(FIRST_RETRY_DELAY, |delay| MAX_RETRY_DELAY.min(delay * 2)));
-        } else {
-            findings.set(Findings::new());
-            retry_delay = None;
+/// Reports the failed updates of one table, and paces their retries.
+pub(super) struct Failures {
+    findings: Publisher,
+    /// `None` unless the last update has failed.
+    pub(super) retry_delay: Option<Duration>,
+}
+
+impl Failures {
+    pub(super) const fn new(findings: Publisher) -> Self {
+        Self { findings, retry_delay: None }
+    }
+
+    pub(super) fn record(&mut self, rules: Option<&Ruleset>, result: io::Result<()>) {
+        let (Err(error), Some(rules)) = (result, rules) else {
+            self.findings.set(Findings::new());
+            self.retry_delay = None;
+            return;
+        };
+        let finding = diagnose(rules, &error);
+        if self.retry_delay.is_none() {
+            log_failure(rules, &error, &finding);
         }
+        self.findings.set([finding].into());
+        self.retry_delay = Some(self.retry_delay.map_or(FIRST_RETRY_DELAY, |delay| MAX_RETRY_DELAY.min(delay * 2)));
     }
 }
 
 /// The table in the kernel.
 #[derive(Default)]
-struct Table {
+pub(super) struct Table {
     firewall: Option<Firewall>,
     /// `None` after a failure, so that the next attempt replaces the whole table.
     installed: Option<Ruleset>,
@@ -77,7 +94,7 @@ struct Table {
 
 impl Table {
     /// Blocks. After an error, the previous rules stay in force.
-    fn apply(&mut self, rules: Option<&Ruleset>) -> io::Result<()> {
+    pub(super) fn apply(&mut self, rules: Option<&Ruleset>) -> io::Result<()> {
         let installed = self.installed.take();
         let Some(rules) = rules else {
             self.firewall = None;
@@ -96,8 +113,13 @@ impl Table {
 
 fn diagnose(rules: &Ruleset, error: &io::Error) -> Finding {
     let (severity, object, impact) = match rules {
-        Ruleset::PortFilter { .. } => (
-            Severity::Error,
+        Ruleset::TunnelGuard { .. } => (
+            Severity::Warning,
+            Kind::Other.named("tunnel guard"),
+            "this node's pods may send into the tunnel for open connections",
+        ),
+        Ruleset::PortFilter { severity, .. } => (
+            *severity,
             Kind::Other.named("port filter"),
             "the node's other ports may be open at Service addresses, and new Service ports closed",
         ),
@@ -124,8 +146,8 @@ fn diagnose(rules: &Ruleset, error: &io::Error) -> Finding {
 
 fn remedy(rules: &Ruleset, error: &io::Error) -> String {
     let modules = match rules {
-        Ruleset::PortFilter { accepts_replies: false, .. } | Ruleset::LoopGuard { .. } => "nf_tables",
-        Ruleset::PortFilter { accepts_replies: true, .. } => "nf_tables and nft_ct",
+        Ruleset::TunnelGuard { .. } | Ruleset::LoopGuard { .. } => "nf_tables",
+        Ruleset::PortFilter { .. } => "nf_tables and nft_ct",
         Ruleset::Ping(_) | Ruleset::Redirect { .. } => "nf_tables, nft_nat and nft_chain_nat",
         // A user namespace may not rewrite packets, even with the capability.
         Ruleset::OriginalPort { from, .. } => {
@@ -147,8 +169,10 @@ fn remedy(rules: &Ruleset, error: &io::Error) -> String {
 
 fn log_failure(rules: &Ruleset, error: &io::Error, finding: &Finding) {
     match rules {
-        Ruleset::PortFilter { .. } => tracing::error!(reason = %error, event = "service_firewall_failed", "{finding}"),
-        Ruleset::LoopGuard { .. } | Ruleset::Ping(_) => {
+        Ruleset::PortFilter { severity: Severity::Error, .. } => {
+            tracing::error!(reason = %error, event = "service_firewall_failed", "{finding}");
+        }
+        Ruleset::PortFilter { .. } | Ruleset::TunnelGuard { .. } | Ruleset::LoopGuard { .. } | Ruleset::Ping(_) => {
             tracing::warn!(reason = %error, event = "service_firewall_failed", "{finding}");
         }
         Ruleset::Redirect { .. } => tracing::error!(reason = %error, event = "balancer_redirect_failed", "{finding}"),

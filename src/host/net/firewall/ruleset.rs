@@ -1,19 +1,28 @@
 //! The contents of the tables that a [`Keeper`](super::Keeper) maintains, and the edit from one version to the next.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use super::batch::Batch;
+use super::tunnel::add_tunnel_guard;
 use super::unbound::{self, LoopLinks, Pings};
-use super::{Allowed, rules};
+use super::{Allowed, port_filter, rules};
+use crate::base::findings::Severity;
 use crate::base::keyed::Set;
 
 /// The contents of one table.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Ruleset {
-    /// Drops all traffic to the listed addresses except ICMP, the listed ports and, optionally, replies.
+    /// Drops all traffic to the listed addresses except ICMP, the listed ports and replies.
     PortFilter {
         allowed: Set<Allowed>,
-        accepts_replies: bool,
+        /// That of a failure to install it.
+        severity: Severity,
+    },
+    /// Drops the packets that this node would forward to the tunnel `port` of the `nodes`.
+    TunnelGuard {
+        nodes: BTreeSet<IpAddr>,
+        port: u16,
     },
     /// Drops the packets for `addresses` that both arrive and leave on `uplinks`. A translated packet has another
     /// destination by then. Other interfaces stay open, because pods may call another host that has the address, and
@@ -42,9 +51,8 @@ impl Ruleset {
     /// Fills an empty table.
     pub(super) fn add_to(&self, batch: &mut Batch) {
         match self {
-            Self::PortFilter { allowed, accepts_replies } => {
-                rules::port_filter(batch, &allowed.iter().copied().collect(), *accepts_replies);
-            }
+            Self::PortFilter { allowed, .. } => port_filter::add_rules(batch, allowed, None),
+            Self::TunnelGuard { nodes, port } => add_tunnel_guard(batch, nodes, *port),
             Self::LoopGuard { addresses, uplinks } => unbound::add_loop_guard(batch, addresses, uplinks),
             Self::Ping(pings) => pings.add_to(batch),
             Self::Redirect { addresses, from, to } => {
@@ -59,10 +67,9 @@ impl Ruleset {
     pub(super) fn edit(&self, table: &str, installed: &Self) -> Option<Batch> {
         let mut batch = Batch::begin(table);
         match (installed, self) {
-            (
-                Self::PortFilter { allowed: old, accepts_replies: accepted_replies },
-                Self::PortFilter { allowed: new, accepts_replies },
-            ) if accepted_replies == accepts_replies => rules::edit_port_filter(&mut batch, old, new),
+            (Self::PortFilter { allowed: old, .. }, Self::PortFilter { allowed: new, .. }) => {
+                port_filter::edit_sets(&mut batch, old, new);
+            }
             (Self::LoopGuard { addresses: old, uplinks: old_uplinks }, Self::LoopGuard { addresses: new, uplinks })
                 if old_uplinks == uplinks =>
             {

@@ -10,6 +10,7 @@ use netlink_packet_netfilter::nftables::{
 use rtnetlink::packet_core::{Emitable, NlasIterator};
 
 use super::*;
+use crate::base::findings::Severity;
 use crate::base::keyed::Set;
 use crate::host::net::MarkMask;
 use crate::host::net::egress::{Plan, Policy, Route};
@@ -86,7 +87,7 @@ fn keys(messages: &[NfTablesMessage], set: &str) -> Vec<Vec<u8>> {
 fn port_filter_accepts_listed_ports_and_drops_the_rest_except_icmp_and_replies() {
     let address = IpAddr::from([10, 0, 0, 1]);
     let allowed = [(6, 443), (17, 53)].map(|(protocol, port)| Allowed { address, protocol, port }).into();
-    let messages = decode(|batch| rules::port_filter(batch, &allowed, true));
+    let messages = decode(|batch| port_filter::add_rules(batch, &allowed, None));
     let expected = [
         "services: meta 8 15; cmp 8 0 2; payload 8 1 16 4; meta 9 16; payload 10 2 2 2; lookup ports4 8; immediate 0 1",
         "services: meta 8 15; cmp 8 0 2; payload 8 1 16 4; lookup addresses4 8; ct 8 1; cmp 8 1 0; immediate 0 1",
@@ -96,8 +97,6 @@ fn port_filter_accepts_listed_ports_and_drops_the_rest_except_icmp_and_replies()
         "services: meta 8 15; cmp 8 0 10; payload 8 1 24 16; lookup addresses6 8; meta 8 16; cmp 8 1 58; immediate 0 0",
     ];
     assert_eq!(bytecode(&messages), expected);
-    let stateless: Vec<_> = expected.into_iter().filter(|rule| !rule.contains("ct 8")).collect();
-    assert_eq!(bytecode(&decode(|batch| rules::port_filter(batch, &allowed, false))), stateless);
     let ports = [[10, 0, 0, 1, 6, 0, 0, 0, 1, 187, 0, 0], [10, 0, 0, 1, 17, 0, 0, 0, 0, 53, 0, 0]];
     assert_eq!(keys(&messages, "ports4"), ports);
     assert_eq!(keys(&messages, "addresses4"), [[10, 0, 0, 1]]);
@@ -107,7 +106,7 @@ fn port_filter_accepts_listed_ports_and_drops_the_rest_except_icmp_and_replies()
 #[test]
 fn a_set_larger_than_one_attribute_keeps_all_elements() {
     let allowed = (1..=2500).map(|port| Allowed { address: Ipv6Addr::LOCALHOST.into(), protocol: 6, port }).collect();
-    let keys = keys(&decode(|batch| rules::port_filter(batch, &allowed, false)), "ports6");
+    let keys = keys(&decode(|batch| port_filter::add_rules(batch, &allowed, None)), "ports6");
     assert!(keys.iter().map(|key| u16::from_be_bytes([key[20], key[21]])).eq(1..=2500));
 }
 
@@ -176,14 +175,13 @@ fn a_change_among_5000_guarded_addresses_sends_only_its_elements() {
 
 #[test]
 fn an_address_leaves_the_port_filter_with_its_last_port() {
-    let filter = |ports: &[u16], accepts_replies| {
+    let filter = |ports: &[u16]| {
         let allowed = ports.iter().map(|&port| Allowed { address: [10, 0, 0, 1].into(), protocol: 6, port });
-        Ruleset::PortFilter { allowed: allowed.collect(), accepts_replies }
+        Ruleset::PortFilter { allowed: allowed.collect(), severity: Severity::Warning }
     };
     let port = "delete ports4 [10, 0, 0, 1, 6, 0, 0, 0, 0, 22, 0, 0]";
-    assert_eq!(edit(&filter(&[22, 80], false), &filter(&[80], false)).unwrap(), [port, "add addresses4 [10, 0, 0, 1]"]);
-    assert_eq!(edit(&filter(&[22], false), &filter(&[], false)).unwrap(), [port, "delete addresses4 [10, 0, 0, 1]"]);
-    assert_eq!(edit(&filter(&[22], false), &filter(&[22], true)), None);
+    assert_eq!(edit(&filter(&[22, 80]), &filter(&[80])).unwrap(), [port, "add addresses4 [10, 0, 0, 1]"]);
+    assert_eq!(edit(&filter(&[22]), &filter(&[])).unwrap(), [port, "delete addresses4 [10, 0, 0, 1]"]);
 }
 
 #[test]

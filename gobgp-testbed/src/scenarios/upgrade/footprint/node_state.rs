@@ -120,10 +120,10 @@ fn listening_ports(node: &Host) -> Result<Vec<String>> {
     Ok(ports)
 }
 
-/// The names of vipcast's tables end in a random number.
+/// The names of vipcast's tables end in a number.
 fn tables(node: &Host) -> Result<Vec<String>> {
-    let generalize = |table: String| match table.split_once("vipcast-") {
-        Some((family, number)) if u32::from_str_radix(number, 16).is_ok() => format!("{family}vipcast-NUMBER"),
+    let generalize = |table: String| match table.rsplit_once('-') {
+        Some((name, number)) if u32::from_str_radix(number, 16).is_ok() => format!("{name}-NUMBER"),
         Some(_) | None => table,
     };
     Ok(lines(&node.exec("nft", &["list", "tables"])?).into_iter().map(generalize).collect())
