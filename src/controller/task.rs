@@ -260,7 +260,7 @@ impl Controller<'_> {
             nodes: nodes.addresses(api),
             inventory: nodes.inventory(api),
             effects,
-            findings: Publisher::new(&inputs.findings),
+            findings: inputs.findings.clone(),
         };
         connections::Handle::start(tasks, inputs)
     }

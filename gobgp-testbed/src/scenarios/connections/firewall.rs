@@ -1,16 +1,16 @@
 //! Forwarding beside the host's firewall and kube-proxy's source ranges.
 
 use std::io::Read as _;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use serde_json::json;
 use socket2::{Domain, Protocol, Socket, Type};
 
 use super::moves::{set_node_address, wait_unreachable};
 use crate::cluster::Cluster;
-use crate::expect::{NetworkChange, start_multipath_router};
+use crate::expect::{NetworkChange, counted_packets, start_multipath_router};
 use crate::host::Host;
 use crate::lab::{CLIENT_HOST, Net, node_ipv4};
 use crate::parts::kubeproxy::ProxyMode;
@@ -18,11 +18,14 @@ use crate::parts::probe::internet_checksum;
 use crate::parts::router::RouterKind;
 use crate::parts::tunnel;
 use crate::support::connections::{Fixture, KEEP, LAN_VIPS, arp_spec, expect_alive};
-use crate::wait::TIMEOUT;
+use crate::wait::{self, TIMEOUT};
 
 const TUNNEL_PORT: u16 = 7481;
 /// The host number of a client outside the source ranges.
 const OUTSIDER_HOST: u8 = 83;
+/// The host number of an address that a node has besides its Node's, such as a VIP.
+const SECONDARY_HOST: u8 = 99;
+const DISCARD_PORT: u16 = 9;
 /// Longer than the prompts that follow the end of a carrier.
 const SILENCE: Duration = Duration::from_millis(2500);
 
@@ -37,9 +40,52 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
     }
     fixture.start(cluster, arp_spec)?;
 
+    expect_pods_kept_out(&fixture)?;
     expect_outsider_ignored(cluster, &fixture)?;
     expect_reset_by_output_filter(cluster, &fixture)?;
     expect_closed_after_reload(cluster, &mut fixture)
+}
+
+/// Moves the addresses from n1 to n2 and back. Meanwhile n1's tunnel admits nodes, but no pod that is masqueraded as one.
+fn expect_pods_kept_out(fixture: &Fixture) -> Result<()> {
+    let ([n1, _, n3], [_, owners_pod, bystanders_pod]) = (&fixture.nodes[..], &fixture.pods[..]) else {
+        bail!("the lab does not have three nodes");
+    };
+    let streams = fixture.open()?;
+    fixture.roll_out(2)?;
+    expect_alive("a rollout", &[&streams])?;
+
+    // The tunnel's filter has passed these packets. They stand for any that the rules after it would accept.
+    let chain = format!(
+        "counter entered {{}}; chain early {{ type filter hook prerouting priority -400; \
+         iifname vipcast-relay udp dport {DISCARD_PORT} counter name entered; }}"
+    );
+    let _counter = NetworkChange::table(n1, &chain)?;
+    let entered = || counted_packets(n1, "scenario", "entered");
+    let secondary_ip = Net::Data.v4(SECONDARY_HOST);
+    let _secondary = NetworkChange::address(n1, &format!("{secondary_ip}/32"), Net::Data.device())?;
+    let target = SocketAddrV4::new(node_ipv4(1), DISCARD_PORT);
+    let send = |sender: &Host, to: Ipv4Addr| tunnel::send(sender, (to, TUNNEL_PORT).into(), node_ipv4(3), target);
+
+    // n3 has no tunnel of its own.
+    for pod in [owners_pod, bystanders_pod] {
+        for to in [node_ipv4(1), secondary_ip] {
+            wait::holds("the tunnel to be closed", Duration::from_millis(300), || {
+                send(&pod.host, to)?;
+                ensure!(entered()? == 0, "{} has entered it at {to}", pod.host.name());
+                Ok(())
+            })?;
+        }
+    }
+    wait::until("the same packet from a node to enter", TIMEOUT, || {
+        send(n3, node_ipv4(1))?;
+        ensure!(entered()? > 0, "it has not arrived");
+        Ok(())
+    })?;
+    expect_alive("the packets of pods", &[&streams])?;
+
+    drop(streams);
+    fixture.roll_out(1)
 }
 
 /// Moves the addresses from n1 to n2. A stray ACK from outside the source ranges then gets no response.

@@ -1,6 +1,6 @@
 //! Runs the [`Ledger`]: reads its inputs, probes the carriers, counts connections and changes the kernel.
 //!
-//! While no address has a carrier, it has no timer and no kernel state.
+//! While no address has a carrier, it has no timer and no tunnel.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -29,7 +29,7 @@ use crate::controller::reconcile::{Reconciled, ServiceVerdict};
 use crate::controller::request::KeepConnections;
 use crate::host::net::relay::{self, Plan};
 use crate::host::net::vxlan::Hop;
-use crate::host::net::{Link, Links, StepError, conntrack};
+use crate::host::net::{Keeper, Link, Links, Ruleset, StepError, conntrack};
 use crate::integrations::kube::Endpoints;
 use crate::integrations::kube::inventory::Inventory;
 use crate::integrations::kube::nodes::NodeAddresses;
@@ -65,7 +65,7 @@ pub(in crate::controller) struct Inputs {
     pub(in crate::controller) effects: Sender<Effects>,
     /// The addresses that have left this node, but whose replies it still sends.
     pub(in crate::controller) carried: Sender<BTreeSet<IpAddr>>,
-    pub(in crate::controller) findings: Publisher,
+    pub(in crate::controller) findings: Sender<Findings>,
 }
 
 /// The result of counting this node's connections.
@@ -93,6 +93,8 @@ struct Task {
     record: Sender<Option<Desired>>,
     ledger: Ledger,
     kernel: Kernel,
+    /// Keeps this node's pods out of the other nodes' tunnels.
+    tunnel_guard: Keeper,
     sessions: Sessions,
     /// The Services as last seen, and those of them that keep connections under ECMP.
     services: Arc<Reconciled>,
@@ -103,6 +105,7 @@ struct Task {
     next_count: Instant,
     count_error: Option<StepError>,
     is_exiting: bool,
+    findings: Publisher,
 }
 
 pub(super) fn spawn(tasks: &mut Tasks, mut inputs: Inputs, moves: Receiver<Moves>, applied: Sender<u64>) {
@@ -145,6 +148,8 @@ pub(super) fn spawn(tasks: &mut Tasks, mut inputs: Inputs, moves: Receiver<Moves
             ledger: Ledger::new(inputs.node.as_str().into(), &records::stored(&records.get(), &inputs.lease)),
             sessions: Sessions::NoneYet,
             kernel: Kernel::new(inputs.config.port, has_tunnel),
+            tunnel_guard: Keeper::start(&inputs.findings),
+            findings: Publisher::new(&inputs.findings),
             inputs,
             moves,
             applied,
@@ -219,6 +224,7 @@ impl Task {
         let mut timer = Timer::new()?;
         self.read_records();
         let mut tick = None;
+        let mut nodes = self.inputs.nodes.clone();
         loop {
             let is_active = self.step().await?;
             // The relay leaves its rules when this task is dropped. They are final now.
@@ -229,6 +235,7 @@ impl Task {
             tokio::select! {
                 Ok(()) = self.moves.changed() => {}
                 Ok(()) = self.records.changed() => self.read_records(),
+                Ok(()) = nodes.changed(), if !self.by_address.is_empty() => {}
                 // An active task looks at the Services with each tick.
                 () = keeping_service_changed(&mut self.inputs, &mut self.services), if !is_active => {}
                 Some(count) = OptionFuture::from(self.count.as_mut()) => self.apply_count(count?),
@@ -246,6 +253,7 @@ impl Task {
         self.ledger.follow(wall_now(), &moves.entries);
         self.read_sessions();
         let kept = self.kept_addresses(&moves);
+        self.tunnel_guard.set(self.tunnel_guard_rules());
         self.ledger.update(wall_now(), &kept);
         if moves.is_exiting() && !self.is_exiting {
             self.is_exiting = true;
@@ -274,6 +282,16 @@ impl Task {
         }
         self.report(&routing);
         Ok(!kept.is_empty() || self.kernel.has_prompts())
+    }
+
+    /// Any node may open its tunnel while a Service keeps its connections, so every node needs these rules.
+    fn tunnel_guard_rules(&self) -> Option<Ruleset> {
+        if self.by_address.is_empty() {
+            return None;
+        }
+        let nodes = self.inputs.nodes.get();
+        let addresses = nodes.iter().flat_map(|nodes| nodes.values()).flatten();
+        Some(Ruleset::TunnelGuard { nodes: addresses.copied().collect(), port: self.inputs.config.port })
     }
 
     /// How long the tunnel has to stay open if the process exits now.
@@ -497,6 +515,6 @@ impl Task {
                 "correct this, or set --servicesKeepConnectionsPort to another port, or to 0 to accept the resets";
             findings.insert(Finding::warning(FAILED, Kind::Node.named(own), cause, remedy));
         }
-        self.inputs.findings.set(findings);
+        self.findings.set(findings);
     }
 }

@@ -43,8 +43,11 @@ fn admit_nodes(batch: &mut Batch, family: IpVersion, plan: &Plan, port: u16, con
     add_gate_chains(batch, NAME);
     // `meta nfproto` must not be used here: in an `ip` table it makes `nft list` abort.
     let is_tunnel = [Field::Protocol.is(&[UDP]), Field::DestinationPort.is(&port.to_be_bytes())].concat();
-    if let Some(is_from_node) = is_among(batch, family, Field::Source(family), &plan.nodes) {
-        batch.add_rule(ACCEPTED, [is_tunnel.clone(), is_from_node, condition, admit(), accept()]);
+    // A pod's own node drops only its packets to Nodes' addresses, so no other address may lead here, such as a VIP.
+    let is_from_node = is_among(batch, family, Field::Source(family), &plan.nodes);
+    let is_to_node = is_among(batch, family, Field::Destination(family), &plan.nodes);
+    if let (Some(is_from_node), Some(is_to_node)) = (is_from_node, is_to_node) {
+        batch.add_rule(ACCEPTED, [is_tunnel.clone(), is_from_node, is_to_node, condition, admit(), accept()]);
     }
     batch.add_rule(ACCEPTED, [is_tunnel, discard()]);
 }
