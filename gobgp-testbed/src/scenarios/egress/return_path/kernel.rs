@@ -25,7 +25,9 @@ const RATE_OBSERVATION: Duration = Duration::from_secs(2);
 /// sysctl.
 pub(super) fn kernel_state(node: &Host) -> Result<String> {
     let tables = node.exec("nft", &["list", "tables"])?;
-    let mut state: Vec<String> = tables.lines().filter(|line| line.contains("vipcast")).map(str::to_owned).collect();
+    // The port filter's guard stays with an address that outlasts the process, with or without the option.
+    let own_tables = tables.lines().filter(|line| line.contains("vipcast") && !line.contains("vipcast-ports-"));
+    let mut state: Vec<String> = own_tables.map(str::to_owned).collect();
     for version in ["-4", "-6"] {
         state.push(node.ip(&format!("{version} rule show"))?);
         state.push(node.ip(&format!("{version} route show table all proto {PROTOCOL} default"))?);
