@@ -86,8 +86,9 @@ pub(super) fn parse_members(reader: &mut Reader<'_>) -> Validated<MembersConfig>
     let others = parse_remote_members(reader, own.as_ref().ok())?;
     report_cluster_size(reader, others.len() + 1);
     if !others.is_empty() && reader.text(&MEMBER_KEY).is_none() {
-        let cause = "not set, so election traffic is unauthenticated and unencrypted";
-        reader.warn(&MEMBER_KEY, (cause, "give all members the same key file"));
+        let cause = "not set, so election traffic is unauthenticated, and any pod on a member can take part in it";
+        let remedy = "generate a key with `openssl rand -hex 32`, and give all members the same key file";
+        reader.warn(&MEMBER_KEY, (cause, remedy));
     }
     if matches!(starts_as_leader, Ok(true)) && enabled::is_on(reader, &ARP_TAKE) {
         let text =

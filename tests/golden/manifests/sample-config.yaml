@@ -15,6 +15,7 @@ gratuitousARP: false
 singleNode: false
 startAsLeader: false
 interface: eth0
+memberKeyFile: /etc/kube-vip/member.key
 loadBalancers:
 - name: Example Load Balancer
   type: tcp
@@ -27,3 +28,4 @@ loadBalancers:
     address: "192.168.0.2"
   - port: 6443
     address: "192.168.0.3"
+# Generate one key with `openssl rand -hex 32`, and store it as memberKeyFile on every member.

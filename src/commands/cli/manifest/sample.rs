@@ -17,8 +17,10 @@ use crate::settings::{ConfigErrors, listed};
 
 /// The configuration file's path, on the node and in the pod.
 const CONFIG: &str = "/etc/kube-vip/config.yaml";
-/// The whole directory is mounted, because it may also contain the member key.
+/// The whole directory is mounted, because it also contains the member key.
 const DIRECTORY: &str = "/etc/kube-vip";
+/// Where the sample expects the members' key, unless `--memberKeyFile` names another path.
+const KEY_FILE: &str = "/etc/kube-vip/member.key";
 /// The volume that holds that directory.
 const VOLUME: &str = "config";
 /// How an error describes a valid peer.
@@ -83,19 +85,29 @@ pub(super) fn config(options: &Options<'_>) -> Result<Manifest, ConfigErrors> {
     let remote_peers = listed(&remote_peers_text).map(parse_peer).collect::<Option<_>>();
     let remote_peers = remote_peers.ok_or_else(|| invalid_value(options, &REMOTE_PEERS, PEER_SYNTAX))?;
 
+    // A single node has no member port.
+    let single_node = options.is_on(&SINGLE_NODE);
+    let default_key_file = if single_node { "" } else { KEY_FILE };
+
     let config = Config {
         local_peer,
         remote_peers,
         add_peers_as_backends: peers_are_backends,
         vip: value_or(options, &VIP, "192.168.0.75"),
         gratuitous_arp: options.is_on(&ARP),
-        single_node: options.is_on(&SINGLE_NODE),
+        single_node,
         start_as_leader: options.is_on(&START_AS_LEADER),
         interface: value_or(options, &INTERFACE, "eth0"),
-        member_key_file: value_or(options, &MEMBER_KEY, ""),
+        member_key_file: value_or(options, &MEMBER_KEY, default_key_file),
         load_balancers: vec![balancer],
     };
-    Ok(Manifest { yaml: yaml::document(&config), notes: Vec::new() })
+    let mut yaml = yaml::document(&config);
+    if !config.member_key_file.is_empty() {
+        yaml.push_str(
+            "# Generate one key with `openssl rand -hex 32`, and store it as memberKeyFile on every member.\n",
+        );
+    }
+    Ok(Manifest { yaml, notes: Vec::new() })
 }
 
 fn load_balancer(options: &Options<'_>, default_backends: &str) -> Result<LoadBalancer, ConfigErrors> {

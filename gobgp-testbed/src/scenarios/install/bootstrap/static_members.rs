@@ -65,10 +65,11 @@ fn config_of(number: u8, documented: &str) -> String {
     config.replace("startAsLeader: true", "startAsLeader: false")
 }
 
-/// Writes the configuration file, and runs the `install` command with containerd in place of Docker.
+/// Writes the configuration file and the key, and runs the `install` command with containerd in place of Docker.
 fn prepare(machine: &Node, config: &str, install: &str) -> Result<()> {
     machine.run("mkdir -p /etc/kube-vip")?;
     machine.write("/etc/kube-vip/config.yaml", config)?;
+    machine.write("/etc/kube-vip/member.key", &"0123456789abcdef".repeat(4))?;
 
     let (before, docker) = install.split_once("docker run -it --rm ").context("the page has no docker run")?;
     let (_image, docker) = docker.split_once(' ').context("the image has no arguments")?;

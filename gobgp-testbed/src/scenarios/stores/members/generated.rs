@@ -19,8 +19,8 @@ use crate::site::Site;
 use crate::support::manifests::{first_document, run};
 use crate::wait::TIMEOUT;
 
-/// The path of the key file on each node.
-const KEY_FILE: &str = "/etc/kube-vip/members.key";
+/// The path of the key file on each node, as `sample config` has it by default.
+const KEY_FILE: &str = "/etc/kube-vip/member.key";
 /// The member whose settings are all in its manifest.
 const MANIFEST_NODE: u8 = 1;
 
@@ -40,7 +40,8 @@ pub(crate) fn generated_manifests(site: &mut Site) -> Result<()> {
         pods.insert(*number, kubelet.start(pod)?);
     }
 
-    // The preferred member leads, and another takes over when it is killed.
+    // The preferred member leads, and another takes over when it is killed. That needs a quorum of a member with a
+    // sample file and one with a manifest, and so the same key on both.
     probe.wait_reply(PREFERRED, started, TIMEOUT)?;
     let preferred_pod = pods.get(&PREFERRED).context("the preferred member has no pod")?;
     preferred_pod.wait_log(&event("balancer_listening"), TIMEOUT)?;
@@ -57,7 +58,7 @@ fn prepare_pod(node: &Host, number: u8) -> Result<(Kubelet, Value)> {
     kubelet.write(KEY_FILE, SECRET)?;
 
     let manifest = if number == MANIFEST_NODE {
-        stdout_of(node, &format!("manifest pod {args}"))?
+        stdout_of(node, &format!("manifest pod {args} --memberKeyFile {KEY_FILE}"))?
     } else {
         let backend = Net::Data.v4(NEIGHBOR);
         let file = stdout_of(node, &format!("sample config {args} --lbPort 443 --lbBackends {backend}:80"))?;
@@ -71,7 +72,7 @@ fn prepare_pod(node: &Host, number: u8) -> Result<(Kubelet, Value)> {
 fn member_args(number: u8) -> String {
     let remote_peers: Vec<String> = node_numbers().filter(|other| *other != number).map(member_peer).collect();
     format!(
-        "--arp --interface {} --vip {} --localPeer {} --remotePeers {} --startAsLeader={} --memberKeyFile {KEY_FILE}",
+        "--arp --interface {} --vip {} --localPeer {} --remotePeers {} --startAsLeader={}",
         Net::Data.device(),
         vip(),
         member_peer(number),
