@@ -2,7 +2,7 @@
 //!
 //! Above [`MAX_INTERFACE_ADDRESSES`] addresses, vipcast binds them as local routes instead of interface addresses.
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, TcpStream};
 use std::ops::Range;
 use std::rc::Rc;
 use std::thread::sleep;
@@ -13,7 +13,7 @@ use serde_json::json;
 
 use crate::clock;
 use crate::cluster::Cluster;
-use crate::expect::{MAIN_SLICE, NEIGHBOR, STATUS_PORT, neighbor_host, print_timing};
+use crate::expect::{MAIN_SLICE, NEIGHBOR, neighbor_host, print_timing};
 use crate::host::Host;
 use crate::lab::{Net, node_address, node_address6, node_host_number};
 use crate::parts::api::Api;
@@ -26,6 +26,9 @@ use crate::wait::{self, TIMEOUT};
 
 /// With up to this many Service addresses, a node binds each one on its interface.
 const MAX_INTERFACE_ADDRESSES: usize = 64;
+/// The port of all Services.
+const SERVICE_PORT: u16 = 80;
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The number of IPv4 Services. One more has an IPv6 address.
 const SERVICE_COUNT: u32 = 200;
 /// The limit on ARP packets per second. Low enough for a takeover to last measurably long.
@@ -86,6 +89,8 @@ pub(super) fn many_addresses(cluster: &mut Cluster) -> Result<()> {
     // The Services' addresses lie outside the LAN's /24, and the client must resolve them by ARP.
     host.ip(&format!("route replace {}/16 dev {}", Net::Data.v4(0), Net::Data.device()))?;
     let observer = Observer::start(&host, NEIGHBOR)?;
+    let listen = |node: &Host| node.in_namespace(|| Ok(TcpListener::bind((Ipv6Addr::UNSPECIFIED, SERVICE_PORT))?));
+    let _listeners = [listen(cluster.site.node(1)?)?, listen(cluster.site.node(2)?)?];
     let ipv4_addresses = (0..SERVICE_COUNT).map(arp::address).collect();
     let clients = Clients {
         host,
@@ -212,18 +217,18 @@ impl Clients {
         Ok(result)
     }
 
-    /// The node answers ARP and NDP, and a host-network listener (vipcast's own) is reachable in both families.
+    /// The node answers ARP and NDP, and a host-network listener is reachable in both families.
     fn expect_served(&self, node: u8) -> Result<()> {
         self.observer.wait_owner(node, &self.ipv4_addresses, TIMEOUT)?;
         for address in self.pinged_addresses {
-            wait::until(&format!("n{node} to serve HTTP at {address}"), TIMEOUT, || {
+            wait::until(&format!("n{node} to accept a connection at {address}"), TIMEOUT, || {
                 self.host.ip(&format!("neighbor flush to {address}"))?;
-                let url = format!("http://{}/healthz", SocketAddr::new(address, STATUS_PORT));
-                let body = self.host.exec("curl", &["--silent", "--show-error", "--max-time", "2", &url])?;
+                let destination = SocketAddr::new(address, SERVICE_PORT);
+                self.host.in_namespace(|| Ok(TcpStream::connect_timeout(&destination, CONNECT_TIMEOUT)?))?;
                 let entry = self.host.ip(&format!("neighbor show to {address}"))?;
                 // The node's MAC address ends with the number of the data network (77) and its host number, in hex.
                 let mac_suffix = format!(":4d:{:02x} ", node_host_number(node));
-                ensure!(body == "OK\n" && entry.contains(&mac_suffix), "{body:?} from {entry}");
+                ensure!(entry.contains(&mac_suffix), "the neighbor is {entry}");
                 Ok(())
             })?;
         }
