@@ -102,7 +102,7 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "pods of {{ $labels.service }} on {{ $labels.instance }} cannot leave with {{ $labels.address }}"
+          summary: "pods{{ with $labels.service }} of {{ . }}{{ end }} on {{ $labels.instance }} cannot leave with {{ $labels.address }}"
           description: 'The owner does not answer through the egress tunnel. Allow its UDP port, 7480 by default, between the nodes.'
       - alert: VipcastPoolExhausted
         # A pool of one address is meant for one Service.

@@ -11,6 +11,7 @@ mod address;
 mod api;
 mod data;
 mod discovery;
+mod keys;
 mod nodes;
 mod overview;
 mod pod;
@@ -26,12 +27,14 @@ use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::ConfigMap;
 
 use crate::base::clock::wall;
+use crate::base::findings::summarize;
 use crate::controller::metallb::Object;
 use crate::integrations::kube::workstation::Selection;
 pub(crate) use address::Address;
 use api::Api;
 use data::{ClusterData, NodeResponse, Service, statuses};
 use discovery::Instance;
+use keys::Keys;
 use nodes::query_all;
 pub(crate) use overview::Overview;
 use pod::Pod;
@@ -128,8 +131,10 @@ impl ClusterReader {
             Target::Api { api, namespace } => read_through_api(api, namespace, self.account).await?,
             Target::Nodes(addresses) => {
                 let instances = addresses.iter().cloned().map(Instance::at).collect();
-                let responses = query_all(instances, None, self.timeout).await;
-                ClusterData { responses, ..ClusterData::default() }
+                let responses = query_all(instances, &Keys::default(), None, self.timeout).await;
+                let remedy = "--node reads no keys; omit it, or run `sudo vipcast status` on the node";
+                let warnings = Vec::from_iter(hidden_names_warning(&responses, remedy));
+                ClusterData { responses, warnings, ..ClusterData::default() }
             }
         };
         Ok(Overview::new(&cluster, wall()))
@@ -138,7 +143,7 @@ impl ClusterReader {
 
 /// Discovers the processes in `namespace`, queries them, and reads the pools that they use.
 async fn read_through_api(api: &Api, namespace: &str, account: Account) -> Result<ClusterData, Error> {
-    let leases_path = format!("/apis/coordination.k8s.io/v1/namespaces/{namespace}/leases");
+    let leases_path = leases_path(namespace);
     let pods_path = format!("/api/v1/namespaces/{namespace}/pods");
     let (leases, pods, services) = tokio::join!(
         api.list::<Lease>(&leases_path),
@@ -163,7 +168,7 @@ async fn read_through_api(api: &Api, namespace: &str, account: Account) -> Resul
         return Err(Error::NoInstances { namespace: namespace.to_owned(), server: api.server.clone(), warnings });
     }
 
-    let responses = query_all(instances, Some(api), api.timeout).await;
+    let responses = query_with_keys(api, instances, namespace, &leases, &mut failures).await;
     let services = services.map(|services| services.into_iter().filter(Service::is_load_balancer).collect::<Vec<_>>());
 
     // The nodes' statuses name the pools that are in use.
@@ -183,10 +188,55 @@ async fn read_through_api(api: &Api, namespace: &str, account: Account) -> Resul
     };
 
     let is_expected = |failure: &Failure| account == Account::Daemon && matches!(failure.error, api::Error::Forbidden);
-    let warnings = failures.iter().filter(|failure| !is_expected(failure)).map(Failure::to_string).collect();
+    let mut warnings: Vec<_> =
+        failures.iter().filter(|failure| !is_expected(failure)).map(Failure::to_string).collect();
+    let remedy = "no Lease has the current key; unless the process has just started, check that it may write Leases \
+         and restart it";
+    warnings.extend(hidden_names_warning(&responses, remedy));
     let is_limited = failures.iter().any(is_expected);
     let services = services.unwrap_or_default();
     Ok(ClusterData { responses, leases, services, pools, pool_objects, warnings, is_limited })
+}
+
+fn leases_path(namespace: &str) -> String {
+    format!("/apis/coordination.k8s.io/v1/namespaces/{}/leases", api::percent_encode(namespace))
+}
+
+/// Queries the processes with the keys in `leases`, which are those of `namespace`. If a process has its key in another
+/// namespace, reads that one too and queries again.
+async fn query_with_keys(
+    api: &Api,
+    instances: Vec<Instance>,
+    namespace: &str,
+    leases: &[Lease],
+    failures: &mut Vec<Failure>,
+) -> Vec<NodeResponse> {
+    let mut keys = Keys::default();
+    keys.add(leases);
+    let responses = query_all(instances.clone(), &keys, Some(api), api.timeout).await;
+
+    let hidden = statuses(&responses).filter_map(|status| status.names_hidden.as_ref());
+    let mut other_namespaces: BTreeSet<&str> = hidden.map(|hidden| hidden.lease_namespace.as_str()).collect();
+    other_namespaces.remove(namespace);
+    if other_namespaces.is_empty() {
+        return responses;
+    }
+    for namespace in other_namespaces {
+        let list = api.list(&leases_path(namespace)).await;
+        let leases = items_or_record(list, &format!("leases in {namespace}"), failures).unwrap_or_default();
+        keys.add(&leases);
+    }
+    query_all(instances, &keys, Some(api), api.timeout).await
+}
+
+/// Names the nodes that have answered as to a client without a key.
+fn hidden_names_warning(responses: &[NodeResponse], remedy: &str) -> Option<String> {
+    let hidden = statuses(responses).filter(|status| status.names_hidden.is_some());
+    let nodes: BTreeSet<&str> = hidden.map(|status| status.node.as_str()).collect();
+    if nodes.is_empty() {
+        return None;
+    }
+    Some(format!("names and details from {} are hidden: {remedy}", summarize(nodes)))
 }
 
 /// The IPAddressPools in `namespaces`.

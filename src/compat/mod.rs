@@ -34,8 +34,6 @@ pub mod dns;
 pub mod election;
 pub mod health;
 #[cfg(feature = "daemon")]
-pub mod http;
-#[cfg(feature = "daemon")]
 pub mod kube;
 #[cfg(feature = "daemon")]
 pub mod listen;

@@ -22,11 +22,11 @@ use crate::base::{memory, publish};
 use crate::daemon::checks::mounts::{MountTable, MountedFiles};
 use crate::daemon::control::endpoints::serve_endpoints;
 use crate::daemon::control::starting::WaitingNode;
-use crate::daemon::http::{self, Alive};
+use crate::daemon::http::{self, Alive, NodeAddresses};
 use crate::daemon::reload::{ConfigLoader, ReloadInputs, startup};
 use crate::daemon::shutdown::{SignalStream, Signals, death_on_demand, die, hang_on_demand};
 use crate::host::listen::wildcard;
-use crate::host::net;
+use crate::host::net::{self, LinkWatch};
 use crate::integrations::children::reap_orphans;
 use crate::integrations::kube::nodes::NodeWatch;
 use crate::integrations::provider::{self, Reported};
@@ -91,7 +91,7 @@ async fn run_daemon(config: Config, loader: ConfigLoader) -> Result<(), Error> {
     let mut tasks = Tasks::default();
     // This starts first, so that the liveness probe succeeds while the node waits for its configuration.
     if let Some(port) = config.health_port {
-        tasks.spawn("/healthz", http::serve(wildcard(port), "--healthCheckPort", Arc::new(Alive)));
+        tasks.spawn("/healthz", http::serve(wildcard(port), "--healthCheckPort", None, Arc::new(Alive)));
     }
     if rustix::process::getpid().is_init() {
         tasks.spawn("orphan reaper", reap_orphans());
@@ -164,19 +164,21 @@ async fn wait_for_providers(
     nodes: &NodeWatch,
     tasks: &mut Tasks,
 ) -> Result<(Config, publish::Receiver<Reported>), Error> {
-    let (providers, mut reported) = provider::watch(&config, vips, nodes);
+    let (providers, mut reported) = provider::watch(&config, vips.clone(), nodes);
     let needs_providers = config.is_learned();
     if !needs_providers {
         return Ok((config, reported));
     }
     tasks.spawn("configuration providers", providers);
     let (wait_reason, wait_reason_rx) = publish::channel(String::new());
-    let endpoints = serve_endpoints(&config, Arc::new(WaitingNode::new(&config, wait_reason_rx)));
+    let (link_watch, links) = LinkWatch::new().await?;
+    let addresses = NodeAddresses::new(&config, links, vips);
+    let endpoints = serve_endpoints(&config, addresses, Arc::new(WaitingNode::new(&config, wait_reason_rx)));
     let mounted = MountedFiles::find(mounts, &config, loader);
     let config = tokio::select! {
         error = mounted.rejection_at_start(wait_reason.subscribe()) => return Err(error.into()),
         config = startup::wait_for_config(loader, &mut reported, &wait_reason) => config,
-        never = endpoints => match never {},
+        ((), never) = futures::future::join(link_watch.run(), endpoints) => match never {},
     };
     Ok((config, reported))
 }

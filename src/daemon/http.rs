@@ -1,11 +1,14 @@
 //! A read-only HTTP server for health probes, metrics and the status page.
 
+mod destinations;
+
 use std::collections::VecDeque;
 use std::convert::Infallible;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::OptionFuture;
 use http::header::{ALLOW, CACHE_CONTROL, CONTENT_TYPE};
 use http::{HeaderValue, Method, Request, Response, StatusCode};
 use http_body_util::Full;
@@ -17,6 +20,8 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::{AbortHandle, yield_now};
 use tokio::time::{sleep, timeout};
 
+pub(crate) use self::destinations::NodeAddresses;
+use self::destinations::Restriction;
 use crate::host::listen;
 
 /// At this limit, a new connection closes the oldest one, so idle clients cannot lock out kubelet's probes.
@@ -50,10 +55,17 @@ impl Page {
     }
 }
 
+/// A request for a page.
+pub(crate) struct Visit {
+    /// The client's address.
+    pub(crate) source: IpAddr,
+    pub(crate) request: Request<()>,
+}
+
 /// Routes request paths to responses.
 pub(crate) trait Pages: Send + Sync + 'static {
-    /// The response for `path`, or `None` for 404.
-    fn page(&self, path: &str) -> impl Future<Output = Option<Page>> + Send;
+    /// The response, or `None` for 404.
+    fn page(&self, visit: &Visit) -> impl Future<Output = Option<Page>> + Send;
 }
 
 /// The liveness endpoint of kube-vip's manifests (`health_check_port`): `/healthz` and `/livez` return 200 while the
@@ -62,8 +74,8 @@ pub(crate) trait Pages: Send + Sync + 'static {
 pub struct Alive;
 
 impl Pages for Alive {
-    async fn page(&self, path: &str) -> Option<Page> {
-        liveness_page(path)
+    async fn page(&self, visit: &Visit) -> Option<Page> {
+        liveness_page(visit.request.uri().path())
     }
 }
 
@@ -75,18 +87,30 @@ pub(crate) fn liveness_page(path: &str) -> Option<Page> {
 }
 
 /// Serves `pages` on `address` and never returns. `option` names the setting in bind errors.
-pub(crate) async fn serve(address: SocketAddr, option: &str, pages: Arc<impl Pages>) {
+///
+/// With `only_at`, a wildcard `address` stands for those addresses. Any other `address` is served even if it is a VIP.
+pub(crate) async fn serve(address: SocketAddr, option: &str, only_at: Option<NodeAddresses>, pages: Arc<impl Pages>) {
     let purpose = format!("HTTP ({option})");
     let listener = listen::bind_with_retry(address, &purpose, TcpListener::bind).await;
-    accept(listener, pages).await;
+    let restriction = match only_at {
+        Some(addresses) if address.ip().to_canonical().is_unspecified() => Some(Restriction::new(&listener, addresses)),
+        Some(_) | None => None,
+    };
+    accept(listener, restriction, pages).await;
 }
 
-async fn accept(listener: TcpListener, pages: Arc<impl Pages>) {
+async fn accept(listener: TcpListener, mut restriction: Option<Restriction>, pages: Arc<impl Pages>) {
     // The tasks of the open connections, the oldest first.
     let mut connections: VecDeque<AbortHandle> = VecDeque::new();
     loop {
-        match listener.accept().await {
-            Ok((stream, _)) => {
+        let update = OptionFuture::from(restriction.as_mut().map(|restriction| restriction.update(&listener)));
+        let accepted = tokio::select! {
+            Some(()) = update => continue,
+            accepted = listener.accept() => accepted,
+        };
+        match accepted {
+            Ok((stream, _)) if restriction.as_ref().is_some_and(|restriction| !restriction.allows(&stream)) => {}
+            Ok((stream, source)) => {
                 connections.retain(|task| !task.is_finished());
                 if connections.len() >= MAX_CONNECTIONS
                     && let Some(oldest) = connections.pop_front()
@@ -94,7 +118,8 @@ async fn accept(listener: TcpListener, pages: Arc<impl Pages>) {
                     oldest.abort();
                 }
                 // Client errors and timeouts are not logged.
-                let task = tokio::spawn(timeout(CONNECTION_TIMEOUT, serve_connection(stream, pages.clone())));
+                let connection = serve_connection(stream, source.ip(), pages.clone());
+                let task = tokio::spawn(timeout(CONNECTION_TIMEOUT, connection));
                 connections.push_back(task.abort_handle());
                 // Under load, answer pending requests before accepting more connections.
                 yield_now().await;
@@ -105,23 +130,24 @@ async fn accept(listener: TcpListener, pages: Arc<impl Pages>) {
     }
 }
 
-async fn serve_connection(stream: TcpStream, pages: Arc<impl Pages>) -> hyper::Result<()> {
+async fn serve_connection(stream: TcpStream, source: IpAddr, pages: Arc<impl Pages>) -> hyper::Result<()> {
     let mut server = http1::Builder::new();
     server.keep_alive(false).timer(TokioTimer::new()).header_read_timeout(CONNECTION_TIMEOUT).max_buf_size(BUFFER_SIZE);
     // A client such as netcat closes its side after the request, while the page is still being rendered.
     server.half_close(true);
     let service = service_fn(|request: Request<Incoming>| {
         let pages = pages.clone();
-        async move { Ok::<_, Infallible>(respond(request.method(), request.uri().path(), &*pages).await) }
+        let visit = Visit { source, request: request.map(drop) };
+        async move { Ok::<_, Infallible>(respond(&visit, &*pages).await) }
     });
     server.serve_connection(TokioIo::new(stream), service).await
 }
 
-async fn respond(method: &Method, path: &str, pages: &impl Pages) -> Response<Full<Bytes>> {
-    let is_read = matches!(*method, Method::GET | Method::HEAD);
+async fn respond(visit: &Visit, pages: &impl Pages) -> Response<Full<Bytes>> {
+    let is_read = matches!(*visit.request.method(), Method::GET | Method::HEAD);
     let page = if is_read {
         let not_found = || Page { status: StatusCode::NOT_FOUND, ..Page::new(TEXT, "404 page not found\n") };
-        pages.page(path).await.unwrap_or_else(not_found)
+        pages.page(visit).await.unwrap_or_else(not_found)
     } else {
         Page { status: StatusCode::METHOD_NOT_ALLOWED, ..Page::new(TEXT, "405 method not allowed; use GET or HEAD\n") }
     };
@@ -159,7 +185,7 @@ mod tests {
     async fn idle_connections_do_not_block_a_probe() {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
         let address = listener.local_addr().unwrap();
-        tokio::spawn(accept(listener, Arc::new(Alive)));
+        tokio::spawn(accept(listener, None, Arc::new(Alive)));
         let mut idle = Vec::new();
         for _ in 0..3 * MAX_CONNECTIONS {
             idle.push(TcpStream::connect(address).await.unwrap());
@@ -173,7 +199,7 @@ mod tests {
         let mut stream = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
         stream.write_all(b"GET /healthz HTTP/1.1\r\nHost: node\r\n\r\n").await.unwrap();
         stream.shutdown().await.unwrap();
-        tokio::spawn(accept(listener, Arc::new(Alive)));
+        tokio::spawn(accept(listener, None, Arc::new(Alive)));
         let mut response = String::new();
         stream.read_to_string(&mut response).await.unwrap();
         assert_eq!(response.lines().next(), Some("HTTP/1.1 200 OK"));
@@ -187,7 +213,9 @@ mod tests {
             (Method::POST, "/healthz", 405),
             (Method::GET, "/", 404),
         ] {
-            assert_eq!(respond(&method, path, &Alive).await.status(), code, "{method} {path}");
+            let request = Request::builder().method(&method).uri(path).body(()).unwrap();
+            let visit = Visit { source: Ipv4Addr::LOCALHOST.into(), request };
+            assert_eq!(respond(&visit, &Alive).await.status(), code, "{method} {path}");
         }
     }
 }

@@ -1,5 +1,7 @@
 //! One snapshot of the node and its renderings: JSON, table, web page, metrics, Kubernetes Events and Node labels.
 
+#[cfg(feature = "daemon")]
+pub(crate) mod anonymous;
 pub(crate) mod causes;
 pub(crate) mod document;
 pub(crate) mod events;

@@ -53,7 +53,8 @@ use std::path::PathBuf;
 
 use super::options::{
     ANSWER_PING, ARP_BURST_RATE, DRAIN_ON_CORDON, EXCLUDE_LABEL, HEARTBEAT_PORT, INTERFACE, KUBECONFIG,
-    KUBERNETES_ADDRESS, NODE_LABELING, PORT, PRESERVE_VIP, RETURN_PATH, SERVICES_HOLDOVER, SHARE_CONTROL_PLANE_VIP,
+    KUBERNETES_ADDRESS, NODE_LABELING, PORT, PRESERVE_VIP, PUBLIC_STATUS, RETURN_PATH, SERVICES_HOLDOVER,
+    SHARE_CONTROL_PLANE_VIP,
 };
 use super::{Config, ConfigErrors, Diagnostic, Finding, MetalConfig, ProviderConfig, RawConfig};
 use reader::{Reader, Validated};
@@ -164,6 +165,7 @@ fn assemble(reader: &mut Reader<'_>, command: Command) -> Validated<Config> {
     let control_socket = control::parse_socket_path(reader);
     let health_port = control::parse_health_port(reader);
     let http = control::parse_metrics_address(reader);
+    let has_public_status = reader.switch(&PUBLIC_STATUS);
     let labels_node = reader.switch(&NODE_LABELING);
     let drain_on_cordon = reader.switch(&DRAIN_ON_CORDON);
     let log = logging::parse_log_config(reader);
@@ -217,6 +219,7 @@ fn assemble(reader: &mut Reader<'_>, command: Command) -> Validated<Config> {
         control_socket: control_socket?,
         health_port: health_port?,
         http: http?,
+        has_public_status: has_public_status?,
         labels_node: labels_node?,
         drain_on_cordon: drain_on_cordon?,
         log: log?,

@@ -73,6 +73,8 @@ pub(crate) struct Config {
     pub(crate) health_port: Option<u16>,
     /// The listen address for metrics and status, if enabled.
     pub(crate) http: Option<SocketAddr>,
+    /// Whether clients need no key for the names of Services, namespaces and pools.
+    pub(crate) has_public_status: bool,
     /// Whether the Node is labelled with the VIPs that it holds.
     pub(crate) labels_node: bool,
     /// Whether this node is drained while it is cordoned.

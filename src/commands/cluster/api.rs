@@ -8,6 +8,7 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
 use crate::integrations::http::{Client, RequestError};
+use crate::ownership::status_page::StatusKey;
 
 /// The size limit of a response, as on the control socket.
 const MAX_RESPONSE_BYTES: usize = 64 << 20;
@@ -89,7 +90,7 @@ struct ErrorBody {
 
 impl Api {
     pub(super) async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, Error> {
-        get(&self.client, path, self.timeout).await
+        get(&self.client, path, None, self.timeout).await
     }
 
     /// All pages of a list.
@@ -109,8 +110,18 @@ impl Api {
     }
 }
 
-pub(super) async fn get<T: DeserializeOwned>(client: &Client, path: &str, timeout: Duration) -> Result<T, Error> {
-    let request = Request::get(path).body(Vec::new()).map_err(Error::transport)?;
+/// `key` is for a request that goes to a status page.
+pub(super) async fn get<T: DeserializeOwned>(
+    client: &Client,
+    path: &str,
+    key: Option<StatusKey>,
+    timeout: Duration,
+) -> Result<T, Error> {
+    let mut request = Request::get(path);
+    if let Some(key) = key {
+        request = request.header(StatusKey::HEADER, key.expose());
+    }
+    let request = request.body(Vec::new()).map_err(Error::transport)?;
     let reply = tokio::time::timeout(timeout, client.send(request, MAX_RESPONSE_BYTES)).await;
     let reply = reply.map_err(|_| Error::Timeout(timeout))?.map_err(Error::transport)?;
 

@@ -16,6 +16,7 @@ use super::pod::{Container, Pod};
 use crate::base::vip::NodeHealth;
 use crate::ownership::election::candidates::{HEALTH, LEASE, PAGE, REASON, encode_health};
 use crate::ownership::election::record::INSTANCE;
+use crate::ownership::status_page::StatusKey;
 use crate::settings::options::{CONFIG_FILE, HTTP};
 use crate::settings::split_host_port;
 
@@ -31,6 +32,8 @@ pub(super) struct Instance {
     pub(super) report: Option<LeaseReport>,
     /// Whether it is only known to be a Node of the cluster, which may not run vipcast.
     pub(super) is_guess: bool,
+    /// The key of its status page, if it has published one.
+    pub(super) status_key: Option<StatusKey>,
 }
 
 /// The pod in which a process runs.
@@ -206,6 +209,7 @@ fn from_candidate_lease(lease: &Lease) -> Option<Instance> {
         pod: None,
         report: Some(report),
         is_guess: false,
+        status_key: None,
     })
 }
 

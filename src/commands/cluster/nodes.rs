@@ -19,10 +19,12 @@ use super::address::Address;
 use super::api::{self, Api, get};
 use super::data::NodeResponse;
 use super::discovery::{self, Instance};
+use super::keys::Keys;
 use crate::daemon::status::document::NodeStatus;
 use crate::integrations::hedge::{self, Next, Policy};
 use crate::integrations::http::Client;
 use crate::integrations::kube::CallError;
+use crate::ownership::status_page::StatusKey;
 
 /// The number of nodes that are queried at a time.
 const CONCURRENCY: usize = 32;
@@ -67,9 +69,17 @@ struct StatusReply {
 }
 
 /// Queries the instances, and then the candidates that only they know, as with an election outside Kubernetes.
-pub(super) async fn query_all(mut instances: Vec<Instance>, api: Option<&Api>, timeout: Duration) -> Vec<NodeResponse> {
+pub(super) async fn query_all(
+    mut instances: Vec<Instance>,
+    keys: &Keys,
+    api: Option<&Api>,
+    timeout: Duration,
+) -> Vec<NodeResponse> {
     let mut responses: Vec<NodeResponse> = Vec::new();
     for _ in 0..MAX_DISCOVERY_ROUNDS {
+        for instance in &mut instances {
+            instance.status_key = keys.of(instance);
+        }
         let queries = stream::iter(instances).map(|instance| query_node(instance, api, timeout));
         let round: Vec<NodeResponse> = queries.buffer_unordered(CONCURRENCY).collect().await;
         responses.extend(round);
@@ -98,14 +108,15 @@ fn without_duplicates(responses: Vec<NodeResponse>) -> Vec<NodeResponse> {
 /// Queries one process over all of its paths.
 async fn query_node(mut instance: Instance, api: Option<&Api>, timeout: Duration) -> NodeResponse {
     let mut attempts: Vec<Attempt<StatusReply>> = Vec::new();
+    let key = instance.status_key;
     for address in instance.addresses() {
         let node = instance.reliable_name().map(str::to_owned);
-        attempts.push(Box::new(move || query_directly(address.clone(), node.clone(), timeout).boxed()));
+        attempts.push(Box::new(move || query_directly(address.clone(), node.clone(), key, timeout).boxed()));
     }
     if let Some(api) = api.cloned()
         && let Some(path) = instance.proxy_path()
     {
-        attempts.push(Box::new(move || query_through_proxy(api.clone(), path.clone()).boxed()));
+        attempts.push(Box::new(move || query_through_proxy(api.clone(), path.clone(), key).boxed()));
     }
 
     match first_success(&attempts, timeout).await {
@@ -121,11 +132,16 @@ async fn query_node(mut instance: Instance, api: Option<&Api>, timeout: Duration
 }
 
 /// `node` is the name that the process must have, if it is known.
-async fn query_directly(address: Address, node: Option<String>, timeout: Duration) -> Result<StatusReply, NodeError> {
+async fn query_directly(
+    address: Address,
+    node: Option<String>,
+    key: Option<StatusKey>,
+    timeout: Duration,
+) -> Result<StatusReply, NodeError> {
     let client = Client::for_origin(&format!("http://{address}"), None)
         .map_err(api::Error::transport)
         .map_err(NodeError::Client)?;
-    let status: NodeStatus = match get(&client, "/status", timeout).await {
+    let status: NodeStatus = match get(&client, "/status", key, timeout).await {
         Ok(status) => status,
         Err(error) => return Err(NodeError::Direct { address, source: error.for_direct_request() }),
     };
@@ -137,8 +153,8 @@ async fn query_directly(address: Address, node: Option<String>, timeout: Duratio
     Ok(StatusReply { status, address: Some(address) })
 }
 
-async fn query_through_proxy(api: Api, path: String) -> Result<StatusReply, NodeError> {
-    let status = api.get(&path).await.map_err(NodeError::Proxy)?;
+async fn query_through_proxy(api: Api, path: String, key: Option<StatusKey>) -> Result<StatusReply, NodeError> {
+    let status = get(&api.client, &path, key, api.timeout).await.map_err(NodeError::Proxy)?;
     Ok(StatusReply { status, address: None })
 }
 

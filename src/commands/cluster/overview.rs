@@ -22,6 +22,7 @@ use crate::daemon::status::document::{self, NodeStatus, VERSION};
 use crate::daemon::status::table::describe_version;
 use crate::daemon::status::timestamps::Utc;
 use crate::ownership::election::candidates::LEASE;
+use crate::ownership::status_page::StatusKey;
 use crate::settings::options::LEASE_NAME;
 
 const SERVICES_NOT_SERVED: Code = Code::new("services_not_served");
@@ -166,6 +167,9 @@ pub(super) struct Node {
     pub(super) node: String,
     /// Where it serves its status.
     pub(super) address: Option<String>,
+    /// The key with which its status was read. Only the table has it, in the link to the page.
+    #[serde(skip)]
+    pub(super) status_key: Option<StatusKey>,
     pub(super) reachable: bool,
     /// As `fitness.state` in the node's status, or `unreachable`.
     pub(super) state: String,
@@ -303,7 +307,8 @@ fn node_row(response: &NodeResponse, now: i64) -> Node {
         ..Node::default()
     };
     match &response.status {
-        Ok(status) => reachable_node(row, status),
+        Ok(status) if status.names_hidden.is_some() => reachable_node(row, status),
+        Ok(status) => reachable_node(Node { status_key: response.instance.status_key, ..row }, status),
         Err(error) => unreachable_node(row, &response.instance, error, now),
     }
 }

@@ -9,6 +9,7 @@ use crate::daemon::status::causes::{self, Cause};
 use crate::daemon::status::document::Since;
 use crate::daemon::status::table::remarks::{self, Explained};
 use crate::daemon::status::table::{Text, age, health_label};
+use crate::ownership::status_page::StatusKey;
 
 /// The number of reasons for a VIP. The JSON document has all of them.
 const MAX_SHOWN: usize = 3;
@@ -30,6 +31,9 @@ pub(crate) fn render(overview: &Overview) -> String {
     text.field("time", time);
     for lease in leases {
         text.field("lease", &describe_election(lease));
+    }
+    for link in nodes.iter().filter_map(page_link) {
+        text.field("page", &link);
     }
 
     text.blank();
@@ -95,6 +99,15 @@ fn describe_election(Election { name, holder, renewed_seconds_ago }: &Election) 
         Some(holder) => format!("{name}: held by {holder}{renewed}"),
         None => format!("{name}: no holder"),
     }
+}
+
+/// The node's name and the URL of its status page, with the key if it needs one.
+fn page_link(Node { node, address, status_key, reachable, .. }: &Node) -> Option<String> {
+    if !reachable {
+        return None;
+    }
+    let query = status_key.map(|key| format!("?{}={}", StatusKey::PARAMETER, key.expose())).unwrap_or_default();
+    Some(format!("{node}: http://{}/{query}", address.as_ref()?))
 }
 
 fn or_dash(value: Option<impl ToString>) -> String {

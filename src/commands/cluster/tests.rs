@@ -10,6 +10,7 @@ use super::nodes::{Attempt, first_success};
 use super::*;
 use crate::daemon::status::document::NodeStatus;
 use crate::daemon::status::report::tests::largest::{MAX_LINE, SEEDS, largest_status};
+use crate::ownership::status_page::StatusKey;
 
 const NOW: Duration = Duration::from_secs(1_800_000_000);
 
@@ -250,6 +251,7 @@ fn the_table_explains_what_is_not_up_and_escapes_foreign_text() {
     let overview = Overview::new(&cluster, NOW);
     let expected = r"time    2027-01-15T08:00:00.000Z
 lease   plndr-cp-lock: held by n1, renewed 1 s ago
+page    n1: http://n1:2112/
 
 VIP       FOR            STATE  OWNER
 10.0.0.9  control plane  up     n1
@@ -329,7 +331,8 @@ async fn a_closed_port_counts_as_refused() {
     let socket = tokio::net::TcpSocket::new_v4().unwrap();
     socket.bind("127.0.0.2:0".parse().unwrap()).unwrap();
     let lease = candidate("cp", "n1", &format!("http://{}/", socket.local_addr().unwrap()), 1);
-    let responses = query_all(discovery::instances(&[lease], &[], "ns"), None, Duration::from_secs(5)).await;
+    let responses =
+        query_all(discovery::instances(&[lease], &[], "ns"), &Keys::default(), None, Duration::from_secs(5)).await;
     assert!(responses[0].status.as_ref().is_err_and(NodeError::is_refused), "{responses:?}");
 }
 
@@ -345,7 +348,8 @@ async fn a_renumbered_node_is_found_at_the_address_of_its_pod() {
     let spec = json!({"hostNetwork": true, "nodeName": "n1", "containers": [container]});
     let pod = from_value(json!({"metadata": {"name": "a"}, "spec": spec, "status": {"podIP": "127.0.0.3"}})).unwrap();
 
-    let responses = query_all(discovery::instances(&[lease], &[pod], "ns"), None, Duration::from_secs(5)).await;
+    let responses =
+        query_all(discovery::instances(&[lease], &[pod], "ns"), &Keys::default(), None, Duration::from_secs(5)).await;
     let [response] = &responses[..] else { panic!("{responses:?}") };
     assert_eq!(response.status.as_ref().unwrap().node, "n1");
     assert_eq!(response.instance.address.as_ref().unwrap().to_string(), format!("127.0.0.3:{port}"));
@@ -399,4 +403,55 @@ fn the_table_of_the_largest_state_has_bounded_lines() {
         assert_eq!(text.lines().find(|line| line.len() > MAX_LINE), None, "seed {seed}");
         assert!(text.contains("\n10001 of 10001 VIPs up"), "seed {seed}");
     }
+}
+
+/// The Lease in which a process has published `key`, `age` seconds ago.
+fn key_lease(node: &str, address: &str, port: u16, key: &str, age: i64) -> Lease {
+    let record = json!({"addresses": [address], "statusKey": {"node": node, "port": port, "key": key}});
+    let metadata = json!({"annotations": {"vipcast.io/reserved": record.to_string()}});
+    from_value(json!({"metadata": metadata, "spec": {"renewTime": before(age)}})).unwrap()
+}
+
+#[test]
+fn a_process_gets_only_its_own_newest_key() {
+    let mut keys = Keys::default();
+    keys.add(&[
+        key_lease("n1", "10.0.0.1", 2113, "a1", 10),
+        key_lease("n1", "10.0.0.1", 2113, "a0", 9000),
+        key_lease("removed", "10.0.0.1", 2113, "ff", 1),
+        key_lease("n1", "10.0.0.1", 2114, "a2", 10),
+        key_lease("renamed", "fd00::2", 2113, "b1", 10),
+        key_lease("n3", "10.0.0.3", 2113, "\u{1b}[0m", 10),
+    ]);
+    for (node, address, expected) in [
+        ("n1", "10.0.0.1:2113", "a1"),
+        ("n1", "10.0.0.9:2114", "a2"),
+        ("n1", "10.0.0.1:2112", ""),
+        ("n2", "[fd00::2]:2113", "b1"),
+        ("n3", "10.0.0.3:2113", ""),
+    ] {
+        let instance = Instance { node: Some(node.to_owned()), ..Instance::at(Address::parse(address).unwrap()) };
+        assert_eq!(keys.of(&instance), StatusKey::parse(expected), "{node} {address}");
+    }
+}
+
+#[test]
+fn only_the_table_has_a_key_and_only_one_that_has_worked() {
+    const KEY: &str = "0123456789abcdef0123456789abcdef";
+    let with_key = |mut response: NodeResponse| {
+        response.instance.status_key = StatusKey::parse(KEY);
+        response
+    };
+    let responses = vec![
+        with_key(reachable("n1", json!({}))),
+        with_key(reachable("n2", json!({"names_hidden": {"lease_namespace": "ns"}}))),
+        with_key(unreachable("n3", 1)),
+        reachable("n4", json!({})),
+    ];
+    let overview = Overview::new(&ClusterData { responses, ..ClusterData::default() }, NOW);
+    let table = render(&overview);
+    let links: Vec<&str> = table.lines().filter_map(|line| line.strip_prefix("page    ")).collect();
+    assert_eq!(links, [&format!("n1: http://n1:2112/?key={KEY}"), "n2: http://n2:2112/", "n4: http://n4:2112/"]);
+    assert!(!serde_json::to_string(&overview).unwrap().contains(KEY));
+    assert!(!format!("{overview:?}").contains(KEY));
 }

@@ -148,6 +148,7 @@ convert_fields! {
         arp_burst_rate: ARP_BURST_RATE,
         graceful_restart: None,
         has_file: false,
+        has_public_status: false,
         kube_vip_masks: crate::base::vip::KubeVipMasks::default(),
         bgp_fence: settings::FenceMode::Med,
         bgp_origin: settings::OriginSetting::Unset,

@@ -2,6 +2,7 @@
 //!
 //! No Kubernetes object names a node's routers, its further addresses or the control-plane VIP. Each process therefore
 //! publishes its own in a Lease. Unlike a member Lease it is written rarely, so every node can watch all of them.
+//! Every process with Services has this Lease, so it also holds the key of the status page.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -35,6 +36,7 @@ use crate::ownership::election::names::candidate_lease;
 use crate::ownership::election::store::LeaseStore;
 use crate::ownership::election::store::kubernetes::KubernetesStore;
 use crate::ownership::election::store::owned::{OwnedStore, Owners};
+use crate::ownership::status_page::PublishedKey;
 use crate::protocols::bgp::{PeerKey, PeerStatus};
 use crate::settings::options::SERVICES_LEASE;
 use crate::settings::{Config, LeaseConfig, ServicesConfig};
@@ -63,9 +65,15 @@ struct HostRecord {
     control_plane: BTreeSet<IpAddr>,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     ipvs: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    status_key: Option<PublishedKey>,
 }
 
 impl HostRecord {
+    fn of_lease(lease: &Lease) -> Option<Self> {
+        serde_json::from_str(lease.annotations().get(RESERVED)?).ok()
+    }
+
     fn of_links(links: &Links) -> Self {
         let ipvs = links.values().any(Link::is_for_ipvs);
         let links = links.values().filter(|link| !link.is_for_ipvs());
@@ -87,6 +95,12 @@ pub(crate) fn lease_name(election: &LeaseConfig, node: &str) -> ObjectName {
     ObjectName::new(&election.namespace, &candidate_lease(&format!("{}-reserved", election.name), node))
 }
 
+/// The status key in a Lease, and the addresses of its host.
+pub(crate) fn status_key(lease: &Lease) -> Option<(PublishedKey, BTreeSet<IpAddr>)> {
+    let record = HostRecord::of_lease(lease)?;
+    Some((record.status_key?, &record.addresses | &record.floating))
+}
+
 /// Keeps the record of this process current until it exits.
 pub(crate) fn publish_host(
     config: &Config,
@@ -98,6 +112,7 @@ pub(crate) fn publish_host(
     mut vips: publish::Receiver<Vec<IpAddr>>,
 ) -> impl Future<Output = ()> + use<> {
     let name = lease_name(election, &config.node_name);
+    let status_key = PublishedKey::of_process(config);
     let mut store =
         OwnedStore::new(KubernetesStore::background_session(api.clone(), "reserved addresses"), owners.clone());
     async move {
@@ -114,6 +129,7 @@ pub(crate) fn publish_host(
             routers = gateways.get(&links.get()).await.unwrap_or(routers);
             record.routers = routers.iter().chain(&peer_addresses).copied().take(MAX_ITEMS).collect();
             record.control_plane = vips.get_and_update().iter().copied().collect();
+            record.status_key.clone_from(&status_key);
 
             let owner = owners.get_and_update().get(&name).cloned();
             if stored.as_ref() != Some(&record) || stored_owner != owner || now() >= renew_at {
@@ -189,7 +205,7 @@ enum Entry {
 impl Entry {
     /// A damaged Lease reserves nothing.
     fn of_lease(lease: Lease) -> (String, Self) {
-        let record = lease.annotations().get(RESERVED).and_then(|text| serde_json::from_str(text).ok());
+        let record = HostRecord::of_lease(&lease);
         let renewed = lease.spec.and_then(|spec| spec.renew_time).map_or(Timestamp::UNIX_EPOCH, |time| time.0);
         (lease.metadata.name.unwrap_or_default(), Self::Host { record: record.unwrap_or_default(), renewed })
     }

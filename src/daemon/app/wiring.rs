@@ -20,6 +20,7 @@ use crate::controller;
 use crate::daemon::checks::mounts::MountedFiles;
 use crate::daemon::control::endpoints::serve_endpoints;
 use crate::daemon::control::running::RunningNode;
+use crate::daemon::http::NodeAddresses;
 use crate::daemon::reload::{ReloadInputs, ReloadTargets, Reloader, passwords};
 use crate::daemon::status::kube_events::EventRecorder;
 use crate::daemon::status::snapshot::Sources;
@@ -98,7 +99,9 @@ pub(super) async fn start_components(
     let sources = channels.for_status(controller, &elections, conditions, others);
     let checks = channels.for_checks(targets.current.subscribe(), interface, sources.clone());
     checks.start(tasks, api.map(|kubernetes| kubernetes.api.clone()), mounted);
-    serve_status(tasks, &config, sources, kubernetes, speaker.clone(), drain_control, netlink_failures);
+    let node = record_history(tasks, &config, sources, kubernetes, speaker.clone(), drain_control, netlink_failures);
+    let addresses = NodeAddresses::new(&config, channels.links.clone(), channels.vips.clone());
+    tasks.spawn("status endpoints", serve_endpoints(&config, addresses, node));
 
     let graceful_restart = GracefulRestart::of(&config);
     let reloader =
@@ -139,8 +142,8 @@ fn start_return_path(
     Some(return_path::start(tasks, inputs, interface, config.egress.fwmark_mask))
 }
 
-/// Starts the event history and the status endpoints.
-fn serve_status(
+/// Starts the event history. Returns what the status endpoints serve.
+fn record_history(
     tasks: &mut Tasks,
     config: &Config,
     sources: Sources,
@@ -148,14 +151,14 @@ fn serve_status(
     speaker: SpeakerHandle,
     drain_control: DrainControl,
     netlink_failures: FailureCount,
-) {
+) -> Arc<RunningNode> {
     let notices = kubernetes.map(|kubernetes| kubernetes.notices);
     tasks.spawn("findings log", findings::report(sources.findings.clone(), config.node_name.clone(), notices.clone()));
     let recorder = notices.map(|notices| EventRecorder::new(config.node_name.clone(), notices));
     let (log_tx, log) = history::channel();
     tasks.spawn("event history", history::record_events(sources.clone(), log_tx, recorder));
 
-    let node = Arc::new(RunningNode {
+    Arc::new(RunningNode {
         started: now(),
         sources,
         log,
@@ -163,7 +166,5 @@ fn serve_status(
         drain_control,
         netlink_failures,
         config: config.clone(),
-    });
-    let endpoints = serve_endpoints(config, node);
-    tasks.spawn("status endpoints", endpoints);
+    })
 }

@@ -132,6 +132,16 @@ pub(crate) struct NodeStatus {
     /// Egress, VLANs and conntrack flushes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) service_features: Option<ServiceFeatures>,
+    /// Present if the client had no valid key, so that the document names no Service, namespace or pool.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) names_hidden: Option<NamesHidden>,
+}
+
+/// Where the key to the whole status is.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct NamesHidden {
+    /// The namespace of the Lease with the key.
+    pub(crate) lease_namespace: String,
 }
 
 /// The state of the search for the nodes that serve a drained node's Services.

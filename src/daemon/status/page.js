@@ -73,7 +73,7 @@ function show(page) {
 
 async function refresh() {
   try {
-    const response = await fetch(location.pathname, { signal: AbortSignal.timeout(2 * REFRESH_MS) });
+    const response = await fetch(location.href, { signal: AbortSignal.timeout(2 * REFRESH_MS) });
     if (!response.ok) throw new Error(`HTTP ${response.status}`);
     const page = new DOMParser().parseFromString(await response.text(), "text/html");
     // The policy has the hashes of the script and the style, which another release may have changed.
@@ -95,6 +95,8 @@ for (const header of table.querySelectorAll("th")) {
   button.addEventListener("click", () => sortBy(header));
   header.append(button);
 }
+// The query has the key.
+for (const link of document.querySelectorAll("footer a")) link.search = location.search;
 filter.hidden = false;
 filter.addEventListener("input", drawRows);
 showMore.addEventListener("click", () => {

@@ -31,6 +31,10 @@ const REFRESH_SECONDS: u8 = 5;
 /// Further findings are folded away, so that a fault of many Services does not bury the tables.
 const UNFOLDED_FINDINGS: usize = 5;
 
+/// The note on a page that was requested without a valid key.
+const NAMES_HIDDEN: &str = "Names and details are hidden. <code>vipcast status --cluster</code> prints a link to the \
+     whole page, which is valid until this process restarts.";
+
 /// An IPv6 pool can be larger than this, and its exact size is then of no use.
 const BILLION: u64 = 1_000_000_000;
 
@@ -57,6 +61,9 @@ impl Display for Page<'_> {
         writeln!(f, r#"<p id="stale" class="bad" role="alert" hidden></p>"#)?;
         writeln!(f, r#"<div id="summary" data-live>"#)?;
         writeln!(f, "<header{}><h1>{node}</h1><p>{headline}</p></header>", tone.attribute())?;
+        if status.names_hidden.is_some() {
+            writeln!(f, "<p>{NAMES_HIDDEN}</p>")?;
+        }
         write_findings(f, &causes::of_node(&status.findings))?;
         if !status.advice.is_empty() {
             writeln!(f, "<h2>Advice</h2>")?;
@@ -76,6 +83,8 @@ fn write_head(f: &mut Formatter<'_>, title: &str) -> fmt::Result {
     writeln!(f, r#"<meta charset="utf-8">"#)?;
     writeln!(f, r#"<meta id="policy" http-equiv="Content-Security-Policy" content="{}">"#, security_policy())?;
     writeln!(f, r#"<meta name="viewport" content="width=device-width">"#)?;
+    // The page's URL can have the key.
+    writeln!(f, r#"<meta name="referrer" content="no-referrer">"#)?;
     writeln!(f, r#"<noscript><meta http-equiv="refresh" content="{REFRESH_SECONDS}"></noscript>"#)?;
     writeln!(f, "<title>{title}</title>")?;
     writeln!(f, "<style>{STYLE}</style>")

@@ -14,6 +14,7 @@ const LOAD_BYTE: u16 = 0x30;
 const LOAD_HALF_INDIRECT: u16 = 0x48;
 const LOAD_BYTE_INDIRECT: u16 = 0x50;
 const LOAD_IPV4_HEADER_LENGTH: u16 = 0xb1;
+const JUMP: u16 = 0x05;
 const IF_EQUAL: u16 = 0x15;
 const IF_ABOVE: u16 = 0x25;
 const IF_AT_LEAST: u16 = 0x35;
@@ -54,6 +55,11 @@ pub(super) const fn load_attribute_u8(start: u32, kind: u32) -> [SockFilter; 6] 
         SockFilter::new(COPY_TO_INDEX, 0, 0, 0),
         SockFilter::new(LOAD_BYTE_INDIRECT, 0, 0, 4),
     ]
+}
+
+/// Always skips, and can go further than a comparison.
+pub(super) const fn skip_far(skip: u32) -> SockFilter {
+    SockFilter::new(JUMP, 0, 0, skip)
 }
 
 pub(super) const fn skip_unless_equal(value: u32, skip: u8) -> SockFilter {

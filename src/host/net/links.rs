@@ -24,12 +24,13 @@ use tokio::time::{sleep, timeout};
 
 use super::bpf::ACCEPT;
 use super::interface::{LOOPBACK_NAME, link_name};
-use super::mark::{address_of, has_kube_vip_subnet_form, is_host, is_never_source, owner_of};
+use super::mark::{address_of, has_kube_vip_subnet_form, has_vip_form, is_host, is_never_source, owner_of};
 use super::monitor::ignoring_bound_vips;
 use super::{Error, drive, dump};
 use crate::base::clock::now;
 use crate::base::publish;
 use crate::base::time::LogThrottle;
+use crate::base::vip::KubeVipMasks;
 use crate::wire::arp::Mac;
 
 /// The interval of full resyncs, in case a notification was lost.
@@ -79,6 +80,7 @@ impl Link {
             network: *network,
             rank: Rank::Primary,
             is_vip: false,
+            may_be_vip: false,
             has_kube_vip_form: false,
         };
         let addresses = Arc::new(addresses.iter().map(primary).collect());
@@ -140,6 +142,16 @@ impl Link {
     pub fn own(&self) -> impl Iterator<Item = IpAddr> + '_ {
         let own_addresses = self.addresses.iter().filter(|address| !address.is_vip && !self.is_for_ipvs());
         own_addresses.map(|address| address.network.ip())
+    }
+
+    /// Like [`Self::own`], but also without the VIPs that have a subnet's prefix length.
+    pub(crate) fn without_vips(&self, masks: &KubeVipMasks) -> Vec<IpAddr> {
+        if self.is_for_ipvs() {
+            return Vec::new();
+        }
+        let leftovers: Vec<IpAddr> = self.kube_vip_leftovers(masks).collect();
+        let own = self.addresses.iter().filter(|address| !address.may_be_vip).map(|address| address.network.ip());
+        own.filter(|ip| !leftovers.contains(ip)).collect()
     }
 
     /// Addresses that may be another program's VIPs: permanent host addresses next to a regular address. Router
@@ -212,6 +224,8 @@ struct Address {
     rank: Rank,
     /// Whether it looks like another program's VIP: a deprecated host address, as kube-vip binds them.
     is_vip: bool,
+    /// Like `is_vip`, but also for vipcast's VIPs with a subnet's prefix length, which lack the mark before Linux 5.18.
+    may_be_vip: bool,
     /// Whether it is bound as kube-vip does with a subnet's prefix length. A node's own address can be too.
     has_kube_vip_form: bool,
 }
@@ -319,7 +333,9 @@ fn parse_address(message: &AddressMessage) -> Option<Address> {
         Rank::Primary
     };
     let is_vip = is_host(message) && is_deprecated;
-    Some(Address { network: network(message)?, rank, is_vip, has_kube_vip_form: has_kube_vip_subnet_form(message) })
+    let may_be_vip = has_vip_form(message);
+    let has_kube_vip_form = has_kube_vip_subnet_form(message);
+    Some(Address { network: network(message)?, rank, is_vip, may_be_vip, has_kube_vip_form })
 }
 
 /// Watches all links.

@@ -47,11 +47,15 @@ pub(super) fn is_host(message: &AddressMessage) -> bool {
 
 /// Whether this can be the node's own IP: a global unicast address that is not a VIP of vipcast or kube-vip.
 pub(super) fn is_node_address(message: &AddressMessage) -> bool {
-    let is_deprecated = message.header.flags.contains(AddressHeaderFlags::Deprecated);
-    // kube-vip binds deprecated host addresses. Before Linux 5.18, vipcast's own are known by their metric.
-    let is_unmarked_vip = is_deprecated && (is_host(message) || has_metric(message));
-    let is_vip = owner_of(message).is_some() || is_unmarked_vip;
+    let is_vip = owner_of(message).is_some() || has_vip_form(message);
     !is_vip && address_of(message).is_some_and(is_global)
+}
+
+/// Whether the address looks like a VIP without the mark. kube-vip binds deprecated host addresses. Before Linux 5.18,
+/// vipcast's own are known by their metric.
+pub(super) fn has_vip_form(message: &AddressMessage) -> bool {
+    let is_deprecated = message.header.flags.contains(AddressHeaderFlags::Deprecated);
+    is_deprecated && (is_host(message) || has_metric(message))
 }
 
 /// Whether the address is bound as kube-vip does with a subnet's prefix length: deprecated, but permanent.

@@ -100,6 +100,15 @@ options! { NODE_ROWS:
         .kube_vip_keys(&["prometheusHTTPServer"])
         .restart_if(|old, new| old.http != new.http);
 
+        PUBLIC_STATUS = switch(
+            "publicStatus",
+            &["public_status"],
+            "show the names of Services, namespaces and pools in the status and the metrics to clients without the key",
+        )
+        .extension()
+        .file_key("control.publicStatus")
+        .restart_if(|old, new| old.has_public_status != new.has_public_status);
+
         NODE_LABELING = switch(
             "enableNodeLabeling",
             &["enable_node_labeling"],

@@ -12,6 +12,7 @@ use std::net::IpAddr;
 use super::{Reason, Vip, VipState, sentences};
 use crate::commands::cluster::data::{ClusterData, statuses};
 use crate::daemon::hooks::Event;
+use crate::daemon::status::anonymous::HIDDEN_NAME;
 use crate::daemon::status::document::{self, NodeStatus, ReasonCodes, Role};
 use crate::daemon::status::features::FailingHook;
 
@@ -84,10 +85,14 @@ impl<'a> Reports<'a> {
         self.reasons.entry(ReportedReason { source, text }).or_default().insert(node);
     }
 
-    fn into_row(self, key: &RowKey, unreachable_nodes: &BTreeSet<&str>) -> Vip {
+    fn into_row(mut self, key: &RowKey, unreachable_nodes: &BTreeSet<&str>) -> Vip {
         let address = if let RowKey::Address(address) = key { Some(*address) } else { None };
         let state = self.state(address, unreachable_nodes);
         let reasons = self.shown_reasons(state);
+        // Another node or the API has supplied the name.
+        if self.services.len() > 1 {
+            self.services.remove(HIDDEN_NAME);
+        }
 
         let owners = if state == VipState::Unknown { self.unreachable_owners(unreachable_nodes) } else { self.owners };
         Vip {

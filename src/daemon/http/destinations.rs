@@ -1,0 +1,85 @@
+//! Keeps an HTTP server that listens on all addresses from answering at a VIP.
+
+use std::future::pending;
+use std::net::IpAddr;
+
+use socket2::SockRef;
+use tokio::net::{TcpListener, TcpStream};
+
+use crate::base::publish;
+use crate::base::vip::KubeVipMasks;
+use crate::host::net::{DestinationFilter, Links};
+use crate::settings::Config;
+
+/// The node's own addresses. They are no VIP of any vipcast process or of kube-vip, and no Service address of IPVS.
+#[derive(Debug)]
+pub(crate) struct NodeAddresses {
+    links: publish::Receiver<Links>,
+    /// The control-plane VIPs. Another program may have bound one like an address of the node.
+    vips: publish::Receiver<Vec<IpAddr>>,
+    /// The control-plane VIPs of another process.
+    reserved: Vec<IpAddr>,
+    kube_vip_masks: KubeVipMasks,
+}
+
+impl NodeAddresses {
+    pub(crate) fn new(config: &Config, links: publish::Receiver<Links>, vips: publish::Receiver<Vec<IpAddr>>) -> Self {
+        let reserved = config.services.iter().flat_map(|services| &services.reserved).copied().collect();
+        Self { links, vips, reserved, kube_vip_masks: config.kube_vip_masks.clone() }
+    }
+
+    fn filter(&mut self) -> DestinationFilter {
+        let links = self.links.get_and_update();
+        let vips = self.vips.get_and_update();
+        let own = links.values().flat_map(|link| link.without_vips(&self.kube_vip_masks));
+        DestinationFilter::new(own.filter(|address| !vips.contains(address) && !self.reserved.contains(address)))
+    }
+
+    async fn changed(&mut self) {
+        tokio::select! {
+            Ok(()) = self.links.changed() => {}
+            Ok(()) = self.vips.changed() => {}
+            else => pending().await,
+        }
+    }
+}
+
+/// Keeps a wildcard listener from answering at any other address than the node's own.
+#[derive(Debug)]
+pub(super) struct Restriction {
+    addresses: NodeAddresses,
+    filter: DestinationFilter,
+}
+
+impl Restriction {
+    pub(super) fn new(listener: &TcpListener, mut addresses: NodeAddresses) -> Self {
+        let filter = addresses.filter();
+        attach(&filter, listener);
+        Self { addresses, filter }
+    }
+
+    /// Waits for the next change of the host, and applies it. Cancel-safe.
+    pub(super) async fn update(&mut self, listener: &TcpListener) {
+        self.addresses.changed().await;
+        let filter = self.addresses.filter();
+        if filter != self.filter {
+            attach(&filter, listener);
+            self.filter = filter;
+        }
+    }
+
+    /// Applies the filter to a connection that the kernel has accepted without it.
+    pub(super) fn allows(&self, stream: &TcpStream) -> bool {
+        stream.local_addr().is_ok_and(|address| self.filter.allows(address.ip()))
+    }
+}
+
+fn attach(filter: &DestinationFilter, listener: &TcpListener) {
+    if let Err(error) = filter.attach(&SockRef::from(listener)) {
+        tracing::info!(
+            reason = %error,
+            event = "status_filter_failed",
+            "cannot filter the status port in the kernel; connections to a VIP are accepted and closed instead"
+        );
+    }
+}
