@@ -1,6 +1,7 @@
 //! What vipcast reports: `status`, `check`, metrics, alerts and Events.
 
 mod anycast;
+mod exposure;
 mod large;
 mod lease_failures;
 mod monitoring;
@@ -10,6 +11,7 @@ mod preflight;
 mod socket;
 
 use super::{Run, Scenario, Tags};
+use crate::parts::release::Release;
 
 pub(super) const SCENARIOS: &[Scenario] = &[
     Scenario {
@@ -155,5 +157,30 @@ pub(super) const SCENARIOS: &[Scenario] = &[
              API server's proxy and without the API; it marks unreachable nodes",
         tags: Tags::full(),
         run: Run::Cluster(overview::run),
+    },
+    Scenario {
+        name: "92-status-at-vips",
+        description: "the status ports answer at the node's addresses, but at no VIP of either process, IPVS or kube-vip",
+        tags: Tags::gate(),
+        run: Run::Cluster(exposure::vips::closed_at_vips),
+    },
+    Scenario {
+        name: "92-status-names",
+        description: "the page and the status name Services only to loopback and to a viewer, through a restart, beside \
+             the latest release, and without an election",
+        tags: Tags::gate().needs_release(Release::Latest),
+        run: Run::Cluster(exposure::names::hidden_names),
+    },
+    Scenario {
+        name: "92-status-metrics",
+        description: "anonymous metrics keep their series, and name a Service only with --servicesElection",
+        tags: Tags::gate(),
+        run: Run::Cluster(exposure::metrics::anonymous_metrics),
+    },
+    Scenario {
+        name: "92-status-public",
+        description: "--publicStatus shows the names to every client, but not at a VIP",
+        tags: Tags::full(),
+        run: Run::Cluster(exposure::public::public_status),
     },
 ];
