@@ -54,7 +54,7 @@ pub(crate) use dump::{altnames, interface_addresses};
 pub use error::Error;
 pub(crate) use error::FailureCount;
 pub use firewall::{Allowed, Firewall};
-pub(crate) use firewall::{Keeper, LoopLinks, Pings, Ruleset};
+pub(crate) use firewall::{FilterTables, Guard, Keeper, LoopLinks, Pings, Ruleset};
 pub(crate) use fwmark::MarkMask;
 pub(crate) use gateway_cache::GatewayCache;
 pub(crate) use identity::source_towards;

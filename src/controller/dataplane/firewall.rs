@@ -15,8 +15,7 @@ use crate::base::observed::AnnouncerState;
 use crate::base::publish;
 use crate::base::vip::Vip;
 use crate::controller::reconcile::DesiredServices;
-use crate::host::net::relay::{FilterTables, Guard};
-use crate::host::net::{Link, Links};
+use crate::host::net::{FilterTables, Guard, Link, Links};
 use crate::settings::{Config, PortFilter, ServicesConfig};
 
 /// How much longer than a lease the guard outlasts the process. The IPv6 routes of a shared lifetime stay for 35 s.

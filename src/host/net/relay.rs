@@ -23,7 +23,6 @@ use rtnetlink::sys::protocols::NETLINK_ROUTE;
 pub(crate) use self::packets::{Connection, Probe, prompt};
 pub(super) use self::packets::{echo_request, probe_source};
 pub(super) use self::routes::{Oversize, gateway};
-pub(crate) use super::firewall::{FilterTables, Guard};
 use super::netlink::Socket;
 use super::step::StepError;
 use super::vxlan::{Device, Hop, REQUIRES};

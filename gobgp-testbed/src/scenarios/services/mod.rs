@@ -138,8 +138,8 @@ pub(super) const SCENARIOS: &[Scenario] = &[
     },
     Scenario {
         name: "80-services-ports",
-        description: "--onlyAllowTrafficServicePorts allows only ping and the Service's ports; SIGKILL leaves no rule \
-             behind; an unbound address does not loop, and answers ping on request",
+        description: "only ping and a Service's ports answer at its address, also while vipcast is down; an unbound \
+             address does not loop, and answers ping on request",
         tags: Tags::gate(),
         run: Run::Cluster(ports::ports),
     },
