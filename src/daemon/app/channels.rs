@@ -20,6 +20,7 @@ use crate::daemon::balance::setup::Balancer;
 use crate::daemon::checks::Checks;
 use crate::daemon::checks::cilium::DataPlane;
 use crate::daemon::hooks::Progress;
+use crate::daemon::http::NodeAddresses;
 use crate::daemon::reload::ReloadStatus;
 use crate::daemon::status::node_labels;
 use crate::daemon::status::snapshot::Sources;
@@ -195,6 +196,10 @@ impl Channels {
         let sources = Sources { announcer: self.bindings.clone(), peers: self.sessions.clone(), ..sources };
         let data_plane = self.data_plane.clone();
         Checks { config, interface, links: self.links.clone(), sources, list: self.findings.clone(), data_plane }
+    }
+
+    pub(super) fn for_endpoints(&self, config: &Config) -> NodeAddresses {
+        NodeAddresses::new(config, self.links.clone(), self.vips.clone())
     }
 
     pub(super) fn for_status(

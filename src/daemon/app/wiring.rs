@@ -20,7 +20,6 @@ use crate::controller;
 use crate::daemon::checks::mounts::MountedFiles;
 use crate::daemon::control::endpoints::serve_endpoints;
 use crate::daemon::control::running::RunningNode;
-use crate::daemon::http::NodeAddresses;
 use crate::daemon::reload::{ReloadInputs, ReloadTargets, Reloader, passwords};
 use crate::daemon::status::kube_events::EventRecorder;
 use crate::daemon::status::snapshot::Sources;
@@ -100,13 +99,11 @@ pub(super) async fn start_components(
     let checks = channels.for_checks(targets.current.subscribe(), interface, sources.clone());
     checks.start(tasks, api.map(|kubernetes| kubernetes.api.clone()), mounted);
     let node = record_history(tasks, &config, sources, kubernetes, speaker.clone(), drain_control, netlink_failures);
-    let addresses = NodeAddresses::new(&config, channels.links.clone(), channels.vips.clone());
-    tasks.spawn("status endpoints", serve_endpoints(&config, addresses, node));
+    tasks.spawn("status endpoints", serve_endpoints(&config, channels.for_endpoints(&config), node));
 
     let graceful_restart = GracefulRestart::of(&config);
     let reloader =
         tasks.spawn("configuration reloader", Reloader::new(reload_inputs, config, router_id, targets).run());
-    let cleanup = Cleanup { elastic_ips, labels_removed, hooks };
     Ok(Daemon {
         facts,
         announcer,
@@ -117,7 +114,7 @@ pub(super) async fn start_components(
         placement,
         graceful_restart,
         return_path,
-        cleanup,
+        cleanup: Cleanup { elastic_ips, labels_removed, hooks },
     })
 }
 
