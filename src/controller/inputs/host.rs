@@ -223,3 +223,6 @@ mod tests {
         assert_eq!(lasting(8, &local, &Map::new()), None);
     }
 }
+
+#[cfg(test)]
+mod stored_tests;

@@ -158,3 +158,6 @@ mod tests {
         }
     }
 }
+
+#[cfg(test)]
+mod stored_tests;

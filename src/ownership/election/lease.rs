@@ -293,3 +293,6 @@ pub(crate) fn moment() -> Moment {
 
 #[cfg(test)]
 mod tests;
+
+#[cfg(test)]
+pub(super) mod stored_tests;

@@ -259,3 +259,6 @@ mod tests {
         assert_eq!(evaluate_election(&queued, &unrelated), KubeVipState::Absent(expected));
     }
 }
+
+#[cfg(test)]
+mod stored_tests;

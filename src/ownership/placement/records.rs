@@ -521,3 +521,6 @@ mod tests {
         assert_eq!(preconditions(&update), preconditions(&lease));
     }
 }
+
+#[cfg(test)]
+mod stored_tests;

@@ -2,6 +2,7 @@ use super::*;
 
 mod kubevip;
 mod schema;
+mod stored;
 mod typed;
 
 /// The configuration of a file alone, on this node.

@@ -114,3 +114,6 @@ pub(super) async fn publish(
         }
     }
 }
+
+#[cfg(test)]
+mod stored_tests;

@@ -244,3 +244,6 @@ impl Failover {
         }
     }
 }
+
+#[cfg(all(test, feature = "daemon"))]
+mod stored_tests;

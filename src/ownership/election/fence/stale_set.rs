@@ -132,3 +132,6 @@ pub(super) fn whole_seconds(time: Duration) -> u32 {
     let seconds = time.as_secs() + u64::from(time.subsec_nanos() > 0);
     u32::try_from(seconds).unwrap_or(u32::MAX)
 }
+
+#[cfg(all(test, feature = "daemon"))]
+mod stored_tests;

@@ -272,3 +272,6 @@ mod tests {
         assert!(watch_update(&event, &Selector::Labels("app=other".to_owned())).is_none());
     }
 }
+
+#[cfg(test)]
+mod stored_tests;

@@ -1,0 +1,16 @@
+//! Reads the failover notices that earlier builds wrote.
+
+use super::{FAILOVER, FailoverNotice};
+use crate::ownership::election::lease::stored_tests::record;
+
+#[test]
+fn stored_notices_are_read_whole() {
+    let samples = [
+        include_str!("../../../../../tests/golden/stored/3-election.json"),
+        include_str!("../../../../../tests/golden/stored/8-election.json"),
+    ];
+    for record in samples.map(record) {
+        let notice = FailoverNotice::of(&record);
+        assert_eq!(serde_json::to_string(&notice).unwrap(), record.annotations[FAILOVER]);
+    }
+}

@@ -1,0 +1,41 @@
+//! Reads the stale sets that earlier builds wrote.
+
+use super::*;
+use crate::ownership::election::lease::stored_tests::record;
+use crate::wire::bgp::Origin;
+
+fn fence(prepend: u8, med: Option<u8>) -> FenceAttributes {
+    FenceAttributes { prepend, origin: Origin::Igp, med }
+}
+
+fn stale(node: &str, term: u64, attributes: FenceAttributes, seconds: u32) -> StoredRoute {
+    StoredRoute { route: Route { node: node.to_owned(), term, attributes }, seconds }
+}
+
+#[test]
+fn stored_routes_are_read_whole() {
+    let cases = [
+        (include_str!("../../../../../tests/golden/stored/3-election.json"), None),
+        (
+            include_str!("../../../../../tests/golden/stored/5-election.json"),
+            Some(StoredRoutes {
+                renew_time: 1799164496159348,
+                bound_seconds: 600,
+                holder: Some(fence(3, None)),
+                stale: vec![stale("n1", 1799164488, fence(4, None), 605)],
+            }),
+        ),
+        (
+            include_str!("../../../../../tests/golden/stored/8-election.json"),
+            Some(StoredRoutes {
+                renew_time: 1799162861435018,
+                bound_seconds: 600,
+                holder: Some(fence(4, Some(5))),
+                stale: vec![stale("n3", 1799162845, fence(1, Some(5)), 596)],
+            }),
+        ),
+    ];
+    for (sample, expected) in cases {
+        assert_eq!(StoredRoutes::of(&record(sample)), expected);
+    }
+}
