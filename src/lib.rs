@@ -13,14 +13,15 @@
 //! Start reading at `daemon/app.rs` and `base/vip.rs`; docs/architecture.md follows a Service and a failover through the
 //! areas. Without the `daemon` feature only the pure modules compile: they use no clock, sockets or async code.
 //!
-//! The areas are private. The released paths are in `compat`, apart from those of [`wire`].
+//! No item is a stable interface. The library exports only what `main.rs`, the model checks and the fuzz targets use.
+
+#![cfg_attr(not(feature = "daemon"), allow(dead_code, unused_imports, reason = "the daemon is the core's only caller"))]
 
 #[cfg(feature = "daemon")]
 mod announcer;
 mod base;
 #[cfg(feature = "daemon")]
 mod commands;
-mod compat;
 mod controller;
 mod daemon;
 #[cfg(feature = "daemon")]
@@ -34,4 +35,29 @@ mod settings;
 mod simulation;
 pub mod wire;
 
-pub use compat::*;
+#[cfg(feature = "daemon")]
+pub use commands::cli::main;
+
+/// The leader election, for its model check.
+pub mod election {
+    pub use crate::base::time::Instant;
+    pub use crate::base::vip::NodeHealth;
+    pub use crate::ownership::election::elector::{
+        Action, Attempt, Elector, ElectorPolicy, Input, Moment, ReadFailed, Situation, WriteError,
+    };
+    pub use crate::ownership::election::fence::Fence;
+    pub use crate::ownership::election::record::{INSTANCE, MicroTime, OFFER, Record, Spec, Version};
+    pub use crate::ownership::election::{Candidate, Leadership, OtherCandidates, instance};
+    pub use crate::settings::LeaseConfig;
+}
+
+/// The register of the member election, for its model check.
+pub mod paxos {
+    pub use crate::ownership::paxos::{Acceptor, Ballot, Operation, Proposer, Request, Step, Versioned};
+}
+
+/// The validation of options, for its fuzz target.
+pub mod options {
+    pub use crate::settings::options::OPTIONS;
+    pub use crate::settings::{Command, HostFacts, RawConfig, check};
+}

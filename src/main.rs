@@ -1,5 +1,5 @@
 //! The `vipcast` program: everything it does is in the library.
 
 fn main() -> std::process::ExitCode {
-    vipcast::cli::main()
+    vipcast::main()
 }

@@ -10,7 +10,6 @@ use std::path::Path;
 /// The areas that each area may import. No area imports one that is listed before it.
 const AREAS: &[(&str, &str)] = &[
     ("simulation", "controller ownership announcer integrations settings protocols host base wire"),
-    ("compat", "commands daemon controller ownership announcer integrations settings protocols host base wire"),
     ("commands", "daemon controller ownership announcer integrations settings protocols host base wire"),
     ("daemon", "controller ownership announcer integrations settings protocols host base wire"),
     ("controller", "ownership announcer integrations settings protocols host base wire"),

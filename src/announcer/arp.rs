@@ -181,6 +181,7 @@ pub(crate) struct ArpSettings {
 
 impl ArpSettings {
     /// Without relocated VIPs or a limit on bursts.
+    #[cfg(test)]
     pub(crate) fn new(interval: Duration, lease: Duration, links: publish::Receiver<Links>) -> Self {
         Self {
             interval,
@@ -222,7 +223,7 @@ impl Backend for LanBackend {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::announcer::Directive;
+    use crate::announcer::backend::Directive;
     use crate::base::captured_log::CapturedLog;
     use crate::base::time::Until;
     use crate::base::vip::Via;

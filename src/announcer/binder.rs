@@ -1,14 +1,13 @@
 //! The announcer's interface to the kernel.
 //!
 //! In ARP mode an address has a *lifetime*, after which the kernel removes it. Many addresses can share the lifetime of
-//! one *anchor* address; see [`super::reconciler::shared_lifetime`]. The names in this file are part of the
-//! released Rust API.
+//! one *anchor* address; see [`super::reconciler::shared_lifetime`].
 
 use std::future::Future;
 use std::net::IpAddr;
 
 use crate::base::time::Until;
-use crate::host::net::{self, Addresses, Binding, Form};
+use crate::host::net::{self, Addresses, Binding};
 
 /// One result per address, or an error that affects all of them. Each method defines what `true` means.
 pub type Outcomes<E> = Result<Vec<Result<bool, E>>, E>;
@@ -17,8 +16,6 @@ pub type Outcomes<E> = Result<Vec<Result<bool, E>>, E>;
 pub trait Binder: Send + Sync + 'static {
     /// The error type.
     type Error: std::fmt::Display + Send;
-    /// The prefix lengths and expiry of bound addresses.
-    fn form(&self) -> Form;
     /// Whether every node would get the same error, so that a failover would not help.
     fn is_everywhere(error: &Self::Error) -> bool;
     /// Binds and verifies addresses. Each result is `true` if the address was added.
@@ -53,10 +50,6 @@ pub trait Binder: Send + Sync + 'static {
 
 impl Binder for Addresses {
     type Error = net::Error;
-
-    fn form(&self) -> Form {
-        Self::form(self)
-    }
 
     fn is_everywhere(error: &Self::Error) -> bool {
         // Both are address conflicts: with another host, or with another vipcast on this one.

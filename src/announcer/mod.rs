@@ -5,7 +5,7 @@
 //! [`elastic_ip`]. [`backends`] builds those that are enabled. See docs/design/addresses.md.
 
 pub(crate) mod arp;
-mod backend;
+pub(crate) mod backend;
 pub(crate) mod backends;
 pub(crate) mod bgp;
 mod binder;
@@ -21,15 +21,11 @@ mod schedule;
 mod task;
 pub(crate) mod unbinding;
 
-pub(crate) use arp::{ArpBackend, ArpSettings};
-pub(crate) use backend::{Backend, Directive, Directives};
+pub(crate) use arp::ArpBackend;
+pub(crate) use backend::Backend;
 pub(crate) use bgp::BgpBackend;
-pub use binder::Binder;
-pub(crate) use elastic_ip::{ApiFailure, Assignments, ElasticIpApi, ElasticIpBackend, ElasticIpSync};
-pub use elastic_ip::{ElasticIpStatus, ElasticIpStatuses};
-pub(crate) use routing_table::{RouteInstaller, TableBackend};
-pub use schedule::Steps;
-pub(crate) use schedule::{BoundAddresses, plan_directives, steps};
+pub use elastic_ip::ElasticIpStatuses;
+pub(crate) use routing_table::TableBackend;
 pub(crate) use task::Announcer;
 
 #[cfg(test)]

@@ -123,7 +123,7 @@ mod tests {
     use rand::{RngExt as _, SeedableRng as _};
 
     use super::*;
-    use crate::announcer::Directive;
+    use crate::announcer::backend::Directive;
     use crate::base::time::{Instant, Until};
     use crate::base::vip::Announcement;
 

@@ -1,29 +1,14 @@
 //! The rules for what to advertise, bind and unbind, given the desired and the observed state. Performs no I/O.
 //!
-//! The reconciler applies [`directive`] to one VIP at a time. [`plan_directives`] and [`steps`] evaluate all VIPs at
-//! once, for the released Rust API and as the reference in the reconciler's property test.
+//! The reconciler applies [`directive`] to one VIP at a time.
 
-use super::backend::{Directive, Directives};
-use crate::base::keyed::{Map, Set};
-use crate::base::vip::{DesiredVip, Facts, Leftovers, Vip, VipSet};
+#[cfg(test)]
+pub(super) mod reference;
 
-/// The observed address state.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct BoundAddresses {
-    /// VIPs known to be bound here.
-    pub(crate) bound: Set<Vip>,
-    /// Bound VIPs that a previous run left. They are bound again before they are advertised, and removed only when
-    /// another node serves them.
-    pub(crate) leftover: Set<Vip>,
-}
+use super::backend::Directive;
+use crate::base::vip::{DesiredVip, Facts, Leftovers, Vip};
 
-impl BoundAddresses {
-    fn state(&self, vip: &Vip) -> AddressState {
-        AddressState { is_bound: self.bound.contains(vip), is_leftover: self.leftover.contains(vip) }
-    }
-}
-
-/// What [`BoundAddresses`] says about one VIP.
+/// Whether one VIP is bound, and by which run.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct AddressState {
     pub(super) is_bound: bool,
@@ -45,15 +30,6 @@ impl AddressState {
         };
         self.is_bound && !is_protected
     }
-}
-
-/// The addresses to bind and unbind.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Steps {
-    /// VIPs to bind. They are advertised afterwards.
-    pub bind: Vec<Vip>,
-    /// VIPs to unbind: unwanted and no longer attracting traffic.
-    pub unbind: Vec<Vip>,
 }
 
 /// The directive for one VIP. A VIP that needs binding is advertised only after this process has bound it.
@@ -84,38 +60,11 @@ pub(super) fn directive(
     }
 }
 
-/// Computes the directives of all VIPs at once.
-pub(crate) fn plan_directives(facts: &Facts, desired: &VipSet, addresses: &BoundAddresses) -> Directives {
-    let mut vips = Map::new();
-    for vip in facts.claims().map(|claim| claim.vip).chain(addresses.leftover.iter().copied()) {
-        vips.put(vip, directive(facts, vip, desired.get(&vip), addresses.state(&vip)));
-    }
-    Directives { vips, deadlines: facts.deadlines(), ..Directives::default() }
-}
-
-/// The steps from `addresses` to `desired`. `outstanding` holds the VIPs that may still attract traffic.
-pub(crate) fn steps(
-    desired: &VipSet,
-    directives: &Directives,
-    addresses: &BoundAddresses,
-    outstanding: &Set<Vip>,
-) -> Steps {
-    let bind = desired.keys().copied().filter(|vip| !addresses.state(vip).is_ours()).collect();
-
-    // Withdraw first, unbind last: traffic that still arrives must be served.
-    let mut unbind = Vec::new();
-    for vip in &addresses.bound {
-        let is_in_use = desired.contains_key(vip) || outstanding.contains(vip);
-        if !is_in_use && addresses.state(vip).is_removable(directives.vips.get(vip)) {
-            unbind.push(*vip);
-        }
-    }
-    Steps { bind, unbind }
-}
-
 #[cfg(test)]
 mod tests {
+    use super::reference::{BoundAddresses, Steps, plan_directives, steps};
     use super::*;
+    use crate::base::keyed::Set;
     use crate::base::time::{Instant, Until};
     use crate::base::vip::{Announcement, Claim, Grant, Interface, Nodes, Preference, Tenure};
 

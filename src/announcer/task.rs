@@ -34,7 +34,7 @@ pub(crate) struct Announcer<B, M, R> {
     reconciler: Reconciler,
     /// Performs the kernel requests.
     binder: Arc<B>,
-    /// Performs the requests for which the released [`Binder`] has no method: probes and retention.
+    /// Performs the requests for which [`Binder`] has no method: probes and retention.
     kernel: Option<Arc<Addresses>>,
     facts: publish::Receiver<Facts>,
     /// All enabled backends, combined into one.
@@ -53,7 +53,8 @@ pub(crate) struct Announcer<B, M, R> {
 }
 
 impl<M: Backend, R: Stream<Item = Option<IpAddr>> + Unpin> Announcer<Addresses, M, R> {
-    /// Like [`Self::new`]. The policy must agree with how `addresses` lets them expire.
+    /// `leftover` holds the VIPs that a previous run left bound. The policy must agree with how `addresses` lets them
+    /// expire.
     pub(crate) fn with_policy(
         addresses: Addresses,
         leftover: BTreeSet<Vip>,
@@ -70,21 +71,7 @@ impl<M: Backend, R: Stream<Item = Option<IpAddr>> + Unpin> Announcer<Addresses, 
 }
 
 impl<B: Binder, M: Backend, R: Stream<Item = Option<IpAddr>> + Unpin> Announcer<B, M, R> {
-    /// Creates the announcer. `leftover` holds the VIPs that a previous run left bound. With `detects_conflicts`, a VIP
-    /// that the cluster has never owned is not bound while another host answers for it.
-    pub(crate) fn new(
-        binder: B,
-        leftover: BTreeSet<Vip>,
-        detects_conflicts: bool,
-        facts: publish::Receiver<Facts>,
-        backend: M,
-        removals: R,
-    ) -> (Self, publish::Receiver<AnnouncerState>) {
-        let policy = BindPolicy { expires: binder.form().expires, detects_conflicts, binds_services: true };
-        Self::build(binder, leftover, policy, facts, backend, removals)
-    }
-
-    fn build(
+    pub(super) fn build(
         binder: B,
         leftover: BTreeSet<Vip>,
         policy: BindPolicy,

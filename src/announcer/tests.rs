@@ -17,7 +17,10 @@ use futures::channel::mpsc;
 use super::binder::Outcomes;
 use super::job::Job;
 use super::operation::{JobError, Operation, Request};
-use super::{Announcer, Backend, Binder, Directive, Directives};
+use super::{Announcer, Backend};
+use crate::announcer::backend::{Directive, Directives};
+use crate::announcer::binder::Binder;
+use crate::announcer::reconciler::BindPolicy;
 use crate::base::captured_log::CapturedLog;
 use crate::base::clock::now;
 use crate::base::keyed::Map;
@@ -26,7 +29,7 @@ use crate::base::publish;
 use crate::base::time::Until;
 use crate::base::vip::{Claim, Facts, Grant, Leftovers, Nodes, ObjectName, Owner, Preference, Tenure, Vip, by_address};
 use crate::host::namespace::expect_idle;
-use crate::host::net::{Binding, Form};
+use crate::host::net::Binding;
 
 /// A binder that records its calls in order.
 #[derive(Clone)]
@@ -50,6 +53,10 @@ enum Sharing {
 }
 
 impl FakeKernel {
+    fn policy(&self) -> BindPolicy {
+        BindPolicy { expires: self.sharing != Sharing::Unneeded, detects_conflicts: true, binds_services: true }
+    }
+
     fn record(&self, call: String) {
         self.calls.lock().unwrap().push(call);
     }
@@ -61,10 +68,6 @@ impl FakeKernel {
 
 impl Binder for FakeKernel {
     type Error = &'static str;
-
-    fn form(&self) -> Form {
-        Form { expires: self.sharing != Sharing::Unneeded, ..Form::default() }
-    }
 
     fn is_everywhere(_: &Self::Error) -> bool {
         false
@@ -175,7 +178,8 @@ fn start_with(first: Facts, leftover: BTreeSet<Vip>, refuse: bool, sharing: Shar
     let (status, status_rx) = publish::channel(BackendStatus::default());
     let (directives, routes) = publish::channel(Directives::default());
     let backend = FakeBackend { routes: directives, status: status_rx };
-    let (announcer, state) = Announcer::new(kernel.clone(), leftover, true, facts_rx, backend, removals_rx);
+    let (announcer, state) =
+        Announcer::build(kernel.clone(), leftover, kernel.policy(), facts_rx, backend, removals_rx);
     tokio::spawn(announcer.run());
     Harness { kernel, facts, status, routes, state, removals }
 }
@@ -570,7 +574,8 @@ async fn a_flood_of_notifications_does_not_hold_back_the_job_that_has_just_start
     let end = futures::stream::once(Box::pin(async move { report.send(observed.calls()).ok().and(None) }));
     let removals = futures::stream::repeat(None).take(20).chain(end);
     let (_facts, facts) = publish::channel(holder(Duration::from_secs(60)));
-    let (announcer, _state) = Announcer::new(kernel, BTreeSet::new(), true, facts, None::<FakeBackend>, removals);
+    let policy = kernel.policy();
+    let (announcer, _state) = Announcer::build(kernel, BTreeSet::new(), policy, facts, None::<FakeBackend>, removals);
     tokio::spawn(announcer.run());
     assert_ne!(within_deadline("the last notification", calls_at_end).await.unwrap(), [""; 0]);
 }

@@ -22,10 +22,15 @@ pub use attributes::{Attributes, PeerHost};
 pub(crate) use attributes::{FenceAttributes, Preference, RESTING_MED};
 pub(crate) use claim::{Claim, Nodes};
 pub use claim::{Interface, Owner};
-pub(crate) use condition::{Condition, HealthCause, HealthImpairment, NodeHealth};
+pub use condition::NodeHealth;
+pub(crate) use condition::{Condition, HealthCause, HealthImpairment};
 pub(crate) use deadline::{Deadline, Deadlines, GrantKey};
-pub(crate) use desired::{Announcement, DesiredVip, VipSet, desired_of};
-pub(crate) use facts::{Facts, ServiceClaims, by_address};
+#[cfg(test)]
+pub(crate) use desired::desired_of;
+pub(crate) use desired::{Announcement, DesiredVip, VipSet};
+#[cfg(test)]
+pub(crate) use facts::by_address;
+pub(crate) use facts::{Facts, ServiceClaims};
 pub(crate) use grant::{Grant, Tenure};
 pub use grant::{Leftovers, WITHDRAW_LEAD};
 pub(crate) use lifetimes::Lifetimes;

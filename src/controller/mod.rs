@@ -30,7 +30,4 @@ pub(crate) mod task;
 #[cfg(feature = "daemon")]
 pub(crate) mod writer;
 
-pub(crate) use reconcile::{DesiredServices, HostState, ServiceVerdict, UnservedReason};
-pub use reconcile::{ReservedBy, ServiceCache};
-pub(crate) use request::{AddressSource, DhcpRequest, ServiceRequest, read};
-pub use request::{Ingress, LoadBalancer, Port, Readiness, ServiceObject, ServiceSpec, ServiceStatus, StatusCondition};
+pub(crate) use reconcile::{DesiredServices, ServiceVerdict};

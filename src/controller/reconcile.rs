@@ -174,6 +174,7 @@ impl ServiceCache {
     }
 
     /// Replaces all Services.
+    #[cfg(test)]
     pub fn replace(&mut self, all: impl Iterator<Item = ServiceObject>) {
         self.replace_labelled(all.map(|object| (object, Labels::new(), ExtraSpec::default())));
     }

@@ -37,8 +37,10 @@ use self::dhcp::extract_dhcp_requests;
 use self::evidence::Mark;
 #[cfg(feature = "daemon")]
 pub(super) use self::object::or_default;
-pub use self::object::{Ingress, LoadBalancer, Port, ServiceObject, ServiceSpec, ServiceStatus, StatusCondition};
+#[cfg(test)]
+pub(crate) use self::object::{Ingress, StatusCondition};
 pub(super) use self::object::{PROTOCOLS, TCP};
+pub use self::object::{Port, ServiceObject, ServiceSpec, ServiceStatus};
 pub(crate) use self::options::KeepConnections;
 use self::options::{annotation_warnings, parse_bgp_options, parse_interface, parse_lease};
 pub use self::readiness::Readiness;

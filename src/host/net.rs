@@ -68,7 +68,6 @@ pub(crate) use ndp_responder::NdpResponder;
 pub(crate) use pacer::Pacer;
 pub use removals::removals;
 pub use routes::Table;
-pub use routing::gateways;
 pub(crate) use routing::{BEYOND_THE_GATEWAY, links_towards, uplinks};
 pub(crate) use step::StepError;
 

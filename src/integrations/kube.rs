@@ -35,7 +35,6 @@ mod watch_probe;
 pub(crate) mod workstation;
 
 pub(crate) use backend_probe::BackendProber;
-pub use credentials::CredentialsError;
 pub(crate) use credentials::RANCHER_KUBECONFIGS;
 pub use endpoints::{Endpoint, EndpointUpdater, Endpoints};
 pub(crate) use endpoints::{EndpointSettings, initial_endpoints};

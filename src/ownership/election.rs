@@ -18,6 +18,8 @@ pub(crate) mod candidates;
 pub(crate) mod directory;
 pub(crate) mod elector;
 pub(crate) mod fence;
+#[cfg(test)]
+mod flapping_tests;
 mod grant;
 #[cfg(feature = "daemon")]
 pub(crate) mod groups;
@@ -58,9 +60,7 @@ pub(crate) mod store;
 pub(crate) use candidacy::{Candidacy, CandidateOutputs};
 pub(crate) use grant::{AnnounceRule, grant_without_election};
 #[cfg(feature = "daemon")]
-pub(crate) use lease::{
-    ElectionInputs, FailoverInputs, LeaseElection, Releaser, Report, ShutdownCommand, Withdrawal, moment,
-};
+pub(crate) use lease::{ElectionInputs, LeaseElection, Releaser, Report, ShutdownCommand, Withdrawal, moment};
 
 use crate::base::time::Instant;
 use crate::base::vip::Condition;
@@ -82,14 +82,14 @@ pub struct Candidate {
 
 /// The other candidates for the lease.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub(crate) struct OtherCandidates {
+pub struct OtherCandidates {
     /// The healthy candidates, most preferred first.
-    pub(crate) healthy: Vec<Candidate>,
+    pub healthy: Vec<Candidate>,
     /// The candidates that are merely degraded, most preferred first. They stand in if none is healthy.
-    pub(crate) degraded: Vec<Candidate>,
+    pub degraded: Vec<Candidate>,
     /// Whether no other node has written a candidate Lease recently. Others may still run for election, as kube-vip
     /// does, but they cannot receive an offer.
-    pub(crate) are_unknown: bool,
+    pub are_unknown: bool,
 }
 
 /// The self-reported state of another node.

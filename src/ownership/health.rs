@@ -14,7 +14,7 @@ pub(crate) mod checker;
 mod connectivity;
 #[cfg(feature = "daemon")]
 mod coverage;
-mod gate;
+pub(super) mod gate;
 #[cfg(feature = "daemon")]
 pub(crate) mod monitor;
 #[cfg(feature = "daemon")]
@@ -29,14 +29,13 @@ mod tracker;
 #[cfg(feature = "daemon")]
 pub(crate) mod vip_port;
 
-pub use crate::base::time::SESSION_LOSS_GRACE;
+pub use connectivity::ConnectivityTracker;
 pub(crate) use connectivity::{Connectivity, Sessions};
-pub use connectivity::{ConnectivityTracker, STARTUP_GRACE};
-pub use gate::{CheckPolicy, CheckResult, Failure, Gate, Health, HealthState};
+pub use gate::{CheckPolicy, CheckResult, Failure, Health, HealthState};
 #[cfg(feature = "daemon")]
 pub(crate) use probe::{HealthCheck, probe};
 pub(crate) use serving::{Coverage, ServingStatus};
-pub use serving::{FAILURE_GRACE, INITIAL_PENALTY, ServingTracker};
+pub use serving::{FAILURE_GRACE, ServingTracker};
 #[cfg(feature = "daemon")]
 pub(crate) use timeout::{SHARED_SILENCE_LIMIT, TimedGate, Timeout};
 #[cfg(feature = "daemon")]

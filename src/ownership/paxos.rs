@@ -70,7 +70,7 @@ pub enum Request<V> {
 
 /// An acceptor's reply.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub(crate) enum Reply<V> {
+pub enum Reply<V> {
     /// The accepted value.
     #[serde(rename = "Has")]
     Current(Accepted<V>),
@@ -96,7 +96,7 @@ impl<V> Default for Acceptor<V> {
 
 impl<V: Clone> Acceptor<V> {
     /// Responds to a proposer.
-    pub(crate) fn handle(&mut self, request: Request<V>) -> Reply<V> {
+    pub fn handle(&mut self, request: Request<V>) -> Reply<V> {
         match request {
             Request::Read => Reply::Current(self.accepted.clone()),
             // The reply rejects the request, and tells the proposer which ballot to beat.
@@ -141,7 +141,7 @@ pub enum Operation<V> {
 
 /// The next step of a proposal.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(crate) enum Step<V> {
+pub enum Step<V> {
     /// Send this request to every member and discard earlier replies.
     Send(Request<V>),
     /// The register holds this value.
@@ -186,7 +186,7 @@ impl<V: Clone + PartialEq> Proposer<V> {
     }
 
     /// Handles one reply to the last request. Returns `None` until enough have arrived.
-    pub(crate) fn handle_reply(&mut self, reply: Reply<V>) -> Option<Step<V>> {
+    pub fn handle_reply(&mut self, reply: Reply<V>) -> Option<Step<V>> {
         match (&mut self.phase, reply) {
             (_, Reply::Promised(higher)) => Some(Step::Preempted(higher)),
             (Phase::Reading(replies) | Phase::Preparing(replies), Reply::Current(accepted)) => {

@@ -41,8 +41,8 @@ use crate::settings::LeaseConfig;
 use absence::AbsenceTracker;
 #[cfg(all(test, feature = "daemon"))]
 pub(crate) use fence::MedFence;
+pub use fence::standby_prepend;
 pub(crate) use fence::{BACKUP_PREPEND, Fences, REST_DELAY, SPREAD_TIME};
-pub use fence::{DEFAULT_STEP, LONGEST_STEP, MARGIN, standby_prepend};
 #[cfg(feature = "daemon")]
 pub(crate) use fence::{STALE_ROUTE_LIFETIME, configured_standby_prepend};
 pub(crate) use flap_damping::PatienceNotice;

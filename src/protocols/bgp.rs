@@ -50,15 +50,11 @@ pub(crate) mod watchdog;
 pub use changes::Changes;
 pub use next_hops::HostAddresses;
 pub(crate) use route_set::RouteSet;
-pub use settings::{Connect, Hops, LocalEnd, Passwords, PeerKey};
+pub use settings::PeerKey;
 pub(crate) use settings::{PeerSettings, SpeakerConfig};
 
-pub use crate::base::vip::{Attributes, PeerHost};
-pub use crate::protocols::bfd::BfdSettings;
-pub use crate::wire::bgp::Family;
+pub use crate::base::vip::PeerHost;
 
-#[cfg(feature = "daemon")]
-pub use crate::host::sockopt::local_addresses;
 #[cfg(feature = "daemon")]
 pub use adj_out::Advertised;
 #[cfg(feature = "daemon")]
@@ -70,11 +66,9 @@ pub(crate) use obstacle::Obstacle;
 #[cfg(feature = "daemon")]
 pub use peer::{Direction, StatusMessage};
 #[cfg(feature = "daemon")]
-pub(crate) use peer::{GracefulRestart, Loading, PeerStatus, Traffic};
+pub(crate) use peer::{GracefulRestart, Loading, PeerStatus};
 #[cfg(feature = "daemon")]
 pub(crate) use reach::{Probe, Reach, reach};
-#[cfg(feature = "daemon")]
-pub use socket::is_directly_connected;
 #[cfg(feature = "daemon")]
 pub(crate) use speaker::{Speaker, SpeakerHandle};
 #[cfg(feature = "daemon")]

@@ -47,7 +47,7 @@ mod vips;
 
 pub(crate) use addresses::{is_valid_vip, is_vip_host_name, parse_vip as virtual_ip};
 pub(super) use addresses::{parse_control_plane_vip, quote_redacted};
-pub(crate) use facts::HostFacts;
+pub use facts::HostFacts;
 
 use std::path::PathBuf;
 
@@ -73,11 +73,11 @@ pub enum Command {
 
 /// A valid configuration.
 #[derive(Clone, Debug)]
-pub(crate) struct Checked {
+pub struct Checked {
     /// The configuration.
     pub(crate) config: Config,
     /// Warnings about questionable settings.
-    pub(crate) warnings: Vec<Diagnostic>,
+    pub warnings: Vec<Diagnostic>,
     /// Notes about options that have no effect, as in kube-vip.
     pub(crate) notes: Vec<Finding>,
 }
@@ -86,7 +86,7 @@ pub(crate) struct Checked {
 ///
 /// # Errors
 /// All errors, each with the option's names, its value and the expected form. Passwords are never included.
-pub(crate) fn check(raw: &RawConfig, command: Command, facts: &HostFacts) -> Result<Checked, ConfigErrors> {
+pub fn check(raw: &RawConfig, command: Command, facts: &HostFacts) -> Result<Checked, ConfigErrors> {
     let mut raw = raw.clone();
     // The loop ends because each pass removes at least one invalid setting.
     loop {

@@ -49,7 +49,6 @@ pub(crate) struct KeepConnectionsConfig {
 }
 
 impl KeepConnectionsConfig {
-    pub(crate) const DEFAULT: Self = Self { limit: Duration::ZERO, port: 7481 };
     /// The limit of a Service that asks for it with `"true"`, if none is configured.
     #[cfg(any(feature = "daemon", test))]
     pub(crate) const ANNOTATION_LIMIT: Duration = Duration::from_secs(300);

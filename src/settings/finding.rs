@@ -22,7 +22,7 @@ impl fmt::Display for Finding {
 
 /// A [`Finding`] whose remedy is still apart from its cause.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Diagnostic {
+pub struct Diagnostic {
     pub(crate) subject: String,
     pub(crate) text: Message,
 }
@@ -35,7 +35,9 @@ impl Diagnostic {
         Self { subject, text }
     }
 
-    pub(crate) fn to_finding(&self) -> Finding {
+    /// The same as one text.
+    #[must_use]
+    pub fn to_finding(&self) -> Finding {
         Finding { subject: self.subject.clone(), text: self.text.to_string() }
     }
 

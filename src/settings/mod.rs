@@ -38,8 +38,8 @@ pub use crate::base::vip::Attributes;
 #[cfg(feature = "daemon")]
 pub(crate) use bfd::{INTERVALS as BFD_INTERVALS, MULTIPLIERS as BFD_MULTIPLIERS};
 pub use capabilities::Capability;
-pub use check::Command;
-pub(crate) use check::{Checked, HostFacts, check, is_valid_vip, virtual_ip};
+pub(crate) use check::{Checked, is_valid_vip, virtual_ip};
+pub use check::{Command, HostFacts, check};
 pub(crate) use egress::{EgressConfig, KeepConnectionsConfig};
 pub(crate) use fence::{FenceMode, OriginFence, OriginSetting};
 pub use file::{File, FileOptions, Place, schema};
@@ -51,7 +51,7 @@ pub use metal::{MetalConfig, MetalDevice, MetalProject};
 #[cfg(feature = "daemon")]
 pub(crate) use option_keys::check_community_limit;
 pub(crate) use outages::outages;
-pub use outages::{Failure, Outage, OutageEstimate, ROUTER_SLACK, outage_table};
+pub use outages::{Failure, ROUTER_SLACK};
 #[cfg(feature = "daemon")]
 pub(crate) use outages::{advise_on_med, describe_outages, has_unelected_services};
 pub(crate) use password::password_rules;
@@ -59,10 +59,10 @@ pub use password::{FilePassword, password_files};
 pub use peer::asn;
 pub use provided::{Provided, ProvidedPeer, ProviderConfig, RuntimeInputs};
 pub(crate) use quoting::before_colon;
-pub use raw::{OptionValue, Origin, RawConfig};
+pub use raw::{Origin, RawConfig};
 #[cfg(feature = "daemon")]
 pub(crate) use redacted::map_passwords;
-pub use redacted::{Redacted, with_password_file, without_passwords};
+pub use redacted::{with_password_file, without_passwords};
 pub use reference::{compatibility, reference};
 #[cfg(feature = "daemon")]
 pub(crate) use scalar::{go_bool, split_host_port};

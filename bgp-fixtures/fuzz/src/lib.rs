@@ -6,15 +6,15 @@
 mod option_seeds;
 pub mod seeds;
 
-use vipcast::config::options::OPTIONS;
-use vipcast::config::{Command, Facts, RawConfig, check};
+use vipcast::options::{Command, HostFacts, OPTIONS, RawConfig, check};
 use vipcast::wire::arp::{LENGTH, Mac, Packet};
 use vipcast::wire::bfd;
 use vipcast::wire::bgp::{
     Capability, HEADER_LEN, Inbox, MAX_LEN, Message, MessageType, Notification, Open, Outcome, Outgoing, Session,
     decode, encode, frame_len,
 };
-use vipcast::wire::dhcp::{self, Answer, Client};
+use vipcast::wire::dhcp::Client;
+use vipcast::wire::dhcp::message::{Reply, ReplyKind};
 use vipcast::wire::ndp;
 use vipcast::wire::udp::Datagram;
 
@@ -232,8 +232,9 @@ pub fn dhcp(packet: &[u8]) {
     assert_eq!(Datagram::decode(&datagram.encode()), Some(datagram));
     let client = Client { name: "api".to_owned(), mac: DHCP_CLIENT_MAC };
     for is_v6 in [false, true] {
-        let reply = dhcp::decode(&client, is_v6, DHCP_TRANSACTION_ID, datagram.payload);
-        if let Some(Answer::Refused(reason)) = reply {
+        let reply = Reply::decode(&client, is_v6, DHCP_TRANSACTION_ID, datagram.payload);
+        let Some(Reply { kind, .. }) = reply else { continue };
+        if let ReplyKind::Nak(reason) | ReplyKind::NoBinding(reason) | ReplyKind::Empty(reason) = kind {
             assert_loggable(&reason);
         }
     }
@@ -243,8 +244,8 @@ pub fn dhcp(packet: &[u8]) {
 pub fn text(bytes: &[u8]) {
     let Ok(text) = str::from_utf8(bytes) else { return };
     let raw = raw_config(text);
-    let findings = match check(&raw, Command::Manager, &Facts::default()) {
-        Ok(checked) => checked.warnings,
+    let findings = match check(&raw, Command::Manager, &HostFacts::default()) {
+        Ok(checked) => checked.warnings.iter().map(|warning| warning.to_finding()).collect(),
         Err(errors) => {
             assert!(!errors.0.is_empty());
             errors.0

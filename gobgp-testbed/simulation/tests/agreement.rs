@@ -13,7 +13,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use stateright::{Checker, Model, Property};
-use vipcast::paxos::{Acceptor, Ballot, Numbered as Versioned, Proposer, Request, Step, Wish as Operation};
+use vipcast::paxos::{Acceptor, Ballot, Operation, Proposer, Request, Step, Versioned};
 
 const MEMBERS: usize = 3;
 /// The lease duration in ticks, counted from the request. A restarted member abstains for as long.
@@ -49,7 +49,7 @@ struct Client {
 impl Client {
     /// Whether an acceptor has rejected its attempt in favor of a higher ballot.
     fn is_preempted(&self) -> bool {
-        matches!(self.outcome, Some(Step::Late(_)))
+        matches!(self.outcome, Some(Step::Preempted(_)))
     }
 }
 
@@ -138,14 +138,14 @@ impl ModelState {
             return;
         }
         let request = self.requests[&(id.client, id.request)].clone();
-        let reply = self.acceptors[id.member].answer(request);
+        let reply = self.acceptors[id.member].handle(request);
 
         let client = &mut self.clients[id.client];
         if client.request_count != id.request || client.outcome.is_some() {
             return;
         }
-        match client.proposer.hear(reply) {
-            Some(Step::Ask(next)) => self.broadcast(id.client, &next),
+        match client.proposer.handle_reply(reply) {
+            Some(Step::Send(next)) => self.broadcast(id.client, &next),
             outcome => client.outcome = outcome,
         }
     }
@@ -168,7 +168,7 @@ impl ModelState {
             let has_expired = self.now >= client.started_at + LEASE_DURATION;
             if is_writer
                 && !has_expired
-                && let Some(Step::Is(Some(stored))) = &client.outcome
+                && let Some(Step::Done(Some(stored))) = &client.outcome
             {
                 values.push(stored.value);
             }
@@ -177,13 +177,13 @@ impl ModelState {
     }
 
     fn has_completed_read(&self) -> bool {
-        self.clients.get(READER).is_some_and(|reader| matches!(reader.outcome, Some(Step::Is(_))))
+        self.clients.get(READER).is_some_and(|reader| matches!(reader.outcome, Some(Step::Done(_))))
     }
 
     /// Whether the reader has returned the written value, or has no result.
     fn read_sees_write(&self) -> bool {
         let Some(reader) = self.clients.get(READER) else { return true };
-        let Some(Step::Is(read)) = &reader.outcome else { return true };
+        let Some(Step::Done(read)) = &reader.outcome else { return true };
         let read_value = read.as_ref().map(|read| read.value);
         let written_value = self.unexpired_writes().first().copied();
         read_value == written_value

@@ -4,21 +4,17 @@
 //!
 //! Time advances by one second or by a whole lease. The lease lasts 3 s, and renewals are due every second and are
 //! valid for 2 s. At the start, one elector holds the lease and the other has seen it.
-//!
-//! In the released API, an elector receives a read's result as `Input::Got`, a write's as `Wrote`, and a watch event
-//! as `Seen`. A healthy node is `Fit`.
 
 #![expect(clippy::expect_used, clippy::indexing_slicing, reason = "a test may panic, and says where")]
 
 use std::time::Duration;
 
 use stateright::{Checker, Model, Property};
-use vipcast::config::LeaseConfig;
-use vipcast::election::elector::{Action as ElectorAction, Attempt, Elector, Input, Moment, WriteError};
-use vipcast::election::record::{INSTANCE, MicroTime, OFFER, Record, Spec, Version};
-use vipcast::election::{Candidate, Leadership, Others, instance};
-use vipcast::time::Instant;
-use vipcast::vip::Fitness as NodeHealth;
+use vipcast::election::{
+    Action as ElectorAction, Attempt, Candidate, Elector, ElectorPolicy, Fence, INSTANCE, Input, Instant, Leadership,
+    LeaseConfig, MicroTime, Moment, NodeHealth, OFFER, OtherCandidates, ReadFailed, Record, Situation, Spec, Version,
+    WriteError, instance,
+};
 
 const NODES: usize = 2;
 /// The node that acquires the lease in the initial state.
@@ -171,7 +167,7 @@ fn is_offered_to(record: &Record, instance: &str) -> bool {
 
 /// The result of a write whose outcome the elector does not learn.
 fn failed_write(attempt: Attempt) -> Input {
-    Input::Wrote { attempt, result: Err(WriteError::Failed(String::new())) }
+    Input::Written { attempt, result: Err(WriteError::Failed(String::new())) }
 }
 
 impl ModelState {
@@ -193,12 +189,15 @@ impl ModelState {
 
     /// A new process. It knows the other node's first process, and no later one.
     fn start(&self, node: usize, incarnation: u8) -> Node {
-        let mut elector =
-            Elector::new(lease_config(), &node_name(node), instance(&node_name(node), &incarnation.to_string()));
+        let name = node_name(node);
+        let own_instance = instance(&name, &incarnation.to_string());
+        let mut elector = Elector::new(lease_config(), &name, own_instance, Fence::default(), ElectorPolicy::default());
         let other = other_node(node);
         let other_candidate = Candidate { node: node_name(other), instance: instance(&node_name(other), "0") };
-        elector.set_others(self.moment(), Others { fit: vec![other_candidate], ..Others::default() });
-        elector.set_fitness(self.moment(), NodeHealth::Fit);
+        let mut situation = Situation::default();
+        situation.health = NodeHealth::Healthy;
+        situation.others = OtherCandidates { healthy: vec![other_candidate], ..OtherCandidates::default() };
+        elector.observe(self.moment(), situation);
         let mut node = Node {
             elector,
             incarnation,
@@ -303,7 +302,9 @@ impl ModelState {
             Step::Announced(node) => {
                 let Leadership::Held { term, .. } = self.leadership(node) else { return None };
                 self.nodes[node].announced_term = Some(term);
-                self.nodes[node].call_elector(|elector| elector.announced(at, term));
+                let mut situation = self.nodes[node].elector.situation().clone();
+                situation.announced = Some(term);
+                self.nodes[node].call_elector(|elector| elector.observe(at, situation));
             }
             Step::Kill(node) => {
                 self.budget.kills -= 1;
@@ -325,9 +326,9 @@ impl ModelState {
         let is_read = request == Request::Get;
         let response = self.execute(Some(node), request);
         let input = if is_read {
-            Input::Got { attempt, result: Ok(response.ok()?) }
+            Input::Read { attempt, result: Ok(response.ok()?) }
         } else {
-            Input::Wrote { attempt, result: response.map(Option::unwrap_or_default) }
+            Input::Written { attempt, result: response.map(Option::unwrap_or_default) }
         };
         self.nodes[node].in_flight = Some(InFlight::Response(input));
         Some(())
@@ -342,7 +343,7 @@ impl ModelState {
             record = record.map(as_if_offered);
         }
         self.nodes[node].watched_version = self.version;
-        self.nodes[node].call_elector(|elector| elector.handle(at, Input::Seen { version, record }));
+        self.nodes[node].call_elector(|elector| elector.handle(at, Input::Watched { version, record }));
     }
 
     /// Adds the steps that this node, or the network between it and the API, can take.
@@ -388,16 +389,16 @@ impl ModelState {
         self.budget.losses -= 1;
         let at = self.moment();
         let input = match self.nodes[node].in_flight.take()? {
-            InFlight::Request(attempt, Request::Get) | InFlight::Response(Input::Got { attempt, .. }) => {
-                Input::Got { attempt, result: Err(String::new()) }
+            InFlight::Request(attempt, Request::Get) | InFlight::Response(Input::Read { attempt, .. }) => {
+                Input::Read { attempt, result: Err(ReadFailed) }
             }
             InFlight::Request(attempt, request) => {
                 self.late_requests.push(request);
                 failed_write(attempt)
             }
-            InFlight::Response(Input::Wrote { attempt, .. }) => failed_write(attempt),
+            InFlight::Response(Input::Written { attempt, .. }) => failed_write(attempt),
             // Watch events are never in flight.
-            InFlight::Response(Input::Seen { .. }) => return None,
+            InFlight::Response(Input::Watched { .. }) => return None,
         };
         self.nodes[node].call_elector(|elector| elector.handle(at, input));
         Some(())

@@ -11,8 +11,9 @@ use rand::seq::IndexedRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
 
 use super::*;
+use crate::announcer::backend::Directive;
 use crate::announcer::operation::{FinishedJob, JobError, Request};
-use crate::announcer::{BoundAddresses, Directive, plan_directives, steps};
+use crate::announcer::schedule::reference::{BoundAddresses, plan_directives, steps};
 use crate::base::observed::BindFailure;
 use crate::base::time::Until;
 use crate::base::vip::{

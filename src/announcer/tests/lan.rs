@@ -5,7 +5,9 @@ use std::time::Duration;
 use rustix::thread::CapabilitySet;
 
 use super::node::{ETH0, ETH1, HOUR, Node, Switch, VIP, grant, is_bound, lifetime, service, serving, vip};
-use crate::announcer::{ArpBackend, ArpSettings, Backend, Directive, Directives};
+use crate::announcer::arp::ArpSettings;
+use crate::announcer::backend::{Directive, Directives};
+use crate::announcer::{ArpBackend, Backend};
 use crate::base::clock::now;
 use crate::base::publish;
 use crate::base::time::Until;

@@ -1,8 +1,10 @@
 //! What the announcer asks of the kernel for routed addresses: routing tables and retention.
 
 use super::node::{HOUR, Node, Switch, VIP, grant, lifetime, service, serving, vip};
+use crate::announcer::backend::{Directive, Directives};
 use crate::announcer::bgp::speaker;
-use crate::announcer::{Backend, Binder, Directive, Directives, TableBackend, backends};
+use crate::announcer::binder::Binder;
+use crate::announcer::{Backend, TableBackend, backends};
 use crate::base::captured_log::CapturedLog;
 use crate::base::observed::BackendStatus;
 use crate::base::publish;

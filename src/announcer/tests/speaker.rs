@@ -18,9 +18,10 @@ use crate::base::time::Until;
 use crate::base::vip::{Announcement, Facts, PeerHost};
 use crate::host::namespace::expect;
 use crate::protocols::bgp::fsm::{Negotiated, StateName};
-use crate::protocols::bgp::{Family, PeerSettings, PeerStatus, RouteSet, Speaker};
+use crate::protocols::bgp::{PeerSettings, PeerStatus, RouteSet, Speaker};
 use crate::settings::Config;
 use crate::settings::tests::config;
+use crate::wire::bgp::Family;
 use crate::wire::bgp::{Capability, Message, Open, Outgoing, Session, decode, encode};
 
 fn declared(port: u16) -> DeclaredPeer {

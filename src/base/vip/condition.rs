@@ -2,7 +2,7 @@
 
 /// The node's health, which decides whether it may advertise VIPs or hold a lease.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub(crate) enum NodeHealth {
+pub enum NodeHealth {
     /// Not checked yet. The node neither acquires nor releases anything.
     #[default]
     Unknown,

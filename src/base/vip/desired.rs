@@ -5,7 +5,7 @@
 use std::num::NonZeroU32;
 use std::sync::Arc;
 
-use super::{Attributes, Claim, Deadline, Deadlines, Facts, Grant, Interface, Owner, Preference, Tenure, Via, Vip};
+use super::{Attributes, Claim, Deadline, Deadlines, Facts, Grant, Interface, Preference, Tenure, Via, Vip};
 use crate::base::keyed::Map;
 use crate::base::time::{Instant, Until};
 
@@ -66,6 +66,7 @@ impl Announcement {
     }
 
     /// The same advertisement, which later renewals no longer extend.
+    #[cfg(test)]
     pub(crate) fn fixed(&self, deadlines: &Deadlines) -> Self {
         Self { deadline: Deadline::Fixed(self.until(deadlines)), ..self.clone() }
     }
@@ -81,6 +82,7 @@ impl DesiredVip {
     }
 
     /// The same state, which later renewals no longer extend.
+    #[cfg(test)]
     pub(crate) fn fixed(self, deadlines: &Deadlines) -> Self {
         match self {
             Self::Bind { .. } => self,
@@ -109,7 +111,12 @@ impl DesiredVip {
 
 /// The VIPs to bind and advertise at `now`, and when that next changes. Only claims whose source passes `is_selected`
 /// count. Visits every claim.
-pub(crate) fn desired_of(facts: &Facts, is_selected: fn(&Owner) -> bool, now: Instant) -> (VipSet, Option<Instant>) {
+#[cfg(test)]
+pub(crate) fn desired_of(
+    facts: &Facts,
+    is_selected: fn(&super::Owner) -> bool,
+    now: Instant,
+) -> (VipSet, Option<Instant>) {
     let mut vips = VipSet::new();
     for claim in facts.claims().filter(|claim| is_selected(&claim.owner)) {
         let competing = facts.claims_of(claim.vip).filter(|other| is_selected(&other.owner));
@@ -196,6 +203,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
+    use crate::base::vip::Owner;
     use crate::base::vip::{Leftovers, Nodes, ObjectName};
 
     const TERM: u64 = 7;

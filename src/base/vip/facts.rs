@@ -8,8 +8,9 @@ use std::collections::BTreeMap;
 use std::ops::Deref;
 use std::sync::Arc;
 
-use super::{Assignment, Claim, Deadlines, Grant, GrantKey, Leftovers, Nodes, RetentionPolicy, Role, RoleGrant, Vip};
+use super::{Assignment, Claim, Grant, GrantKey, Leftovers, Nodes, RetentionPolicy, Role, RoleGrant, Vip};
 use crate::base::keyed::Map;
+#[cfg(test)]
 use crate::base::time::Instant;
 
 /// The claims of Services by address. Services that share an address have one claim each, the oldest first.
@@ -115,7 +116,8 @@ impl Facts {
     }
 
     /// The expiry of each grant that allows advertising.
-    pub(crate) fn deadlines(&self) -> Deadlines {
+    #[cfg(test)]
+    pub(crate) fn deadlines(&self) -> super::Deadlines {
         let deadlines = self.all_grants().filter_map(|(key, grant)| match grant {
             Grant::Advertise { until, .. } => Some((key, until)),
             Grant::Bind { .. } | Grant::Withdraw(_) => None,
@@ -124,6 +126,7 @@ impl Facts {
     }
 
     /// When the next grant ends.
+    #[cfg(test)]
     pub(crate) fn next_end(&self, now: Instant) -> Option<Instant> {
         let ends = self.all_grants().filter_map(|(_, grant)| grant.end());
         ends.filter(|end| now < *end).min()

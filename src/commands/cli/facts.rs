@@ -27,7 +27,6 @@ pub(super) fn read(raw: &RawConfig, inputs: &RuntimeInputs) -> HostFacts {
         interfaces: interfaces(),
         addresses: local_addresses().into_iter().flatten().map(|local| local.address).collect(),
         provided: inputs.provided.clone(),
-        node_labels: inputs.node_labels.clone(),
         names: inputs.names.clone(),
     }
 }

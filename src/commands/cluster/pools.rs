@@ -134,8 +134,8 @@ fn is_dhcp(ranges: &[Range]) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::controller::ServiceRequest;
     use crate::controller::pools::config_map::AddressUsers;
+    use crate::controller::request::ServiceRequest;
 
     /// A ConfigMap with one pool.
     fn config_map(text: &str, skips_ends: bool) -> BTreeMap<String, String> {

@@ -31,6 +31,7 @@ pub(crate) enum Layout {
 impl PreflightReport {
     /// Renders a table, with each remedy below its finding.
     #[must_use]
+    #[cfg(test)]
     pub fn table(&self) -> String {
         self.text(Layout::Lines, "", false)
     }

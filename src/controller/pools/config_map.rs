@@ -300,6 +300,7 @@ impl Pool {
 
     /// Chooses addresses for a Service that already has the `assigned` ones. With the key `strict`, it shares an address
     /// only with Services for which `is_in_namespace` is true.
+    #[cfg(test)]
     pub(crate) fn allocate(
         &self,
         namespace: &str,

@@ -41,6 +41,7 @@ impl Readiness {
     }
 
     /// Merges several summaries.
+    #[cfg(test)]
     pub fn join<'a>(all: impl Iterator<Item = &'a Self>) -> Self {
         let mut joined = Self::default();
         for summary in all {

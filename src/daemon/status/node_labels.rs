@@ -374,7 +374,8 @@ mod tests {
             interface: Interface::None,
             nodes: Nodes::All,
             served: if unserved_reason.is_none() { vec![[10, 0, 0, 9].into()] } else { Vec::new() },
-            unserved_reason: unserved_reason.map(|text| crate::controller::UnservedReason::NodeLocal(text.to_owned())),
+            unserved_reason: unserved_reason
+                .map(|text| crate::controller::reconcile::UnservedReason::NodeLocal(text.to_owned())),
             awaits_cleanup: false,
             refusals: Vec::new(),
             is_status_wrong: false,

@@ -187,12 +187,6 @@ impl Addresses {
         Self { kube_vip_masks, ..self }
     }
 
-    /// How addresses are bound.
-    #[must_use]
-    pub const fn form(&self) -> Form {
-        self.form
-    }
-
     /// A handle to the same state with a new netlink socket, so that a broken socket affects only one operation.
     ///
     /// # Errors
@@ -231,11 +225,6 @@ impl Addresses {
     /// The number of requests that have failed, including those of [`Self::reopened`] handles.
     pub(crate) fn failures(&self) -> FailureCount {
         self.failures.clone()
-    }
-
-    /// Counts failed requests in `failures`.
-    pub(crate) fn counting(self, failures: FailureCount) -> Self {
-        Self { failures, ..self }
     }
 
     /// Returns the conversion for `map_err`, which also counts the failed request.

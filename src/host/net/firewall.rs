@@ -18,7 +18,6 @@ mod sets;
 mod tunnel;
 mod unbound;
 
-use std::collections::BTreeSet;
 use std::io::{self, ErrorKind};
 use std::net::IpAddr;
 
@@ -95,32 +94,6 @@ impl Firewall {
         });
         let error = result.err().filter(|error| error.raw_os_error() != Some(libc::EPERM))?;
         Some(StepError::of("create an nftables table", "to be Linux 5.12 or later, with the module nf_tables")(error))
-    }
-
-    /// Runs `work` on the `existing` table, or on a new one, and returns the table with the result. A commit can be
-    /// slow, so it runs on a blocking thread.
-    pub async fn change(
-        existing: Option<Self>,
-        work: impl FnOnce(&mut Self) -> io::Result<()> + Send + 'static,
-    ) -> (Option<Self>, io::Result<()>) {
-        let task = tokio::task::spawn_blocking(move || {
-            let mut firewall = match existing.map_or_else(Self::new, Ok) {
-                Ok(firewall) => firewall,
-                Err(error) => return (None, Err(error)),
-            };
-            let result = work(&mut firewall);
-            (Some(firewall), result)
-        });
-        task.await.unwrap_or_else(|error| (None, Err(io::Error::other(error))))
-    }
-
-    /// Redirects TCP connections for port `from` of `addresses` to the local port `to`, including the node's own
-    /// connections.
-    ///
-    /// # Errors
-    /// If the kernel rejects the update. The previous rules then stay in force.
-    pub fn redirect(&mut self, addresses: &BTreeSet<IpAddr>, from: u16, to: u16) -> io::Result<()> {
-        self.replace(|batch| rules::redirect(batch, addresses, from, to))
     }
 
     /// Replaces the table's contents with what `fill` adds, in one transaction.

@@ -131,6 +131,7 @@ impl Lan {
     ///
     /// # Errors
     /// If a packet cannot be sent.
+    #[cfg(test)]
     pub fn announce(&self, address: IpAddr) -> io::Result<()> {
         self.send(LanPacket::Announcement(address))?;
         match address {

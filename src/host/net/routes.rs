@@ -55,15 +55,6 @@ impl Table {
         table_of(route) == self.id && u8::from(route.header.protocol) == self.protocol
     }
 
-    /// Adds routes, continuing after errors.
-    ///
-    /// # Errors
-    /// The first error from the kernel, or when the interface does not exist.
-    pub async fn add(&self, host: &Addresses, addresses: &[IpAddr]) -> Result<(), Error> {
-        let rejections = self.add_each(host, addresses, |_| true).await?;
-        rejections.into_iter().next().map_or(Ok(()), |(_, error)| Err(error))
-    }
-
     /// Like [`Self::add`], but calls `is_owned` just before each request, and skips the address if that is false.
     /// Returns the addresses that the kernel has rejected, each with its error.
     pub(crate) async fn add_each(

@@ -129,14 +129,6 @@ async fn default_routes(family: AddressFamily, table: u8) -> Result<Vec<RouteMes
     dump::routes(filter, DEFAULT_ROUTE_PREFIX_LENGTH, Some).await
 }
 
-/// The routers of this host's default routes.
-///
-/// # Errors
-/// When the kernel does not list its routes.
-pub async fn gateways() -> Result<BTreeSet<IpAddr>, Error> {
-    Ok(routers_of(&all_default_routes().await?))
-}
-
 /// The unicast default routes of all tables. The kernel visits every route to find them.
 pub(super) async fn all_default_routes() -> Result<Vec<RouteMessage>, Error> {
     let mut routes = default_routes(AddressFamily::Inet, RouteHeader::RT_TABLE_UNSPEC).await?;

@@ -261,6 +261,7 @@ impl CandidateTable {
     }
 
     /// The healthy candidates in the order of their [`Rank`], if all have the default priority.
+    #[cfg(test)]
     pub(crate) fn others(&self, now: Instant) -> OtherCandidates {
         self.others_by_priority(now, |_| Priority::default())
     }

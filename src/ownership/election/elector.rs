@@ -44,8 +44,7 @@ use self::draft::Author;
 use self::failover::Failover;
 use self::handover::{Offers, Overlap, Shutdown};
 use self::tracker::RequestTracker;
-pub(crate) use self::types::{Action, ElectorPolicy, Event, Input, Loss, ReadFailed, Situation, WriteError};
-pub use self::types::{Attempt, Moment};
+pub use self::types::{Action, Attempt, ElectorPolicy, Event, Input, Loss, Moment, ReadFailed, Situation, WriteError};
 use self::types::{Freshness, Outbox};
 use self::view::{Holding, View};
 pub use crate::base::time::DWELL;
@@ -63,7 +62,7 @@ const SHARED_REASON: &str = "another process on this node shares the lease";
 
 /// The state machine of one candidate for one lease.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(crate) struct Elector {
+pub struct Elector {
     config: LeaseConfig,
     /// This process's fields in the records that it writes.
     author: Author,
@@ -113,13 +112,7 @@ pub(crate) struct Elector {
 
 impl Elector {
     /// A candidate named `identity` (converted to lower case, as kube-vip does). `instance` is this process's ID.
-    pub(crate) fn new(
-        config: LeaseConfig,
-        identity: &str,
-        instance: String,
-        fence: Fence,
-        policy: ElectorPolicy,
-    ) -> Self {
+    pub fn new(config: LeaseConfig, identity: &str, instance: String, fence: Fence, policy: ElectorPolicy) -> Self {
         let holdover = if policy.wants_holdover { HoldoverPolicy::ArpOnly } else { HoldoverPolicy::Off };
         Self {
             author: Author::new(&config, identity, instance),
@@ -146,7 +139,7 @@ impl Elector {
     }
 
     /// Processes a watch event or a response.
-    pub(crate) fn handle(&mut self, at: Moment, input: Input) {
+    pub fn handle(&mut self, at: Moment, input: Input) {
         self.apply_elapsed_time(at.now);
         match input {
             Input::Watched { version, record } => {
@@ -159,23 +152,23 @@ impl Elector {
     }
 
     /// Processes the deadlines that have passed at `at`.
-    pub(crate) fn handle_timeout(&mut self, at: Moment) {
+    pub fn handle_timeout(&mut self, at: Moment) {
         self.apply_elapsed_time(at.now);
         self.advance(at);
     }
 
     /// When to call [`Elector::handle_timeout`] next. `None` if only an input can cause progress.
-    pub(crate) fn next_deadline(&self) -> Option<Instant> {
+    pub fn next_deadline(&self) -> Option<Instant> {
         [self.leadership_ends_at(), self.advance_at(), self.fence_deadline()].into_iter().flatten().min()
     }
 
     /// Returns the next queued action.
-    pub(crate) fn poll_action(&mut self) -> Option<Action> {
+    pub fn poll_action(&mut self) -> Option<Action> {
         self.outbox.pop()
     }
 
     /// Replaces the situation, and then acts once. The elector claims nothing before the first call.
-    pub(crate) fn observe(&mut self, at: Moment, situation: Situation) {
+    pub fn observe(&mut self, at: Moment, situation: Situation) {
         if situation.others != self.situation.others {
             self.offers.retain(&situation.others);
         }
@@ -223,18 +216,13 @@ impl Elector {
     }
 
     /// The last observed situation.
-    pub(crate) const fn situation(&self) -> &Situation {
+    pub const fn situation(&self) -> &Situation {
         &self.situation
     }
 
     #[cfg(feature = "daemon")]
     pub(crate) const fn fence(&self) -> &Fence {
         &self.fence
-    }
-
-    /// Only for the released API, which can replace the fence at any time.
-    pub(crate) const fn fence_mut(&mut self) -> &mut Fence {
-        &mut self.fence
     }
 
     /// The current term, if its leader still has to beat an earlier route of this node.
@@ -244,7 +232,7 @@ impl Elector {
     }
 
     /// This node's leadership state at `now`.
-    pub(crate) fn leadership(&self, now: Instant) -> Leadership {
+    pub fn leadership(&self, now: Instant) -> Leadership {
         // During a handover the record names the successor, but this node still announces in its own term.
         if let Some(overlap) = &self.overlap
             && now < overlap.until

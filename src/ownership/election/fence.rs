@@ -28,7 +28,7 @@ const FOREIGN_STALE_BOUND: Duration = Duration::from_secs(60);
 
 /// A fencing event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(crate) enum Notice {
+pub enum Notice {
     /// The margin is exhausted: a stale route may have the best possible attributes, so routers may keep using it.
     Exhausted {
         /// The time until the stale routes expire.
@@ -48,7 +48,7 @@ pub(crate) enum Notice {
 /// One candidate's knowledge of the routes that routers may still have, and the attributes that it derives for its own
 /// term.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub(crate) struct Fence {
+pub struct Fence {
     /// The local AS. `None` disables the annotations.
     asn: Option<u32>,
     fences: Fences,
@@ -139,6 +139,7 @@ impl Fence {
     }
 
     /// Sets how long routers may keep this node's routes after it fails: the maximum over all sessions so far.
+    #[cfg(test)]
     pub(crate) const fn set_stale_bound(&mut self, stale_bound: Duration) {
         self.stale_bound = Some(stale_bound);
     }

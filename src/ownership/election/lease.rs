@@ -19,7 +19,6 @@ use crate::base::clock::{self, Timer};
 use crate::base::time::Instant;
 use crate::base::vip::Grant;
 use crate::integrations::kube::Endpoints;
-use crate::ownership::election::access::Access;
 use crate::ownership::election::directory::Confirmation;
 use crate::ownership::election::elector::{Action, Event, Input, Moment};
 use crate::ownership::election::participant::{Observation, Participant};
@@ -39,8 +38,6 @@ pub(crate) use shutdown::{Releaser, ShutdownCommand, ShutdownListener};
 pub(crate) struct Report {
     pub(crate) grant: Grant,
     pub(crate) state: ElectionState,
-    /// Whether this account may read the lease.
-    pub(crate) access: Access,
 }
 
 /// The election for one lease.
@@ -160,7 +157,7 @@ impl LeaseElection {
             incomparable_node: self.participant.incomparable_node().map(str::to_owned),
             slow_lapse_at: self.participant.slow_lapse_at(),
         };
-        Report { grant: self.participant.grant(now), state, access: self.participant.access() }
+        Report { grant: self.participant.grant(now), state }
     }
 
     /// Passes the node's current state to the participant.

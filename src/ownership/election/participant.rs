@@ -148,10 +148,6 @@ impl Participant {
         &self.history
     }
 
-    pub(crate) const fn access(&self) -> Access {
-        self.access
-    }
-
     pub(crate) const fn failure(&self) -> Option<&FailedCall> {
         self.failure.as_ref()
     }

@@ -36,6 +36,7 @@ pub(crate) struct Policy {
 
 impl Policy {
     /// An election without holdover, head start, standby routes or priority.
+    #[cfg(test)]
     pub(crate) fn plain(node: &str, lease: &LeaseConfig) -> Self {
         let standby_prepend = None;
         Self {

@@ -24,8 +24,6 @@ use crate::wire::bgp::Origin;
 pub const MARGIN: u8 = 4;
 /// The recommended step. A route through another leaf and a spine is 2 ASes longer than a direct one.
 pub const DEFAULT_STEP: u8 = 3;
-/// The largest step that can be configured. A standby route prepends [`MARGIN`] steps and one more.
-pub const LONGEST_STEP: u8 = 10;
 
 /// The prepend count of a route that must lose to all routes without prepends. It exceeds the difference in path length
 /// between two nodes of a fabric.
@@ -294,6 +292,6 @@ mod tests {
         assert_eq!(routes(&[]), [with_med(9); 2]);
         assert_eq!(routes(&[("bgpFence", "none")]), [FenceAttributes::BEST; 2]);
         assert_eq!(routes(&[AS_PATH]).map(FenceAttributes::across_ases), [(15, Incomplete), (18, Incomplete)]);
-        assert_eq!([None, Some(1), Some(LONGEST_STEP)].map(configured_standby_prepend), [6, 5, 50]);
+        assert_eq!([None, Some(1), Some(10)].map(configured_standby_prepend), [6, 5, 50]);
     }
 }

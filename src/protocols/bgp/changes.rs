@@ -60,6 +60,7 @@ impl Changes {
 
     /// Whether no peer is affected.
     #[must_use]
+    #[cfg(test)]
     pub const fn is_empty(&self) -> bool {
         let Self { added, removed, restarted, adjusted } = self;
         added.is_empty() && removed.is_empty() && restarted.is_empty() && adjusted.is_empty()
@@ -90,7 +91,9 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::protocols::bgp::{Attributes, BfdSettings, Connect, Hops, PeerHost};
+    use crate::base::peer::{BfdSettings, Connect, Hops};
+    use crate::base::vip::Attributes;
+    use crate::protocols::bgp::PeerHost;
 
     fn peer(last_octet: u8) -> PeerSettings {
         PeerSettings::new(PeerHost::Address(IpAddr::from([10, 0, 0, last_octet])), 179, Some(65000))

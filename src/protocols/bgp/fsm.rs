@@ -372,12 +372,6 @@ impl Fsm {
         self.actions.pop_front()
     }
 
-    /// Whether [`Self::poll_action`] has a pending action.
-    #[must_use]
-    pub fn has_actions(&self) -> bool {
-        !self.actions.is_empty()
-    }
-
     /// The current parameters for encoding and decoding messages.
     #[must_use]
     pub fn session(&self) -> Session {

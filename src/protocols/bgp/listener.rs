@@ -96,6 +96,7 @@ impl Listener {
     }
 
     /// Subscribes to the listen addresses.
+    #[cfg(test)]
     pub(super) fn addresses(&self) -> publish::Receiver<Vec<SocketAddr>> {
         self.addresses.subscribe()
     }

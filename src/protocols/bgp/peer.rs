@@ -60,8 +60,8 @@ use crate::base::vip::PeerHost;
 use crate::protocols::bfd::Service;
 
 pub(crate) use restart::{GracefulRestart, Loading};
+pub(crate) use status::PeerStatus;
 pub use status::{Direction, StatusMessage};
-pub(crate) use status::{PeerStatus, Traffic};
 pub(super) use status::{StatusWriter, Statuses};
 pub(super) use stop::{Routes, StopRequest};
 

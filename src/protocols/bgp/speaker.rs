@@ -3,6 +3,7 @@
 mod supervisor;
 
 use std::collections::BTreeMap;
+#[cfg(test)]
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -51,6 +52,7 @@ pub(crate) struct SpeakerHandle {
     commands: mpsc::Sender<Command>,
     stop: publish::Sender<Option<StopRequest>>,
     draining: publish::Sender<bool>,
+    #[cfg(test)]
     listen_addresses: publish::Receiver<Vec<SocketAddr>>,
 }
 
@@ -76,6 +78,7 @@ impl SpeakerHandle {
     }
 
     /// The listen addresses. Empty if no peer accepts incoming connections.
+    #[cfg(test)]
     pub(crate) fn listen_addresses(&self) -> Vec<SocketAddr> {
         self.listen_addresses.get().to_vec()
     }
@@ -153,6 +156,7 @@ impl Speaker {
         let (stop, stop_rx) = publish::channel(None);
         let (draining_tx, draining) = publish::channel(false);
         let (commands, command_rx) = mpsc::channel(COMMAND_QUEUE);
+        #[cfg(test)]
         let listen_addresses = listener.addresses();
         let supervisor = Supervisor::new(config, listener, stop_rx.clone(), draining)?;
 
@@ -164,6 +168,7 @@ impl Speaker {
             commands,
             stop,
             draining: draining_tx,
+            #[cfg(test)]
             listen_addresses,
         };
         Ok((Self { supervisor, commands: command_rx, stop: stop_rx }, handle))

@@ -14,23 +14,21 @@ pub(crate) type ReadError = Box<dyn std::error::Error + Send + Sync>;
 
 /// Information about the host, collected by the caller so that validation needs no I/O.
 #[derive(Debug, Default)]
-pub(crate) struct HostFacts {
+pub struct HostFacts {
     /// The host's name.
-    pub host_name: Option<String>,
+    pub(crate) host_name: Option<String>,
     /// The namespace of the pod's service account, if any.
-    pub service_account_namespace: Option<String>,
+    pub(crate) service_account_namespace: Option<String>,
     /// The content of each file of [`password_files`], or why it could not be read.
-    pub password_files: BTreeMap<PathBuf, Result<SecretSlice<u8>, ReadError>>,
+    pub(crate) password_files: BTreeMap<PathBuf, Result<SecretSlice<u8>, ReadError>>,
     /// The host's interface names. If `None`, names are not checked for existence.
-    pub interfaces: Option<Vec<String>>,
+    pub(crate) interfaces: Option<Vec<String>>,
     /// The host's known addresses.
-    pub addresses: Vec<IpAddr>,
+    pub(crate) addresses: Vec<IpAddr>,
     /// The provider data. `None` without a provider, or until its data is complete.
-    pub provided: Option<Provided>,
-    /// This node's labels, or `None` if they are not known.
-    pub node_labels: Option<BTreeMap<String, String>>,
+    pub(crate) provided: Option<Provided>,
     /// The addresses of the VIP host names resolved so far.
-    pub names: BTreeMap<String, Vec<IpAddr>>,
+    pub(crate) names: BTreeMap<String, Vec<IpAddr>>,
 }
 
 impl HostFacts {

@@ -8,7 +8,7 @@ mod typed;
 /// The configuration of a file alone, on this node.
 fn on(name: &str, text: &str, node: &str, labels: Option<&[(&str, &str)]>) -> Result<Checked, ConfigErrors> {
     let options = File::parse(name, text)?.options_for(node, labels.map(map).as_ref());
-    let facts = HostFacts { host_name: Some(node.to_owned()), node_labels: labels.map(map), ..files() };
+    let facts = HostFacts { host_name: Some(node.to_owned()), ..files() };
     check(&raw(&[], &[]).with_file(options), Command::Start, &facts)
 }
 

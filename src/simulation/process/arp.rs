@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use super::{Context, Output};
-use crate::announcer::Directives;
 use crate::announcer::arp::{Announcements, LinkFault};
+use crate::announcer::backend::Directives;
 use crate::base::observed::BackendStatus;
 use crate::base::time::Instant;
 use crate::base::vip::Vip;

@@ -7,7 +7,8 @@ use serde_json::json;
 use super::settings::{INTERFACE, Settings, node_name};
 use crate::base::keyed::Set;
 use crate::controller::reconcile::Reconciled;
-use crate::controller::{HostState, Readiness, ServiceCache, ServiceObject};
+use crate::controller::reconcile::{HostState, ServiceCache};
+use crate::controller::request::{Readiness, ServiceObject};
 use crate::simulation::churn::{Service, Services};
 use crate::simulation::defect::Defect;
 

@@ -7,7 +7,6 @@ use super::{Client, Server, v4, v6};
 
 /// A client message. RFC 2131 §4.3.6 lists the fields that distinguish the four forms of DHCPREQUEST.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[cfg_attr(not(feature = "daemon"), expect(dead_code, reason = "only the daemon renews and declines leases"))]
 pub(crate) enum Request {
     /// DHCPDISCOVER or Solicit, with the preferred address.
     Discover(Option<IpAddr>),
@@ -34,24 +33,30 @@ impl Request {
 
 /// A server message.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Reply {
+pub struct Reply {
     /// Empty for a DHCPNAK without a server identifier.
-    pub(crate) server: Server,
-    pub(crate) kind: ReplyKind,
+    pub server: Server,
+    /// What it says about the address.
+    pub kind: ReplyKind,
 }
 
 impl Reply {
     /// Returns `None` for a malformed message and for one that belongs to another client or transaction.
-    pub(crate) fn decode(client: &Client, is_v6: bool, xid: u32, bytes: &[u8]) -> Option<Self> {
+    pub fn decode(client: &Client, is_v6: bool, xid: u32, bytes: &[u8]) -> Option<Self> {
         if is_v6 { v6::decode(client, xid, bytes) } else { v4::decode(client, xid, bytes) }
     }
 }
 
 /// What a server message says about the client's address.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum ReplyKind {
+pub enum ReplyKind {
     /// DHCPOFFER or Advertise. The preference is 0 in DHCPv4.
-    Offer { address: IpAddr, preference: u8 },
+    Offer {
+        /// The offered address.
+        address: IpAddr,
+        /// The highest is the best.
+        preference: u8,
+    },
     /// DHCPACK, or a Reply with at least one valid address.
     Ack(Vec<Grant>),
     /// DHCPNAK, an error status, or only addresses with a lifetime of zero. Carries the server's message.
@@ -64,7 +69,7 @@ pub(crate) enum ReplyKind {
 
 /// An address with its timers, where `t1 <= t2 <= lifetime`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Grant {
+pub struct Grant {
     pub(crate) address: IpAddr,
     pub(crate) t1: Duration,
     pub(crate) t2: Duration,

@@ -1,5 +1,9 @@
+use std::net::IpAddr;
+use std::time::Duration;
+
 use proptest::prelude::*;
 
+use super::message::{Grant, Reply, ReplyKind, Request};
 use super::*;
 
 const TRANSACTION: u32 = 0x0012_3456;
@@ -75,15 +79,15 @@ fn a_malformed_option_neither_panics_nor_hides_later_options() {
     for (code, length) in (1..255).flat_map(|code| (0..6).map(move |length| (code, length))) {
         let value = vec![0xff; length.into()];
         let offer = v4(&[&[code, length], &value[..], &[53, 1, 2, 54, 4, 10, 0, 0, 1]].concat());
-        assert!(decode(&client(), false, TRANSACTION, &offer).is_some() || [53, 54].contains(&code), "{code}");
+        assert!(Reply::decode(&client(), false, TRANSACTION, &offer).is_some() || [53, 54].contains(&code), "{code}");
         let option = [&[0, code, 0, length], &value[..]].concat();
         let mut reply = v6(7, 90, &option);
         reply.splice(4..4, option);
-        assert!(decode(&client(), true, TRANSACTION, &reply).is_some() || code == 1, "{code}");
+        assert!(Reply::decode(&client(), true, TRANSACTION, &reply).is_some() || code == 1, "{code}");
     }
     let mut long_chaddr = v4(&[53, 1, 6]);
     long_chaddr[2] = 255;
-    assert_eq!(decode(&client(), false, TRANSACTION, &long_chaddr), None);
+    assert_eq!(Reply::decode(&client(), false, TRANSACTION, &long_chaddr), None);
 }
 
 #[test]
@@ -120,29 +124,31 @@ fn v6(kind: u8, lasts: u8, more: &[u8]) -> Vec<u8> {
 
 #[test]
 fn only_replies_to_this_client_are_decoded() {
-    let read = |is_v6, bytes: &[u8]| decode(&client(), is_v6, TRANSACTION, bytes);
-    let lease = |address, server: &[u8], lasts, again| {
-        let [lasts, again] = [lasts, again].map(Duration::from_secs);
-        Some(Answer::Lease(Lease { address: ip(address), server: server.to_vec(), lasts, again }))
+    let read = |is_v6, bytes: &[u8]| Reply::decode(&client(), is_v6, TRANSACTION, bytes);
+    let reply = |server: &[u8], kind| Some(Reply { server: server.to_vec(), kind });
+    let offered = |address| ReplyKind::Offer { address: ip(address), preference: 0 };
+    let granted = |address, timers: [u64; 3]| {
+        let [t1, t2, lifetime] = timers.map(Duration::from_millis);
+        ReplyKind::Ack(vec![Grant { address: ip(address), t1, t2, lifetime }])
     };
     let server = [10, 0, 0, 1];
     let offer = v4(&[53, 1, 2, 0, 54, 4, 10, 0, 0, 1, 51, 4, 0, 0, 0, 90, 255]);
-    assert_eq!(read(false, &offer), Some(Answer::Offer(server.to_vec(), ip("10.0.0.9"))));
+    assert_eq!(read(false, &offer), reply(&server, offered("10.0.0.9")));
     let ack = [53, 1, 5, 54, 4, 10, 0, 0, 1, 51, 4, 0, 0, 0, 90];
-    assert_eq!(read(false, &v4(&ack)), lease("10.0.0.9", &server, 90, 45));
-    let again = v4(&[&ack[..], &[58, 4, 0, 0, 0, 20]].concat());
-    assert_eq!(read(false, &again), lease("10.0.0.9", &server, 90, 20));
+    assert_eq!(read(false, &v4(&ack)), reply(&server, granted("10.0.0.9", [45_000, 78_750, 90_000])));
+    let with_t1 = v4(&[&ack[..], &[58, 4, 0, 0, 0, 20]].concat());
+    assert_eq!(read(false, &with_t1), reply(&server, granted("10.0.0.9", [20_000, 78_750, 90_000])));
     let nak = v4(&[53, 1, 6, 56, 5, b'w', b'r', 27, b'n', b'g']);
-    assert_eq!(read(false, &nak), Some(Answer::Refused("wr\\u{1b}ng".to_owned())));
-    assert_eq!(read(true, &v6(2, 90, &[])), Some(Answer::Offer(vec![7], ip("fd00::9"))));
-    assert_eq!(read(true, &v6(7, 90, &[])), lease("fd00::9", &[7], 90, 30));
-    assert_eq!(read(true, &v6(7, 0, &[])), Some(Answer::Refused("the reply contains no address".to_owned())));
+    assert_eq!(read(false, &nak), reply(&[], ReplyKind::Nak("wr\\u{1b}ng".to_owned())));
+    assert_eq!(read(true, &v6(2, 90, &[])), reply(&[7], offered("fd00::9")));
+    assert_eq!(read(true, &v6(7, 90, &[])), reply(&[7], granted("fd00::9", [30_000, 48_000, 90_000])));
+    assert_eq!(read(true, &v6(7, 0, &[])), reply(&[7], ReplyKind::Nak("the reply contains no address".to_owned())));
     let full = v6(2, 90, &[0, 13, 0, 6, 0, 2, b'f', b'u', b'l', b'l']);
-    assert_eq!(read(true, &full), Some(Answer::Refused("full".to_owned())));
+    assert_eq!(read(true, &full), reply(&[7], ReplyKind::Nak("full".to_owned())));
     for (is_v6, bytes) in [(false, &offer), (true, &full)] {
-        assert_eq!(decode(&client(), is_v6, TRANSACTION + 1, bytes), None);
+        assert_eq!(Reply::decode(&client(), is_v6, TRANSACTION + 1, bytes), None);
         let other = Client { mac: Mac([2, 0, 0, 0, 0, 8]), ..client() };
-        assert_eq!(decode(&other, is_v6, TRANSACTION, bytes), None);
+        assert_eq!(Reply::decode(&other, is_v6, TRANSACTION, bytes), None);
     }
 }
 
@@ -150,9 +156,9 @@ proptest! {
     #[test]
     fn any_bytes_are_read_or_discarded(bytes: Vec<u8>) {
         for is_v6 in [false, true] {
-            let _ = decode(&client(), is_v6, TRANSACTION, &bytes);
+            let _ = Reply::decode(&client(), is_v6, TRANSACTION, &bytes);
         }
-        let _ = decode(&client(), false, TRANSACTION, &v4(&bytes));
-        let _ = decode(&client(), true, TRANSACTION, &[&v6(7, 90, &[])[..], &bytes].concat());
+        let _ = Reply::decode(&client(), false, TRANSACTION, &v4(&bytes));
+        let _ = Reply::decode(&client(), true, TRANSACTION, &[&v6(7, 90, &[])[..], &bytes].concat());
     }
 }

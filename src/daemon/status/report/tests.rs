@@ -12,7 +12,9 @@ use crate::base::vip::{
     Claim, Condition, Facts, Grant, Interface, Leftovers, NodeHealth, Nodes, ObjectName, Owner, Preference, Route,
     Tenure, Via, Vip,
 };
-use crate::controller::{DesiredServices, ServiceRequest, ServiceVerdict, UnservedReason};
+use crate::controller::reconcile::UnservedReason;
+use crate::controller::request::ServiceRequest;
+use crate::controller::{DesiredServices, ServiceVerdict};
 use crate::daemon::status::document::{Announced, LastHolder, Role};
 use crate::daemon::status::events::{Event, EventKind, Events};
 use crate::ownership::drain::{DrainState, ManualDrain};

@@ -12,7 +12,6 @@ use crate::host::net::dump;
 use crate::host::net::error::{ENODEV, Error};
 use crate::host::net::interface::{link_lookup, list_interfaces, names};
 use crate::host::net::mark::address_of;
-use crate::host::net::routing::links_in_subnet;
 
 impl Addresses {
     /// The interface's index now.
@@ -41,16 +40,6 @@ impl Addresses {
     pub(super) async fn link(&self, index: u32) -> Result<Option<LinkMessage>, Error> {
         let mut replies = self.handle.link().get().match_index(index).execute();
         replies.try_next().await.map_err(self.on_rejection("query interface", index))
-    }
-
-    /// Whether an address is in a network of the interface.
-    ///
-    /// # Errors
-    /// When the kernel refuses the dump.
-    pub async fn is_near(&self, address: IpAddr) -> Result<bool, Error> {
-        let index = self.index_of(&self.name).await?;
-        let in_subnet = links_in_subnet(&[address]).await?;
-        Ok(index.is_some_and(|index| in_subnet.contains(&index)))
     }
 
     /// Every address of the host.

@@ -1,5 +1,6 @@
 //! Decodes the batches and compares them with the expected bytecode. Numbers are spelled out, so a wrong constant fails.
 
+use std::collections::BTreeSet;
 use std::net::Ipv6Addr;
 
 use netlink_packet_netfilter::NetfilterMessageInner;

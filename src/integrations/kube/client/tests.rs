@@ -251,7 +251,8 @@ async fn a_lease_call_leaves_a_load_balancers_failed_backend_for_good() {
     });
 
     let endpoint = Endpoint { client: anonymous(&name, Vec::new()), name, another: false };
-    let mut route = Endpoints::fixed(vec![endpoint]).route("test");
+    let mut route =
+        Endpoints::fixed(vec![endpoint]).route_in_class("test", crate::integrations::kube::policy::Class::Lease);
     for _ in 0..3 {
         route.call(Duration::from_secs(60), |client| async move { get(&client).await }).await.unwrap();
     }

@@ -31,7 +31,8 @@ async fn a_watch_that_stays_idle_relists_and_an_unavailable_api_yields_nothing()
         "metadata": { "name": "one", "namespace": "kube-system" },
     }));
     let (mode, server) = publish::channel(ServerMode::Serves);
-    let route = Endpoints::fixed(vec![etcd.serve(server).await]).route("test");
+    let route = Endpoints::fixed(vec![etcd.serve(server).await])
+        .route_in_class("test", crate::integrations::kube::policy::Class::Lease);
     let scope = WatchScope { namespace: "kube-system".to_owned(), select: Selector::All };
     let mut follow = Watcher::<Lease>::new(route, scope, LIMIT);
     let all = listed(&mut follow).await;
@@ -72,7 +73,14 @@ fn scripted(delay: Duration, respond: fn(usize, &str) -> (u16, Value)) -> (Watch
     });
     let endpoint = Endpoint { name: "scripted".to_owned(), client: Client::new(service, "default"), another: false };
     let scope = WatchScope { namespace: String::new(), select: Selector::All };
-    (Watcher::new(Endpoints::fixed(vec![endpoint]).route("test"), scope, LIMIT), requests)
+    (
+        Watcher::new(
+            Endpoints::fixed(vec![endpoint]).route_in_class("test", crate::integrations::kube::policy::Class::Lease),
+            scope,
+            LIMIT,
+        ),
+        requests,
+    )
 }
 
 fn page(name: &str, next: &str) -> (u16, Value) {

@@ -44,7 +44,7 @@ async fn route_with_third_server(response: &'static str) -> (Route, TcpListener)
     tokio::spawn(serve(listener, response));
     let mut second = hanging.clone();
     second.name.push_str(" too");
-    (Endpoints::fixed(vec![hanging, second, ready]).route("test"), open)
+    (Endpoints::fixed(vec![hanging, second, ready]).route_in_class("test", Class::Lease), open)
 }
 
 #[tokio::test]
@@ -67,7 +67,7 @@ async fn a_call_times_out_if_no_server_is_ready() {
     let (hanging, _open) = endpoint(false).await;
     let mut second = hanging.clone();
     second.name.push_str(" too");
-    let mut route = Endpoints::fixed(vec![hanging, second]).route("test");
+    let mut route = Endpoints::fixed(vec![hanging, second]).route_in_class("test", Class::Lease);
     let limit = LIMIT / 10;
     assert_eq!(route.call(limit, get_root).await, Err(CallError::timeout(limit)));
 }
@@ -83,13 +83,13 @@ async fn a_throttled_route_waits_and_other_routes_do_not() {
     let error = list.call(LIMIT / 100, get_root).await.unwrap_err().to_string();
     assert_eq!(error, "throttled by the API server; waiting for Retry-After to pass");
     assert_eq!(server.requests().len(), 1);
-    assert_eq!(endpoints.route("lease").call(LIMIT * 10, get_root).await, Ok("ok".to_owned()));
+    assert_eq!(endpoints.route_in_class("lease", Class::Lease).call(LIMIT * 10, get_root).await, Ok("ok".to_owned()));
 }
 
 #[tokio::test]
 async fn a_request_is_sent_once_retry_after_has_passed() {
     let server = Server::start(|count, _| if count == 0 { "503 X\r\nRetry-After: 1" } else { "200 OK" }).await;
-    let mut route = Endpoints::fixed(vec![server.endpoint()]).route("test");
+    let mut route = Endpoints::fixed(vec![server.endpoint()]).route_in_class("test", Class::Lease);
     let start = now();
     route.call(LIMIT * 10, get_root).await.unwrap_err();
     assert_eq!(route.call(LIMIT * 10, get_root).await, Ok("ok".to_owned()));

@@ -376,7 +376,7 @@ impl Elector {
 impl Elector {
     /// Stops campaigning and offers a held lease to a healthy candidate, renewing it meanwhile. Reports
     /// [`Event::HandedOver`] when the successor is announcing or no candidate is left.
-    pub(crate) fn hand_over(&mut self, at: Moment) {
+    pub fn hand_over(&mut self, at: Moment) {
         self.apply_elapsed_time(at.now);
         if self.shutdown == Shutdown::Running {
             self.shutdown = Shutdown::HandingOver;

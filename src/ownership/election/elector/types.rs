@@ -24,7 +24,7 @@ pub struct Moment {
 
 /// The rules that are fixed for an elector's lifetime. The default has no holdover and no head start.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct ElectorPolicy {
+pub struct ElectorPolicy {
     pub(crate) announce_mode: AnnounceMode,
     /// Whether the leader keeps serving while the lease store is down.
     pub(crate) wants_holdover: bool,
@@ -34,10 +34,10 @@ pub(crate) struct ElectorPolicy {
 
 /// Everything that changes for an elector, apart from the Lease. All values belong to one moment.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub(crate) struct Situation {
+pub struct Situation {
     // This node.
     /// Decides whether this node campaigns, and whether it hands over as leader.
-    pub(crate) health: NodeHealth,
+    pub health: NodeHealth,
     pub(crate) impairment: Option<HealthImpairment>,
     /// The fault that makes this node unhealthy, if any.
     pub(crate) fault: Option<Fault>,
@@ -50,12 +50,12 @@ pub(crate) struct Situation {
     /// Whether all VIPs are withdrawn and unbound. It may change unreported, so no later input relies on it.
     pub(crate) is_withdrawn: bool,
     /// The term in which the VIPs are bound and advertised to every established peer.
-    pub(crate) announced: Option<u64>,
+    pub announced: Option<u64>,
     pub(crate) routers: Routers,
 
     // The other candidates.
     /// The candidates that could receive a handover.
-    pub(crate) others: OtherCandidates,
+    pub others: OtherCandidates,
     /// Those of the healthy `others` that outrank this node by priority.
     pub(crate) ranking: Ranking,
     /// From when a healthy leader hands over, because the best candidate has more BGP sessions or families.
@@ -76,7 +76,7 @@ pub struct Attempt(pub u64);
 
 /// A watch event or a response.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(crate) enum Input {
+pub enum Input {
     /// A watch event or the initial list. Watches lag behind writes, so an outdated version is verified by a read.
     Watched {
         /// The version of the object or, if it is absent, of the list or deletion.
@@ -114,11 +114,11 @@ impl Input {
 
 /// The lease store did not answer a read, or rejected it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(crate) struct ReadFailed;
+pub struct ReadFailed;
 
 /// Why a write failed or has an unknown outcome.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(crate) enum WriteError {
+pub enum WriteError {
     /// The object was modified concurrently (409).
     Conflict,
     /// There is no such object (404).
@@ -133,7 +133,7 @@ pub(crate) enum WriteError {
 
 /// An action for the driver to execute.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(crate) enum Action {
+pub enum Action {
     /// Read the object consistently (no resourceVersion), and respond with [`Input::Read`].
     Get {
         /// The request ID.
@@ -159,7 +159,7 @@ pub(crate) enum Action {
 
 /// An election event, for logs and status.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(crate) enum Event {
+pub enum Event {
     /// This node became the leader and may announce.
     BecameHolder {
         /// The new term.
@@ -217,7 +217,7 @@ pub(crate) enum Event {
 
 /// Why the leadership ended.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(crate) enum Loss {
+pub enum Loss {
     /// No renewal was confirmed within the renew deadline.
     Expired,
     /// Another client changed the holder.

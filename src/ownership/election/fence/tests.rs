@@ -7,7 +7,7 @@ mod stale_routes;
 
 use super::*;
 use crate::ownership::election::record::{INSTANCE, MicroTime, Spec};
-use crate::ownership::session::{LONGEST_STEP, standby_prepend};
+use crate::ownership::session::standby_prepend;
 use crate::settings::OriginFence;
 use crate::wire::bgp::Origin;
 
@@ -204,7 +204,7 @@ fn steps_may_differ_and_no_path_is_longer_than_the_nodes_own_margin() {
     assert_eq!(nodes.take(5, 1, 2), (12, vec![]));
     assert_eq!(nodes.take(10, 2, 3), (4, vec![]));
     assert_eq!(nodes.take(15, 0, 4), (0, vec![]));
-    assert_eq!([None, Some(1), Some(LONGEST_STEP)].map(standby_prepend), [15, 5, 50]);
+    assert_eq!([None, Some(1), Some(10)].map(standby_prepend), [15, 5, 50]);
 }
 
 #[test]

@@ -24,7 +24,7 @@ impl Publisher {
         Self { lease, outputs, grant: None, state: None }
     }
 
-    pub(super) fn publish(&mut self, Report { grant, state, .. }: Report) {
+    pub(super) fn publish(&mut self, Report { grant, state }: Report) {
         let previous_grant = self.grant.replace(grant);
         if previous_grant != Some(grant) {
             log_bootstrap(previous_grant.unwrap_or(Grant::UNKNOWN), grant);

@@ -155,7 +155,7 @@ mod tests {
     use secrecy::ExposeSecret as _;
 
     use super::*;
-    use crate::protocols::bgp::LocalEnd;
+    use crate::base::peer::LocalEnd;
 
     #[tokio::test]
     async fn the_probe_and_the_old_password_end_with_the_last_connection_that_uses_it() {

@@ -13,12 +13,14 @@ use socket2::SockRef;
 use super::*;
 use crate::base::captured_log::CapturedLog;
 use crate::base::peer::SpeakerOverrides;
+use crate::base::peer::{BfdSettings, Hops, LocalEnd};
 use crate::base::time::Until;
 use crate::base::vip::Announcement;
 use crate::host::sockopt;
 use crate::protocols::bfd::{HopMode, Path};
+use crate::protocols::bgp::SpeakerConfig;
 use crate::protocols::bgp::adj_out::AdjOut;
-use crate::protocols::bgp::{BfdSettings, Family, Hops, LocalEnd, SpeakerConfig};
+use crate::wire::bgp::Family;
 use crate::wire::bgp::{Capability, NextHop, Notification, Open, Outgoing, RestartState, Session, Update, encode};
 
 const LOCAL_AS: u32 = 65001;

@@ -3,9 +3,9 @@ use std::net::{Ipv4Addr, Shutdown, TcpListener};
 use std::thread;
 
 use super::*;
+use crate::base::peer::{Hops, LocalEnd};
 use crate::base::vip::PeerHost;
 use crate::host::net::tcp_sockets::{self, Selector};
-use crate::protocols::bgp::{Hops, LocalEnd};
 use crate::wire::bgp::Open;
 
 const TIMEOUT: Duration = Duration::from_secs(20);

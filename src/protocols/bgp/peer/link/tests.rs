@@ -4,9 +4,10 @@ use super::*;
 use crate::base::clock;
 use crate::base::time::Until;
 use crate::base::vip::{Announcement, PeerHost};
+use crate::protocols::bgp::RouteSet;
 use crate::protocols::bgp::adj_out::Profile;
 use crate::protocols::bgp::watchdog::Watchdog;
-use crate::protocols::bgp::{Family, RouteSet};
+use crate::wire::bgp::Family;
 use crate::wire::bgp::NextHop;
 
 /// Otherwise the watchdog would reset a follower's session when its last lease ends.

@@ -2,9 +2,9 @@ use secrecy::ExposeSecret as _;
 
 use super::*;
 use crate::base::captured_log::CapturedLog;
+use crate::base::peer::BfdSettings;
 use crate::host::namespace::exhaust_timers;
 use crate::host::sockopt;
-use crate::protocols::bgp::BfdSettings;
 use crate::protocols::bgp::fsm::CONNECT_TIMEOUT;
 use crate::protocols::bgp::speaker::tests::{config, listen, settings};
 

@@ -4,7 +4,8 @@ use std::net::UdpSocket;
 use std::num::NonZeroU32;
 
 use super::*;
-use crate::protocols::bgp::{Connect, Obstacle};
+use crate::base::peer::Connect;
+use crate::protocols::bgp::Obstacle;
 use crate::wire::bfd::{Diagnostic, Packet, State, decode};
 use crate::wire::bgp::error;
 

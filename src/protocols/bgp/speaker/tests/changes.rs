@@ -5,7 +5,8 @@ use std::net::{Ipv6Addr, SocketAddr};
 use secrecy::ExposeSecret as _;
 
 use super::*;
-use crate::protocols::bgp::{Attributes, Connect};
+use crate::base::peer::Connect;
+use crate::base::vip::Attributes;
 use crate::protocols::bgp::{Changes, Error};
 use crate::wire::bgp::{Communities, Community};
 

@@ -4,7 +4,8 @@ use std::os::fd::OwnedFd;
 use std::process::{Command, Stdio};
 
 use super::*;
-use crate::protocols::bgp::{Connect, Obstacle};
+use crate::base::peer::Connect;
+use crate::protocols::bgp::Obstacle;
 use crate::wire::bgp::error;
 
 #[test]

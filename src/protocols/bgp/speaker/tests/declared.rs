@@ -4,9 +4,10 @@ use std::num::NonZeroU32;
 use std::sync::Arc;
 
 use super::*;
+use crate::base::peer::Connect;
 use crate::base::vip::{Route, Via};
+use crate::protocols::bgp::Loading;
 use crate::protocols::bgp::declared::Sessions;
-use crate::protocols::bgp::{Connect, Loading};
 use crate::wire::bgp::{Communities, Message, decode};
 
 /// A declaration with the values that the flags have in these tests.

@@ -1,7 +1,7 @@
 //! Sessions with ttl-security (GTSM, RFC 5082).
 
 use super::*;
-use crate::protocols::bgp::{Connect, Hops};
+use crate::base::peer::{Connect, Hops};
 use socket2::SockRef;
 
 fn secured(listener: &TcpListener) -> PeerSettings {

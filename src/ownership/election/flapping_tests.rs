@@ -1,25 +1,24 @@
 //! Measures how often the lease moves while health checks flap for ten minutes. Three nodes run their health gates and
 //! electors on a virtual clock, against an API that never fails.
 
-#![expect(clippy::unwrap_used, clippy::indexing_slicing, reason = "a panic fails the test")]
-
 use std::time::Duration;
 
-use vipcast::config::LeaseConfig;
-use vipcast::election::candidates::{Note, PERIOD, Table};
-use vipcast::election::elector::{Action, DWELL, Elector, Input, Moment, WriteError};
-use vipcast::election::record::{MicroTime, Record, Version};
-use vipcast::election::{Candidate, Leadership, instance};
-use vipcast::health::{Gate, Outcome, Rules, State};
-use vipcast::time::Instant;
-use vipcast::vip::Fitness as NodeHealth;
+use super::candidates::{CandidateRecord, CandidateTable, PERIOD};
+use super::elector::{Action, DWELL, Elector, ElectorPolicy, Input, Moment, Situation, WriteError};
+use super::fence::Fence;
+use super::record::{MicroTime, Record, Version};
+use super::{Candidate, Leadership, instance};
+use crate::base::time::Instant;
+use crate::base::vip::NodeHealth;
+use crate::ownership::health::gate::{CheckPolicy, CheckResult, Gate, HealthState};
+use crate::settings::LeaseConfig;
 
 /// The tick of the virtual clock. All times are in milliseconds since the start of the run.
 const STEP_MS: u64 = 20;
 /// All health checks pass until this time, so that a leader is elected before the flapping starts.
 const WARM_UP_MS: u64 = 30_000;
 const END_MS: u64 = WARM_UP_MS + 600_000;
-const RULES: Rules = Rules { period: Duration::from_secs(1), fall: 3, rise: 2 };
+const POLICY: CheckPolicy = CheckPolicy { period: Duration::from_secs(1), fall: 3, rise: 2 };
 const SEEDS: u64 = 20;
 const NODES: usize = 3;
 
@@ -40,7 +39,7 @@ struct Node {
     gate: Gate,
     elector: Elector,
     /// Its view of the candidate Leases, in which the nodes publish their health.
-    candidates: Table,
+    candidates: CandidateTable,
     /// The health that it last published.
     health: NodeHealth,
     published_at: u64,
@@ -51,12 +50,24 @@ impl Node {
         let start = moment_at(0).now;
         Self {
             name: name.to_owned(),
-            gate: Gate::new(RULES, start),
-            elector: Elector::new(config.clone(), name, instance(name, "x")),
-            candidates: Table::new(start, name),
+            gate: Gate::new(POLICY, start),
+            elector: Elector::new(
+                config.clone(),
+                name,
+                instance(name, "x"),
+                Fence::default(),
+                ElectorPolicy::default(),
+            ),
+            candidates: CandidateTable::new(start, name),
             health: NodeHealth::Unknown,
             published_at: 0,
         }
+    }
+
+    /// Passes its health and the other candidates to the elector. `announced` is the term of its advertisement.
+    fn observe(&mut self, at: Moment, announced: Option<u64>) {
+        let others = self.candidates.others(at.now);
+        self.elector.observe(at, Situation { health: self.health, others, announced, ..Situation::default() });
     }
 }
 
@@ -130,7 +141,7 @@ impl Cluster {
         let moment = moment_at(self.now);
         self.nodes[n].elector.handle_timeout(moment);
         if let Some(term) = self.term(n) {
-            self.nodes[n].elector.announced(moment, term);
+            self.nodes[n].observe(moment, Some(term));
         }
         self.serve_requests(n);
     }
@@ -141,29 +152,29 @@ impl Cluster {
             return;
         }
         let is_flapping = self.flaps[n] && self.now > WARM_UP_MS;
-        let outcome = if is_flapping { self.random_outcome() } else { Outcome::Good };
+        let outcome = if is_flapping { self.random_outcome() } else { CheckResult::Good };
         let jitter = self.rng.next_u64();
-        self.nodes[n].gate.take(now, now, outcome, jitter);
+        self.nodes[n].gate.record(now, now, outcome, jitter);
     }
 
-    fn random_outcome(&mut self) -> Outcome {
+    fn random_outcome(&mut self) -> CheckResult {
         let fails = self.rng.next_u64().is_multiple_of(2);
-        if fails { Outcome::Failed("500".to_owned()) } else { Outcome::Good }
+        if fails { CheckResult::Failed("500".to_owned()) } else { CheckResult::Good }
     }
 
     /// Publishes the node's health when it changes, and otherwise once per renewal period.
     fn publish_health_if_due(&mut self, n: usize) {
         let now = self.now;
         let health = match self.nodes[n].gate.health().state {
-            State::Good => NodeHealth::Fit,
-            State::Bad => NodeHealth::Unfit,
-            State::Off | State::Unknown => NodeHealth::Unknown,
+            HealthState::Good => NodeHealth::Healthy,
+            HealthState::Bad => NodeHealth::Unhealthy,
+            HealthState::Off | HealthState::Unknown => NodeHealth::Unknown,
         };
         let is_renewal_due = now >= self.nodes[n].published_at + u64::try_from(PERIOD.as_millis()).unwrap();
         if is_renewal_due || self.nodes[n].health != health {
             self.nodes[n].health = health;
             self.nodes[n].published_at = now;
-            self.nodes[n].elector.set_fitness(moment_at(now), health);
+            self.nodes[n].observe(moment_at(now), None);
             self.publish(n);
         }
     }
@@ -172,18 +183,19 @@ impl Cluster {
     fn publish(&mut self, n: usize) {
         let moment = moment_at(self.now);
         let name = self.nodes[n].name.clone();
-        let note = Note {
-            heard_by: 0,
+        let record = CandidateRecord {
+            established_sessions: 0,
+            impairment: None,
             page: None,
             candidate: Candidate { instance: instance(&name, "x"), node: name },
-            fitness: self.nodes[n].health,
+            health: self.nodes[n].health,
             reason: String::new(),
             renewed: Some(moment.wall),
             version: Version::default(),
         };
         for node in &mut self.nodes {
-            node.candidates.set(moment.now, note.clone());
-            node.elector.set_others(moment, node.candidates.others(moment.now));
+            node.candidates.set(moment.now, record.clone());
+            node.observe(moment, None);
         }
     }
 
@@ -201,19 +213,19 @@ impl Cluster {
         while let Some(action) = self.nodes[n].elector.poll_action() {
             let input = match action {
                 Action::Report(_) => continue,
-                Action::Get { attempt } => Input::Got { attempt, result: Ok(self.lease.clone()) },
+                Action::Get { attempt } => Input::Read { attempt, result: Ok(self.lease.clone()) },
                 Action::Create { attempt, record } => {
                     let result =
                         if self.lease.is_none() { Ok(self.store(record)) } else { Err(WriteError::AlreadyExists) };
-                    Input::Wrote { attempt, result }
+                    Input::Written { attempt, result }
                 }
                 Action::Update { attempt, record } => {
                     let is_current = self.lease.as_ref().is_some_and(|lease| lease.version == record.version);
                     let result = if is_current { Ok(self.store(record)) } else { Err(WriteError::Conflict) };
-                    Input::Wrote { attempt, result }
+                    Input::Written { attempt, result }
                 }
             };
-            let is_written = matches!(input, Input::Wrote { result: Ok(_), .. });
+            let is_written = matches!(input, Input::Written { result: Ok(_), .. });
             self.nodes[n].elector.handle(moment, input);
             if is_written {
                 self.notify_watches();
@@ -238,7 +250,7 @@ impl Cluster {
     fn notify_watches(&mut self) {
         let moment = moment_at(self.now);
         for node in &mut self.nodes {
-            let seen = Input::Seen { version: Version(self.revision.to_string()), record: self.lease.clone() };
+            let seen = Input::Watched { version: Version(self.revision.to_string()), record: self.lease.clone() };
             node.elector.handle(moment, seen);
         }
     }
