@@ -6,6 +6,7 @@
 use std::future::Future;
 use std::net::IpAddr;
 
+use crate::base::message::Message;
 use crate::base::time::Until;
 use crate::host::net::{self, Addresses, Binding};
 
@@ -15,24 +16,23 @@ pub type Outcomes<E> = Result<Vec<Result<bool, E>>, E>;
 /// Binds addresses. Implemented by [`Addresses`] and by test doubles.
 pub trait Binder: Send + Sync + 'static {
     /// The error type.
-    type Error: std::fmt::Display + Send;
+    type Error: Send;
+    /// The cause of an error, and its remedy.
+    fn message(error: &Self::Error) -> Message;
     /// Whether every node would get the same error, so that a failover would not help.
     fn is_everywhere(error: &Self::Error) -> bool;
     /// Binds and verifies addresses. Each result is `true` if the address was added.
     fn bind(&self, bindings: &[Binding]) -> impl Future<Output = Outcomes<Self::Error>> + Send;
     /// Like [`Self::bind`], but lets the addresses share one lifetime, which ends by `until`. Renewing the anchor
     /// address extends it.
-    #[doc(hidden)]
     fn bind_shared(&self, bindings: &[Binding], _until: Until) -> impl Future<Output = Outcomes<Self::Error>> + Send {
         self.bind(bindings)
     }
     /// Whether a bound address has the shared lifetime.
-    #[doc(hidden)]
     fn is_shared(&self, _address: IpAddr) -> bool {
         false
     }
     /// The maximum number of addresses in one call that may need a conflict probe.
-    #[doc(hidden)]
     fn max_probes(&self) -> usize {
         usize::MAX
     }
@@ -50,6 +50,10 @@ pub trait Binder: Send + Sync + 'static {
 
 impl Binder for Addresses {
     type Error = net::Error;
+
+    fn message(error: &Self::Error) -> Message {
+        error.message()
+    }
 
     fn is_everywhere(error: &Self::Error) -> bool {
         // Both are address conflicts: with another host, or with another vipcast on this one.

@@ -1,6 +1,5 @@
 //! Runs the announcer's kernel requests in a background task.
 
-use std::any::Any;
 use std::future::Future;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -12,7 +11,7 @@ use super::binder::{Binder, Outcomes};
 use super::operation::{FinishedJob, JobError, Operation, Request};
 use crate::base::observed::BindFailure;
 use crate::base::vip::Vip;
-use crate::host::net::{self, Addresses};
+use crate::host::net::Addresses;
 
 /// The timeout for kernel requests. They take milliseconds unless another program holds the RTNL lock.
 pub(super) const KERNEL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -85,9 +84,7 @@ async fn await_kernel<B: Binder>(request: impl Future<Output = Outcomes<B::Error
 }
 
 fn bind_failure<B: Binder>(error: B::Error) -> BindFailure {
-    // The released trait requires only `Display`, so the errors of other binders have no remedy.
-    let kernel_error = (&error as &dyn Any).downcast_ref();
-    let text = kernel_error.map_or_else(|| error.to_string().into(), net::Error::message);
+    let text = B::message(&error);
     if B::is_everywhere(&error) { BindFailure::everywhere(text) } else { BindFailure::local(text) }
 }
 
@@ -104,6 +101,7 @@ pub(super) async fn with_timeout<T>(limit: Duration, request: impl Future<Output
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::host::net;
 
     #[test]
     fn a_kernel_error_keeps_its_remedy_and_a_foreign_text_gets_none() {

@@ -69,6 +69,10 @@ impl FakeKernel {
 impl Binder for FakeKernel {
     type Error = &'static str;
 
+    fn message(error: &Self::Error) -> crate::base::message::Message {
+        (*error).into()
+    }
+
     fn is_everywhere(_: &Self::Error) -> bool {
         false
     }

@@ -31,28 +31,30 @@ use crate::daemon::checks::permissions;
 use crate::host::net::LinkWatch;
 use crate::settings::{Config, ConfigErrors, Finding};
 
-/// The outcome of a check. The variants have released names, and are ordered by severity, so that the maximum of
-/// several verdicts is the worst.
+/// The outcome of a check. The variants are ordered by severity, so that the maximum of several
+/// verdicts is the worst.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Verdict {
     /// The check passed.
-    Good,
+    #[serde(rename = "good")]
+    Pass,
     /// The check could not be performed.
     Unknown,
     /// vipcast would run with limitations.
     Warning,
     /// vipcast would not work.
-    Wrong,
+    #[serde(rename = "wrong")]
+    Error,
 }
 
 impl fmt::Display for Verdict {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.pad(match self {
-            Self::Good => "ok",
+            Self::Pass => "ok",
             Self::Unknown => "unknown",
             Self::Warning => "WARNING",
-            Self::Wrong => "ERROR",
+            Self::Error => "ERROR",
         })
     }
 }
@@ -78,7 +80,7 @@ impl Check {
     }
 
     fn pass(check: impl Into<String>, finding: impl Into<String>) -> Self {
-        Self::new(check, Verdict::Good, finding)
+        Self::new(check, Verdict::Pass, finding)
     }
 
     fn unknown(check: impl Into<String>, finding: impl Into<String>) -> Self {
@@ -90,14 +92,14 @@ impl Check {
     }
 
     fn fail(check: impl Into<String>, finding: impl Into<String>) -> Self {
-        Self::new(check, Verdict::Wrong, finding)
+        Self::new(check, Verdict::Error, finding)
     }
 
     fn from_finding(findings::Finding { severity, object, cause, remedy, command, .. }: findings::Finding) -> Self {
         let verdict = match severity {
-            Severity::Error => Verdict::Wrong,
+            Severity::Error => Verdict::Error,
             Severity::Warning => Verdict::Warning,
-            Severity::Advice => Verdict::Good,
+            Severity::Advice => Verdict::Pass,
         };
         Self { check: object.to_string(), verdict, finding: cause, remedy: Some(remedy), command }
     }
@@ -127,7 +129,7 @@ pub struct PreflightReport {
 impl PreflightReport {
     /// The results for an invalid configuration, for which no other checks run.
     pub(crate) fn from_errors(ConfigErrors(errors): &ConfigErrors) -> Self {
-        Self { checks: errors.iter().map(|error| setting_check(Verdict::Wrong, error)).collect() }
+        Self { checks: errors.iter().map(|error| setting_check(Verdict::Error, error)).collect() }
     }
 
     /// The initial results for a valid configuration. `notes` describe options that have no effect.
@@ -137,7 +139,7 @@ impl PreflightReport {
         if checks.is_empty() {
             checks.push(Check::pass("configuration", "valid"));
         }
-        checks.extend(notes.iter().map(|note| setting_check(Verdict::Good, note)));
+        checks.extend(notes.iter().map(|note| setting_check(Verdict::Pass, note)));
         Self { checks }
     }
 
@@ -159,14 +161,14 @@ impl PreflightReport {
     /// The exit code: 0 if all checks passed, 1 for errors, 2 for warnings or unknown results.
     pub(crate) fn exit_code(&self) -> u8 {
         match self.worst_verdict() {
-            Verdict::Good => 0,
+            Verdict::Pass => 0,
             Verdict::Unknown | Verdict::Warning => 2,
-            Verdict::Wrong => 1,
+            Verdict::Error => 1,
         }
     }
 
     fn worst_verdict(&self) -> Verdict {
-        self.checks.iter().map(|check| check.verdict).max().unwrap_or(Verdict::Good)
+        self.checks.iter().map(|check| check.verdict).max().unwrap_or(Verdict::Pass)
     }
 }
 
@@ -222,11 +224,11 @@ mod tests {
 
     #[test]
     fn the_worst_verdict_decides_the_exit_code() {
-        use Verdict::{Good, Unknown, Warning, Wrong};
+        use Verdict::{Error, Pass, Unknown, Warning};
         assert_eq!(exit_code_of(&[]), 0);
-        assert_eq!(exit_code_of(&[Good]), 0);
-        assert_eq!(exit_code_of(&[Good, Unknown]), 2);
-        assert_eq!(exit_code_of(&[Warning, Good]), 2);
-        assert_eq!(exit_code_of(&[Warning, Wrong, Unknown]), 1);
+        assert_eq!(exit_code_of(&[Pass]), 0);
+        assert_eq!(exit_code_of(&[Pass, Unknown]), 2);
+        assert_eq!(exit_code_of(&[Warning, Pass]), 2);
+        assert_eq!(exit_code_of(&[Warning, Error, Unknown]), 1);
     }
 }

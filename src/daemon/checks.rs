@@ -35,7 +35,7 @@ use crate::base::publish;
 use crate::base::tasks::Tasks;
 use crate::daemon::status::snapshot::{Sources, has_no_api_server};
 use crate::host::net::Links;
-use crate::integrations::kube::{Endpoint, Endpoints};
+use crate::integrations::kube::Endpoints;
 use crate::ownership::election::initial_holdover;
 use crate::ownership::health::HealthState;
 use crate::ownership::health::vip_port::{Reachability, VipPort};
@@ -108,7 +108,7 @@ impl Checks {
             let claims = &snapshot.facts.services;
             findings.extend(heartbeat_link::check(&self.config.get(), &self.links.get(), &self.interface, claims));
             heartbeat_link::explain(&mut findings, &evidence);
-            let api_servers = api.iter().flat_map(Endpoints::list).filter(Endpoint::is_on_other_node).count();
+            let api_servers = api.iter().flat_map(Endpoints::list).filter(|endpoint| endpoint.is_on_other_node).count();
             findings.extend(redundancy.check(now(), &self.config.get(), &snapshot, api_servers));
             drop(snapshot);
             if let Some(hooks) = &sources.hooks {

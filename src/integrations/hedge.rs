@@ -95,12 +95,12 @@ where
 
         let error = match error {
             // The write may have conflicted with its own copy, so its outcome is unknown.
-            CallError::Answer(Rejection::Conflict | Rejection::AlreadyExists) if copies_sent > 1 => {
-                CallError::Answer(Rejection::Doubled)
+            CallError::Rejected(Rejection::Conflict | Rejection::AlreadyExists) if copies_sent > 1 => {
+                CallError::Rejected(Rejection::OutcomeUnknown)
             }
             // Any other server would reject the request too.
-            CallError::Answer(_) => error,
-            CallError::Failed(_) | CallError::Denied(_) => {
+            CallError::Rejected(_) => error,
+            CallError::Unavailable(_) | CallError::Forbidden(_) => {
                 match policy.on_failure(&server, &error, !in_flight.is_empty()) {
                     Next::Send(next) => {
                         next_server = Some(next);
@@ -124,7 +124,7 @@ where
 {
     let task = tokio::spawn(request);
     async move {
-        let result = task.await.unwrap_or_else(|error| Err(CallError::Failed(error.to_string())));
+        let result = task.await.unwrap_or_else(|error| Err(CallError::Unavailable(error.to_string())));
         (server, result)
     }
 }

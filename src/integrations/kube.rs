@@ -3,7 +3,7 @@
 //! [`EndpointUpdater::new`] returns the server list and the [`EndpointUpdater`] that maintains it. Each task calls
 //! through its own [`Route`], and all routes share one table of servers; see [`policy`]. One call may send its request
 //! more than once: to another server if the first fails, and again to confirm a 401 or 403. Writes must therefore be
-//! idempotent or conditional; see [`Rejection::Doubled`]. The caller repeats a failed call when its [`Retry`] is due.
+//! idempotent or conditional; see [`Rejection::OutcomeUnknown`]. The caller repeats a failed call when its [`Retry`] is due.
 
 mod auth;
 mod backend_probe;

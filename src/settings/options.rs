@@ -18,7 +18,7 @@ mod metal;
 mod node;
 mod reload;
 mod services;
-pub(super) mod support;
+mod support;
 
 pub(crate) use announce::*;
 pub(crate) use balancer::*;
@@ -34,7 +34,7 @@ pub(crate) use logging::*;
 pub(crate) use metal::*;
 pub(crate) use node::*;
 pub(crate) use services::*;
-pub use support::{Class, Life, Mode};
+pub use support::{KubeVipVersions, Mode, Support};
 
 /// What a value looks like on the command line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -157,9 +157,9 @@ pub struct Spec {
     /// The heading in `--help`.
     pub group: Group,
     /// The support status.
-    pub class: Class,
+    pub support: Support,
     /// Which versions of kube-vip have it.
-    pub life: Life,
+    pub kube_vip_versions: KubeVipVersions,
     /// What is different from kube-vip, or empty.
     pub differs: &'static str,
 }
@@ -173,12 +173,12 @@ impl Spec {
 
     /// Whether vipcast implements the option.
     pub(super) const fn is_supported(&self) -> bool {
-        matches!(self.class, support::Supported)
+        matches!(self.support, Support::Supported)
     }
 
     /// Whether only vipcast has the option.
     pub(super) const fn is_extension(&self) -> bool {
-        matches!(self.life, support::Extension)
+        matches!(self.kube_vip_versions, KubeVipVersions::Extension)
     }
 
     /// Whether this is one of `specs`.
@@ -195,7 +195,7 @@ impl Spec {
     /// Whether the option appears in `--help` and `docs/configuration.md`. The others are in `docs/compatibility.md`.
     #[must_use]
     pub const fn is_shown(&self) -> bool {
-        matches!(self.class, support::Supported | support::EnablesUnsupported(_))
+        matches!(self.support, Support::Supported | Support::EnablesUnsupported(_))
     }
 }
 

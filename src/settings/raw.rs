@@ -287,9 +287,9 @@ impl fmt::Debug for RawConfig {
     }
 }
 
-/// Omits the value, which may be secret. `Given` is the released name of this type.
+/// Omits the value, which may be secret.
 impl fmt::Debug for OptionValue<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Given").field("origin", &self.origin).finish_non_exhaustive()
+        f.debug_struct("OptionValue").field("origin", &self.origin).finish_non_exhaustive()
     }
 }

@@ -6,7 +6,7 @@ use std::ops::Range;
 
 use super::file;
 use super::option_keys::{KEYS, Key};
-use super::options::{Group, Kind, Mode, OPTIONS, Spec, support};
+use super::options::{Group, Kind, KubeVipVersions, Mode, OPTIONS, Spec, Support};
 
 /// A generated table, and the heading under which it stands.
 struct Section {
@@ -52,8 +52,8 @@ pub fn compatibility() -> String {
     let mut sections = vec![supported_section()];
     sections.extend(Mode::ALL.map(unsupported_mode_section));
     sections.extend([
-        compatibility_section("Built-in behaviour", |spec| matches!(spec.class, support::BuiltIn(_))),
-        compatibility_section("Ignored options", |spec| matches!(spec.class, support::Ignored(_))),
+        compatibility_section("Built-in behaviour", |spec| matches!(spec.support, Support::BuiltIn(_))),
+        compatibility_section("Ignored options", |spec| matches!(spec.support, Support::Ignored(_))),
     ]);
     replace_tables(include_str!("../../docs/compatibility.md"), &sections)
 }
@@ -69,7 +69,7 @@ fn supported_section() -> Section {
 fn unsupported_mode_section(mode: Mode) -> Section {
     let title = format!("Not supported: {}", mode.title());
     compatibility_section(&title, |spec| {
-        spec.class == support::EnablesUnsupported(mode) || spec.class == support::ConfiguresUnsupported(mode)
+        spec.support == Support::EnablesUnsupported(mode) || spec.support == Support::ConfiguresUnsupported(mode)
     })
 }
 
@@ -169,22 +169,22 @@ fn names(spec: &Spec) -> String {
 
 /// The versions of kube-vip that have an option.
 fn versions(spec: &Spec) -> String {
-    match spec.life {
-        support::Extension => "–".to_owned(),
+    match spec.kube_vip_versions {
+        KubeVipVersions::Extension => "–".to_owned(),
         // The first version is unknown.
-        support::InKubeVipSince("") => "in v1.2.3".to_owned(),
-        support::InKubeVipSince(first) => format!("since {first}"),
-        support::InKubeVipBetween(first, last) => format!("{first} to {last}"),
+        KubeVipVersions::Since("") => "in v1.2.3".to_owned(),
+        KubeVipVersions::Since(first) => format!("since {first}"),
+        KubeVipVersions::Between(first, last) => format!("{first} to {last}"),
     }
 }
 
 /// The option's support status and differences from kube-vip.
 fn support_status(spec: &Spec) -> String {
-    let status = match spec.class {
+    let status = match spec.support {
         // The heading of the section already gives the status.
-        support::Supported | support::ConfiguresUnsupported(_) => "",
-        support::EnablesUnsupported(_) => "**rejected if enabled**",
-        support::BuiltIn(explanation) | support::Ignored(explanation) => explanation,
+        Support::Supported | Support::ConfiguresUnsupported(_) => "",
+        Support::EnablesUnsupported(_) => "**rejected if enabled**",
+        Support::BuiltIn(explanation) | Support::Ignored(explanation) => explanation,
     };
     let mut parts = vec![status, spec.differs];
     parts.retain(|part| !part.is_empty());

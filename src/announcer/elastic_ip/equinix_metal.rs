@@ -54,7 +54,7 @@ impl Equinix {
                 self.failures.remove(&request);
                 Ok(value)
             }
-            Err(MetalError { text, again: retry, .. }) => {
+            Err(MetalError { text, retry, .. }) => {
                 let failures = self.failures.entry(request).or_default();
                 *failures = failures.saturating_add(1);
                 let is_delay_requested = matches!(retry, Retry::After(_));

@@ -47,7 +47,7 @@ impl PreflightReport {
         }
         let estimates = match layout {
             // The estimates assume a setup that works.
-            _ if estimates.is_empty() || self.worst_verdict() == Verdict::Wrong => String::new(),
+            _ if estimates.is_empty() || self.worst_verdict() == Verdict::Error => String::new(),
             Layout::Lines => format!("{ESTIMATES_TITLE}\n{estimates}\n"),
             Layout::Wrapped => format!("{ESTIMATES_TITLE}\n{}", wrap_estimates(estimates)),
         };
@@ -103,13 +103,13 @@ impl PreflightReport {
     }
 
     fn summary(&self) -> String {
-        let errors = self.count(Verdict::Wrong);
+        let errors = self.count(Verdict::Error);
         let warnings = self.count(Verdict::Warning);
         let unknown = self.count(Verdict::Unknown);
         let outcome = match self.worst_verdict() {
-            Verdict::Good => "preflight passed",
+            Verdict::Pass => "preflight passed",
             Verdict::Unknown | Verdict::Warning => "preflight passed with warnings",
-            Verdict::Wrong => "preflight failed",
+            Verdict::Error => "preflight failed",
         };
         format!("{outcome}: errors {errors}, warnings {warnings}, unknown {unknown}; nothing was changed or started")
     }

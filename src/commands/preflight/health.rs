@@ -71,7 +71,7 @@ const fn passing_result(target: &HealthTarget) -> (&'static str, &'static str) {
 fn misconfiguration_verdict(config: &Config, target: &HealthTarget) -> Verdict {
     // A TCP check needs no credentials.
     if matches!(target, HealthTarget::Tcp(_)) {
-        return Verdict::Wrong;
+        return Verdict::Error;
     }
     // Missing credentials may still appear, but invalid ones must be fixed.
     let awaits_credentials = config.election.is_some() && validity(&config.kubeconfig).is_err();
@@ -81,7 +81,7 @@ fn misconfiguration_verdict(config: &Config, target: &HealthTarget) -> Verdict {
     } else if awaits_credentials {
         Verdict::Warning
     } else {
-        Verdict::Wrong
+        Verdict::Error
     }
 }
 
@@ -113,7 +113,7 @@ mod tests {
         let warning = Check::warning(NAME, "refused");
         assert_eq!(unless_worker(warning.clone(), None), warning);
         for (state, expected) in
-            [(health_state::SERVICES_ONLY, Verdict::Good), (health_state::UNHEALTHY, Verdict::Warning)]
+            [(health_state::SERVICES_ONLY, Verdict::Pass), (health_state::UNHEALTHY, Verdict::Warning)]
         {
             let mut status = NodeStatus::default();
             status.health.state = state.to_owned();

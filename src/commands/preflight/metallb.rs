@@ -161,7 +161,7 @@ async fn read_objects(namespace: &str, endpoint: &Endpoint, checks: &mut Vec<Che
         match list(endpoint, api.resource_url()).await {
             Ok(items) => {
                 let items = items.into_iter().map(after_handover).collect();
-                let _ = store.apply(kind, WatchUpdate::All { version: String::new(), items });
+                let _ = store.apply(kind, WatchUpdate::Listed { version: String::new(), items });
             }
             // A list is not found only if the CRD of its kind is not installed.
             Err(ReadError::NotFound) => missing_crds.push(kind.name()),
@@ -186,7 +186,7 @@ async fn check_crd_access(endpoint: &Endpoint) -> Option<Check> {
     let api = Kind::Definition.api(endpoint.client.clone(), "");
     let path = format!("{}/{}", api.resource_url(), Kind::Pool.definition());
     let response = get::<Value>(endpoint, &path).await;
-    if !matches!(response, Err(ReadError::Failed(CallError::Denied(_)))) {
+    if !matches!(response, Err(ReadError::Failed(CallError::Forbidden(_)))) {
         return None;
     }
     let finding = "the account cannot read the CRDs, so deleting them would withdraw all addresses";
@@ -325,7 +325,7 @@ async fn read_present(namespace: &str, endpoint: &Endpoint, checks: &mut Vec<Che
     match list(endpoint, &format!("/api/v1/namespaces/{namespace}/pods")).await {
         Ok(pods) => present.add_pods(&pods),
         // vipcast's own account does not need this permission.
-        Err(ReadError::Failed(CallError::Denied(_))) => {
+        Err(ReadError::Failed(CallError::Forbidden(_))) => {
             checks.push(Check::pass("speakers", "their flags are not compared, because the account cannot list Pods"));
         }
         Err(error) => checks.push(read_failure("pods", &error)),
@@ -340,7 +340,7 @@ async fn check_taints(endpoint: &Endpoint, present: &Present) -> Vec<Check> {
     }
     match futures::future::try_join(list(endpoint, "/api/v1/nodes"), list(endpoint, taints::DAEMON_SETS)).await {
         Ok((nodes, daemon_sets)) => taints::check(&nodes, &daemon_sets, present),
-        Err(ReadError::Failed(CallError::Denied(_))) => {
+        Err(ReadError::Failed(CallError::Forbidden(_))) => {
             vec![Check::pass("taints", "they are not compared, because the account cannot list DaemonSets")]
         }
         Err(error) => vec![read_failure("nodes and daemonsets", &error)],
@@ -356,7 +356,7 @@ async fn read_snapshot(
     let scope = settings.namespace.as_ref().map(|name| format!("/namespaces/{name}")).unwrap_or_default();
     // MetalLB serves all namespaces, but the account may be limited to the watched one.
     let services = match list(endpoint, "/api/v1/services").await {
-        Err(ReadError::Failed(CallError::Denied(_))) => list(endpoint, &format!("/api/v1{scope}/services")).await?,
+        Err(ReadError::Failed(CallError::Forbidden(_))) => list(endpoint, &format!("/api/v1{scope}/services")).await?,
         result => result?,
     };
     let slices = list(endpoint, &format!("/apis/discovery.k8s.io/v1{scope}/endpointslices")).await?;

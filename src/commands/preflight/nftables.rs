@@ -21,10 +21,10 @@ pub(super) fn run_checks(config: &Config, links: &Links) -> Vec<Check> {
 fn features(config: &Config, links: &Links) -> Vec<(&'static str, Verdict)> {
     let mut features = Vec::new();
     if config.balancers.iter().any(|balancer| balancer.at_vips) {
-        features.push(("load balancer on the VIPs", Verdict::Wrong));
+        features.push(("load balancer on the VIPs", Verdict::Error));
     }
     if config.symmetric_return_path {
-        features.push(("--symmetricReturnPath", Verdict::Wrong));
+        features.push(("--symmetricReturnPath", Verdict::Error));
     }
 
     let Some(services) = &config.services else { return features };
@@ -35,7 +35,7 @@ fn features(config: &Config, links: &Links) -> Vec<(&'static str, Verdict)> {
         match services.port_filter {
             PortFilter::Off => {}
             PortFilter::Default => features.push(("port filter", Verdict::Warning)),
-            PortFilter::Required => features.push(("port filter", Verdict::Wrong)),
+            PortFilter::Required => features.push(("port filter", Verdict::Error)),
         }
     }
     if !binds_addresses {
@@ -54,7 +54,7 @@ mod tests {
 
     fn errors(flags: &[(&str, &str)]) -> Vec<&'static str> {
         let features = features(&config(flags, &[]), &Links::new());
-        features.into_iter().filter(|(_, verdict)| *verdict == Verdict::Wrong).map(|(name, _)| name).collect()
+        features.into_iter().filter(|(_, verdict)| *verdict == Verdict::Error).map(|(name, _)| name).collect()
     }
 
     #[test]
@@ -70,7 +70,7 @@ mod tests {
         let plain = Links::new();
         let ipvs = Links::from([(2, Link::new("kube-ipvs0", false, &[]))]);
         assert_eq!(verdict(&[bound], &plain), Some(Verdict::Warning));
-        assert_eq!(verdict(&[bound, on], &plain), Some(Verdict::Wrong));
+        assert_eq!(verdict(&[bound, on], &plain), Some(Verdict::Error));
         assert_eq!(verdict(&[bound, off], &plain), None);
         assert_eq!(verdict(&[on], &plain), None);
         assert_eq!(verdict(&[], &ipvs), Some(Verdict::Warning));

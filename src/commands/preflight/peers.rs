@@ -127,7 +127,7 @@ fn existing_session(subject: String, owner: &str) -> PeerCheck {
             .remedy(format!("a router accepts one session per address, so vipcast would stay down: {CONFLICT_REMEDY}")),
     };
     // vipcast replaces kube-vip, but cannot take over the session of any other speaker.
-    let reachability = if check.verdict == Verdict::Wrong { Reachability::Other } else { Reachability::Usable };
+    let reachability = if check.verdict == Verdict::Error { Reachability::Other } else { Reachability::Usable };
     PeerCheck { check, reachability }
 }
 
@@ -187,9 +187,9 @@ fn classify_probe(subject: String, peer: &PeerSettings, outcome: Result<Reach, E
     );
     let check = describe_probe(subject, peer, outcome);
     let reachability = match check.verdict {
-        Verdict::Good => Reachability::Usable,
-        Verdict::Unknown | Verdict::Warning | Verdict::Wrong if is_unreachable => Reachability::Unreachable,
-        Verdict::Unknown | Verdict::Warning | Verdict::Wrong => Reachability::Other,
+        Verdict::Pass => Reachability::Usable,
+        Verdict::Unknown | Verdict::Warning | Verdict::Error if is_unreachable => Reachability::Unreachable,
+        Verdict::Unknown | Verdict::Warning | Verdict::Error => Reachability::Other,
     };
     PeerCheck { check, reachability }
 }

@@ -60,7 +60,7 @@ async fn check_services(
     // A tenant's Service must not make the check fail, because vipcast itself would work.
     let mut checks = Vec::new();
     for finding in usage.findings {
-        let verdict = if finding.is_advice() { Verdict::Good } else { Verdict::Warning };
+        let verdict = if finding.is_advice() { Verdict::Pass } else { Verdict::Warning };
         checks.push(Check { verdict, ..Check::from_finding(finding) });
     }
     checks.extend(heartbeat_link::check(config, &links, interface, &usage.claims).map(Check::from_finding));

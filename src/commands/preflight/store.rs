@@ -37,7 +37,7 @@ pub(super) async fn check_members(config: &MembersConfig) -> Check {
 
     // A member that may just not be running yet is only a warning.
     let are_all_transient = failures.iter().all(|(_, error)| is_transient(error));
-    let verdict = if are_all_transient { Verdict::Warning } else { Verdict::Wrong };
+    let verdict = if are_all_transient { Verdict::Warning } else { Verdict::Error };
     let messages: Vec<String> = failures.iter().map(|(member, error)| format!("{member}: {error}")).collect();
     let quorum = count / 2 + 1;
     Check::new(name, verdict, messages.join("; ")).remedy(format!(
@@ -73,7 +73,7 @@ pub(super) async fn check_etcd(config: &Config, etcd: &EtcdConfig, vips: &Vips) 
     let http_only = results.iter().find(|(_, result)| matches!(result, Err(EtcdError::HttpOnly)));
     if let Some((url, Err(error))) = http_only {
         let is_any_usable = results.iter().any(|(_, result)| result.is_ok());
-        let verdict = if is_any_usable { Verdict::Warning } else { Verdict::Wrong };
+        let verdict = if is_any_usable { Verdict::Warning } else { Verdict::Error };
         return vec![Check::new(name, verdict, format!("{url}: {error}"))];
     }
 
@@ -91,7 +91,7 @@ pub(super) async fn check_etcd(config: &Config, etcd: &EtcdConfig, vips: &Vips) 
                 }
                 return checks;
             }
-            Err(EtcdError::Call(CallError::Denied(error))) => {
+            Err(EtcdError::Call(CallError::Forbidden(error))) => {
                 return vec![Check::fail(name, format!("{url}: {error}")).remedy(format!(
                     "run `etcdctl role grant-permission ROLE --prefix readwrite PREFIX` for each of {}",
                     store.prefixes().join(", ")
@@ -127,7 +127,7 @@ pub(super) async fn check_lease(config: &LeaseConfig, node: &str, endpoint: &End
         let check = match with_timeout(config.renew_deadline, write).await {
             Ok(_) => check_holder(config, stored_lease.as_ref()),
             // The leader has written the Lease since it was read.
-            Err(CallError::Answer(Rejection::Conflict | Rejection::AlreadyExists)) => continue,
+            Err(CallError::Rejected(Rejection::Conflict | Rejection::AlreadyExists)) => continue,
             Err(error) => failed_dry_run(config, &error),
         };
         return (check, state);
@@ -146,7 +146,7 @@ fn claimed_by(node: &str, config: &LeaseConfig, mut lease: Lease) -> Lease {
 fn failed_dry_run(config: &LeaseConfig, error: &CallError) -> Check {
     let check = Check::fail(lease_subject(config), format!("dry-run write failed: {error}"));
     // A missing Lease would have been created, so it is the namespace that was not found.
-    if matches!(error, CallError::Answer(Rejection::NotFound(_))) {
+    if matches!(error, CallError::Rejected(Rejection::NotFound(_))) {
         return check.remedy(format!("create the namespace {}", config.namespace));
     }
     check.remedy(
@@ -158,7 +158,7 @@ fn failed_dry_run(config: &LeaseConfig, error: &CallError) -> Check {
 async fn with_timeout<T>(limit: Duration, request: impl Future<Output = kube::Result<T>>) -> Result<T, CallError> {
     match timeout(limit, request).await {
         Ok(response) => Ok(response?),
-        Err(_) => Err(CallError::Failed(format!("timed out after {limit:?}"))),
+        Err(_) => Err(CallError::Unavailable(format!("timed out after {limit:?}"))),
     }
 }
 

@@ -146,14 +146,14 @@ fn subnet_interfaces(links: &Links) -> BTreeMap<IpNetwork, Arc<str>> {
 fn apply_update(services: &mut ServiceCache, update: Update) {
     match update {
         Update::Services(update) => match *update {
-            WatchUpdate::All { items, .. } => {
+            WatchUpdate::Listed { items, .. } => {
                 services
                     .replace_labelled(items.into_iter().map(|service| (service.object, service.labels, service.extra)));
             }
-            WatchUpdate::New(item) | WatchUpdate::Changed(item) => {
+            WatchUpdate::Added(item) | WatchUpdate::Modified(item) => {
                 services.apply_labelled(&item.object, item.labels, item.extra)
             }
-            WatchUpdate::Gone(item) => services.remove(&item.object.full_name()),
+            WatchUpdate::Deleted(item) => services.remove(&item.object.full_name()),
         },
         Update::Endpoints(update) => apply_endpoints(services, update),
         Update::EndpointsDenied => services.mark_endpoints_denied(),
@@ -173,14 +173,14 @@ fn apply_pools(services: &mut ServiceCache, source: &mut PoolSource) {
 
 fn apply_endpoints(services: &mut ServiceCache, update: WatchUpdate<Option<EndpointObject>>) {
     let upserted = match update {
-        WatchUpdate::All { items, .. } => {
+        WatchUpdate::Listed { items, .. } => {
             services.clear_pods();
             // This marks the endpoints as listed. The items are added below, together with their pods.
             services.replace_endpoints(std::iter::empty());
             items
         }
-        WatchUpdate::New(item) | WatchUpdate::Changed(item) => vec![item],
-        WatchUpdate::Gone(item) => {
+        WatchUpdate::Added(item) | WatchUpdate::Modified(item) => vec![item],
+        WatchUpdate::Deleted(item) => {
             if let Some(EndpointObject { service, summary, .. }) = item {
                 services.apply_pods(&service, &summary.name, Pods::new);
                 services.apply_endpoints(service, summary.name.into(), None);

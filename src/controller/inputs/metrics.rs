@@ -73,10 +73,10 @@ impl Metrics {
     /// Counts a watch event.
     pub(super) fn count_event(&mut self, update: &WatchUpdate<WatchedService>) {
         let (kind, service) = match update {
-            WatchUpdate::All { .. } => return,
-            WatchUpdate::New(service) => ("ADDED", service),
-            WatchUpdate::Changed(service) => ("MODIFIED", service),
-            WatchUpdate::Gone(service) => ("DELETED", service),
+            WatchUpdate::Listed { .. } => return,
+            WatchUpdate::Added(service) => ("ADDED", service),
+            WatchUpdate::Modified(service) => ("MODIFIED", service),
+            WatchUpdate::Deleted(service) => ("DELETED", service),
         };
         self.events.with_label_values(&[kind]).inc();
         self.unreconciled_events.push((service.object.namespace.clone(), now()));
@@ -182,7 +182,7 @@ mod tests {
             labels: BTreeMap::new(),
             extra: crate::controller::request::ExtraSpec::default(),
         };
-        metrics.count_event(&WatchUpdate::Gone(gone));
+        metrics.count_event(&WatchUpdate::Deleted(gone));
         // The address of the second is a router's.
         let objects = [object("good", 1, 1, 80, "Cluster"), object("wrong", 2, 99, 80, "Cluster")];
         let mut services = services(Election::One, &objects, &[("good", &["n1"]), ("wrong", &["n1"])]);

@@ -136,7 +136,7 @@ pub(crate) fn publish_host(
                 if let Err(error) = write_record(&mut store, &name, RESERVED, serde_json::json!(record)).await {
                     // The route logs the failures of API servers.
                     let reason = error.to_string();
-                    if !matches!(error, CallError::Failed(_)) && log_throttle.should_log(now(), &reason) {
+                    if !matches!(error, CallError::Unavailable(_)) && log_throttle.should_log(now(), &reason) {
                         let impact = "other nodes may give this node's addresses and routers to a Service";
                         tracing::warn!(reason, event = "reservation_failed", "cannot write Lease {name}; {impact}");
                     }
@@ -242,7 +242,7 @@ pub(crate) fn follow(
             // When all nodes start together, their records share one merge.
             while let Some((number, update)) = next {
                 // A server that is not ready cannot confirm that it has no ServiceCIDRs, which must not block Services.
-                let is_unanswered = matches!(update, Err(ListError::Transient(CallError::Failed(_))));
+                let is_unanswered = matches!(update, Err(ListError::Transient(CallError::Unavailable(_))));
                 if !is_unanswered || number == SERVICE_CIDR_WATCH {
                     apply(answered.entry(number).or_default(), update.ok());
                 }
@@ -290,11 +290,11 @@ fn start_watches(own_namespace: &str, api: &Endpoints) -> Vec<Updates<WatchUpdat
 /// `update` is `None` if the list was denied, which leaves the last known objects in force.
 fn apply(entries: &mut Entries, update: Option<WatchUpdate<(String, Entry)>>) {
     match update {
-        Some(WatchUpdate::All { items, .. }) => *entries = items.into_iter().collect(),
-        Some(WatchUpdate::New((name, entry)) | WatchUpdate::Changed((name, entry))) => {
+        Some(WatchUpdate::Listed { items, .. }) => *entries = items.into_iter().collect(),
+        Some(WatchUpdate::Added((name, entry)) | WatchUpdate::Modified((name, entry))) => {
             entries.insert(name, entry);
         }
-        Some(WatchUpdate::Gone((name, _))) => {
+        Some(WatchUpdate::Deleted((name, _))) => {
             entries.remove(&name);
         }
         None => {}

@@ -228,11 +228,11 @@ impl Allocator {
             record_write(ledger, &verdict, allocation, &result);
             match result {
                 Ok(WriteOutcome::Written) => {}
-                Ok(WriteOutcome::ServiceChanged) => outcome = Err(CallError::Answer(Rejection::Conflict)),
+                Ok(WriteOutcome::ServiceChanged) => outcome = Err(CallError::Rejected(Rejection::Conflict)),
                 // A webhook that rejects one Service must not block the others.
-                Err(error @ (CallError::Answer(_) | CallError::Denied(_))) => outcome = Err(error),
+                Err(error @ (CallError::Rejected(_) | CallError::Forbidden(_))) => outcome = Err(error),
                 // The API is unreachable, so the remaining writes would fail too.
-                Err(error @ CallError::Failed(_)) => return Err(error),
+                Err(error @ CallError::Unavailable(_)) => return Err(error),
             }
         }
         outcome
@@ -347,7 +347,7 @@ fn record_write(
     }
 
     // A write that was not rejected may have been applied.
-    let is_rejected = matches!(result, Err(CallError::Answer(_) | CallError::Denied(_)));
+    let is_rejected = matches!(result, Err(CallError::Rejected(_) | CallError::Forbidden(_)));
     if !is_rejected {
         ledger.reserve(now(), uid, Reservation { allocation, is_written, made_for: Some(verdict.clone()) });
     }
@@ -356,7 +356,7 @@ fn record_write(
 /// Logs a failed round, and returns when the next one is due.
 fn retry_time(route: &mut Route, error: &CallError, log_throttle: &mut LogThrottle) -> Instant {
     // A conflict means only that the Service has changed.
-    if *error != CallError::Answer(Rejection::Conflict) && log_throttle.should_log(now(), &error.to_string()) {
+    if *error != CallError::Rejected(Rejection::Conflict) && log_throttle.should_log(now(), &error.to_string()) {
         tracing::warn!(
             reason = %error,
             event = "ip_allocation_failed",

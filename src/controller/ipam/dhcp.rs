@@ -254,7 +254,7 @@ fn report_assignment(writer: &ServiceWriter, spec: &LeaseSpec, subject: &Subject
 
 /// Logs a failed write unless it was a conflict.
 fn log_write_failure(spec: &LeaseSpec, address: IpAddr, error: &CallError) {
-    if *error == CallError::Answer(Rejection::Conflict) {
+    if *error == CallError::Rejected(Rejection::Conflict) {
         return;
     }
     tracing::warn!(

@@ -61,7 +61,7 @@ impl AllocationWrite {
             edit_service(route, timeout, &verdict.name, &verdict.request.uid, part, move |service| self.edit(service));
         match result.await {
             Ok(true) => Ok(WriteOutcome::Written),
-            Ok(false) | Err(CallError::Answer(Rejection::Conflict)) => Ok(WriteOutcome::ServiceChanged),
+            Ok(false) | Err(CallError::Rejected(Rejection::Conflict)) => Ok(WriteOutcome::ServiceChanged),
             Err(error) => Err(error),
         }
     }

@@ -84,7 +84,7 @@ fn server(respond: impl Fn(&str, &http::Uri, Value) -> Option<(u16, Value)> + Cl
     Endpoints::fixed(vec![Endpoint {
         name: "test".to_owned(),
         client: kube::Client::new(service, "a"),
-        another: false,
+        is_on_other_node: false,
     }])
 }
 

@@ -28,10 +28,10 @@ impl Parent {
             match read.await {
                 Ok(object) if object.metadata.deletion_timestamp.is_none() => return Self::Present(object.into()),
                 // A terminating parent is deleting its objects already.
-                Ok(_) | Err(CallError::Answer(Rejection::NotFound(_))) => return Self::Gone,
+                Ok(_) | Err(CallError::Rejected(Rejection::NotFound(_))) => return Self::Gone,
                 // The route logs the missing permission.
-                Err(CallError::Denied(_) | CallError::Answer(_)) => return Self::Unknown,
-                Err(CallError::Failed(_)) => sleep_until(route.back_off()).await,
+                Err(CallError::Forbidden(_) | CallError::Rejected(_)) => return Self::Unknown,
+                Err(CallError::Unavailable(_)) => sleep_until(route.back_off()).await,
             }
         }
     }

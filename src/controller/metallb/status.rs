@@ -89,10 +89,10 @@ impl StatusWriter {
             tracing::debug!(reason = %error, event = "metallb_status_failed", "failed to update a status object");
             match error {
                 // A rejection concerns one object, whose write is repeated after the next list.
-                CallError::Answer(_) => continue,
-                CallError::Failed(_) => list_at = client.route.back_off(),
+                CallError::Rejected(_) => continue,
+                CallError::Unavailable(_) => list_at = client.route.back_off(),
                 // Without the permission, all writes pause until the next regular list.
-                CallError::Denied(_) => {}
+                CallError::Forbidden(_) => {}
             }
             sleep_until(list_at).await;
         }
@@ -252,7 +252,7 @@ impl StatusClient {
         });
         match deletion.await {
             // A 409 means that the UID differs, so the object is gone already. It is `Doubled` for a hedged request.
-            Ok(_) | Err(CallError::Answer(Rejection::Conflict | Rejection::Doubled)) => Ok(()),
+            Ok(_) | Err(CallError::Rejected(Rejection::Conflict | Rejection::OutcomeUnknown)) => Ok(()),
             Err(error) => Err(error),
         }
     }
@@ -261,7 +261,7 @@ impl StatusClient {
     async fn create(&mut self, key: &StatusKey, object: Value) -> Result<(), CallError> {
         match self.post(key.kind, &object).await {
             // `Doubled` is the same 409 for a hedged request.
-            Err(CallError::Answer(Rejection::AlreadyExists | Rejection::Doubled)) => {
+            Err(CallError::Rejected(Rejection::AlreadyExists | Rejection::OutcomeUnknown)) => {
                 self.delete(key, None).await?;
                 self.post(key.kind, &object).await
             }
@@ -299,7 +299,7 @@ impl StatusClient {
                 self.support.record_write(now(), *kind, &status, &object.status);
                 Ok(observed_status(object))
             }
-            None => Err(CallError::Answer(Rejection::NotFound(name.clone()))),
+            None => Err(CallError::Rejected(Rejection::NotFound(name.clone()))),
         }
     }
 }

@@ -49,15 +49,15 @@ impl Store {
         let collection = self.kinds.entry(kind).or_default();
         let mut effect = UpdateEffect::default();
         let current_objects = match update {
-            WatchUpdate::All { items, .. } => {
+            WatchUpdate::Listed { items, .. } => {
                 // A list is complete, so whatever it lacks was deleted while no watch was open.
                 let names: BTreeSet<&str> = items.iter().map(Object::name).collect();
                 let missing = collection.live.extract_if(.., |name, _| !names.contains(name.as_str()));
                 effect.deleted.extend(missing.map(|(_, object)| object));
                 items
             }
-            WatchUpdate::New(object) | WatchUpdate::Changed(object) => vec![object],
-            WatchUpdate::Gone(object) => {
+            WatchUpdate::Added(object) | WatchUpdate::Modified(object) => vec![object],
+            WatchUpdate::Deleted(object) => {
                 let removed_object = collection.live.remove(object.name());
                 effect.deleted.extend(removed_object);
                 Vec::new()

@@ -42,13 +42,13 @@ impl Cluster {
         let second = self.names.iter().position(|known| known == name).unwrap();
         object["metadata"]["name"] = name.into();
         object["metadata"]["creationTimestamp"] = format!("2026-01-01T00:00:{second:02}Z").into();
-        self.store.apply(kind, WatchUpdate::Changed(serde_json::from_value(object).unwrap()));
+        self.store.apply(kind, WatchUpdate::Modified(serde_json::from_value(object).unwrap()));
         self.translate()
     }
 
     fn delete(&mut self, kind: Kind, name: &str) -> Object {
         let object = self.store.get(kind, name).unwrap().clone();
-        self.store.apply(kind, WatchUpdate::Gone(object)).deleted.remove(0)
+        self.store.apply(kind, WatchUpdate::Deleted(object)).deleted.remove(0)
     }
 
     fn translate(&mut self) -> Translation {
@@ -274,7 +274,7 @@ fn orphans_apply_until_a_minute_after_their_kind_returns() {
     cluster.put(Kind::Pool, "gone", json!({"addresses": ["::1/128"]}));
     let deleted = cluster.delete(Kind::Pool, "gone");
     cluster.store.keep(Kind::Pool, deleted);
-    cluster.store.apply(Kind::Pool, WatchUpdate::All { version: String::new(), items: Vec::new() });
+    cluster.store.apply(Kind::Pool, WatchUpdate::Listed { version: String::new(), items: Vec::new() });
     assert!(!cluster.store.expire(at(1000)));
 
     let result = cluster.put(Kind::Pool, "restored", json!({"addresses": ["::2/128"]}));
@@ -358,7 +358,7 @@ impl Cluster {
     /// Whether this new version of an object would be translated, and whether its deletion would.
     fn is_affected_by(&self, kind: Kind, name: &str, labels: Value) -> [bool; 2] {
         let object: Object = serde_json::from_value(json!({"metadata": {"name": name, "labels": labels}})).unwrap();
-        [WatchUpdate::Changed(object.clone()), WatchUpdate::Gone(object)]
+        [WatchUpdate::Modified(object.clone()), WatchUpdate::Deleted(object)]
             .map(|update| self.translator.is_affected_by(&self.store, kind, &update))
     }
 }

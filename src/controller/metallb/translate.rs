@@ -178,8 +178,8 @@ impl Translator {
     /// and go, and matter only if an object refers to them.
     pub(super) fn is_affected_by(&self, store: &Store, kind: Kind, update: &WatchUpdate<Object>) -> bool {
         let object = match update {
-            WatchUpdate::All { .. } => return true,
-            WatchUpdate::New(object) | WatchUpdate::Changed(object) | WatchUpdate::Gone(object) => object,
+            WatchUpdate::Listed { .. } => return true,
+            WatchUpdate::Added(object) | WatchUpdate::Modified(object) | WatchUpdate::Deleted(object) => object,
         };
         match kind {
             Kind::Namespace => {

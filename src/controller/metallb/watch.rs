@@ -164,7 +164,7 @@ impl ObjectWatch {
                     }
                 }
                 // A 403. The kind may have objects, without which addresses would be withdrawn, so it stays unlisted.
-                Err(ListError::Denied(CallError::Denied(_))) if is_configuration => continue,
+                Err(ListError::Denied(CallError::Forbidden(_))) if is_configuration => continue,
                 // A missing CRD has no objects, and Secrets and Namespaces are optional. The kind counts as listed.
                 Err(ListError::Denied(_)) => {}
                 Err(ListError::Transient(_)) => continue,

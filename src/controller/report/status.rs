@@ -90,15 +90,15 @@ struct Completion {
 
 const fn outcome_of(result: &Result<(), CallError>) -> Outcome {
     match result {
-        Ok(()) | Err(CallError::Answer(_)) => Outcome::Answered,
-        Err(CallError::Denied(_)) => Outcome::Denied,
-        Err(CallError::Failed(_)) => Outcome::Failed,
+        Ok(()) | Err(CallError::Rejected(_)) => Outcome::Answered,
+        Err(CallError::Forbidden(_)) => Outcome::Denied,
+        Err(CallError::Unavailable(_)) => Outcome::Failed,
     }
 }
 
 fn log_failure(service: &ObjectName, error: &CallError, log_throttle: &mut LogThrottle) {
     // A conflict means only that another writer was faster.
-    let is_conflict = matches!(error, CallError::Answer(Rejection::Conflict));
+    let is_conflict = matches!(error, CallError::Rejected(Rejection::Conflict));
     let reason = error.to_string();
     if !is_conflict && log_throttle.should_log(now(), &reason) {
         tracing::warn!(%service, reason, event = "service_status_failed", "failed to update the Service; retrying");
@@ -110,7 +110,7 @@ async fn perform_write(mut route: Route, write: ServiceUpdate) -> Completion {
     let written = route.call(REQUEST_TIMEOUT, |client| update_service(client, write.clone()));
     let result = match written.await {
         // The Service was updated or deleted.
-        Ok(()) | Err(CallError::Answer(Rejection::Doubled | Rejection::NotFound(_))) => Ok(()),
+        Ok(()) | Err(CallError::Rejected(Rejection::OutcomeUnknown | Rejection::NotFound(_))) => Ok(()),
         Err(error) => Err(error),
     };
     Completion { route, service: write.verdict.name.clone(), result }

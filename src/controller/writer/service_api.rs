@@ -66,7 +66,7 @@ pub(crate) async fn edit_service(
     });
     match edited.await {
         // The Service is gone, or has changed, possibly by the other copy of a hedged request.
-        Err(CallError::Answer(Rejection::Doubled | Rejection::NotFound(_))) => Ok(false),
+        Err(CallError::Rejected(Rejection::OutcomeUnknown | Rejection::NotFound(_))) => Ok(false),
         outcome => outcome,
     }
 }

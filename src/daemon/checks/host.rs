@@ -117,23 +117,25 @@ pub(crate) fn check_certificate(config: &Config, validity: &Validity) -> Option<
     let renew = "renew the certificate; vipcast reloads it, but a pod sees only a renewal in place";
     let command = kubeconfig_in_use(config).ends_with("admin.conf").then(|| RENEW_COMMAND.to_owned());
     match *validity {
-        Validity::Over { .. } => Some(Finding { command, ..Finding::error(CREDENTIALS_INVALID, object, cause, renew) }),
+        Validity::Expired { .. } => {
+            Some(Finding { command, ..Finding::error(CREDENTIALS_INVALID, object, cause, renew) })
+        }
         Validity::NotYet { .. } => {
             Some(Finding::error(CREDENTIALS_INVALID, object, cause, "correct this host's clock"))
         }
-        Validity::For { left } if left < EXPIRY_WARNING => {
+        Validity::Valid { left } if left < EXPIRY_WARNING => {
             Some(Finding { command, ..Finding::warning(CREDENTIALS_EXPIRING, object, cause, renew) })
         }
-        Validity::For { .. } => None,
+        Validity::Valid { .. } => None,
     }
 }
 
 pub(crate) fn describe_certificate(config: &Config, validity: &Validity) -> String {
     let state = match *validity {
-        Validity::Over { ago } => format!("expired {} ago", format_days(ago)),
+        Validity::Expired { ago } => format!("expired {} ago", format_days(ago)),
         Validity::NotYet { until } => format!("becomes valid in {}", format_days(until)),
-        Validity::For { left } if left < EXPIRY_WARNING => format!("expires in {}", format_days(left)),
-        Validity::For { left } => format!("is valid for {}", format_days(left)),
+        Validity::Valid { left } if left < EXPIRY_WARNING => format!("expires in {}", format_days(left)),
+        Validity::Valid { left } => format!("is valid for {}", format_days(left)),
     };
     format!("the client certificate of {} {state}", kubeconfig_in_use(config).display())
 }

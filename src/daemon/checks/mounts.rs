@@ -174,9 +174,9 @@ async fn api_rejection(endpoints: &[Endpoint], lease: Option<&LeaseConfig>) -> O
         let request = http::Request::get(&path).body(Vec::new()).ok()?;
         let Ok(result) = timeout(REQUEST_TIMEOUT, endpoint.client.request_text(request)).await else { continue };
         match result.map_err(CallError::from) {
-            Ok(_) | Err(CallError::Answer(_)) => return None,
-            Err(CallError::Denied(_)) if lease.is_none() => return None,
-            Err(CallError::Denied(error) | CallError::Failed(error)) => {
+            Ok(_) | Err(CallError::Rejected(_)) => return None,
+            Err(CallError::Forbidden(_)) if lease.is_none() => return None,
+            Err(CallError::Forbidden(error) | CallError::Unavailable(error)) => {
                 rejection = rejection.or(Purpose::Api.is_rejection(&error).then_some(error));
             }
         }
@@ -201,7 +201,7 @@ mod tests {
             let body = Body::from(status.to_string().into_bytes());
             Ok::<_, Infallible>(http::Response::builder().status(code).body(body).unwrap())
         });
-        Endpoint { name: code.to_string(), client: kube::Client::new(service, "default"), another: false }
+        Endpoint { name: code.to_string(), client: kube::Client::new(service, "default"), is_on_other_node: false }
     }
 
     #[tokio::test]

@@ -22,8 +22,7 @@ const RESULT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The interval between status requests while waiting for a drain.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Why a request failed. The variants are part of the released Rust API, so they cannot be renamed. Each path is that
-/// of the socket.
+/// Why a request failed. Each path is that of the socket.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// There is no socket.
@@ -31,10 +30,10 @@ pub enum Error {
         "control socket {} does not exist; check that vipcast is running on this node with the same --controlSocket",
         .0.display()
     )]
-    Absent(PathBuf),
+    NotFound(PathBuf),
     /// The socket file exists, but no process listens on it.
     #[error("failed to connect to {}: connection refused; check that vipcast is running", .0.display())]
-    Deserted(PathBuf),
+    ConnectionRefused(PathBuf),
     /// Permission was denied.
     #[error("failed to connect to {}: permission denied; run this command as root", .0.display())]
     Forbidden(PathBuf),
@@ -44,7 +43,7 @@ pub enum Error {
         .0.display(),
         REQUEST_TIMEOUT.as_secs()
     )]
-    Silent(PathBuf),
+    Timeout(PathBuf),
     /// Any other I/O error.
     #[error("request to {} failed: {}", .0.display(), .1)]
     Io(PathBuf, io::Error),
@@ -55,7 +54,7 @@ pub enum Error {
         .1,
         env!("CARGO_PKG_VERSION")
     )]
-    Answer(PathBuf, String),
+    InvalidResponse(PathBuf, String),
     /// The daemon rejected the request.
     #[error("failed to {0}")]
     Refused(String),
@@ -102,7 +101,7 @@ fn call(path: &Path, request: &impl Serialize) -> Result<Response, Error> {
 }
 
 fn invalid_response(path: &Path, reason: String) -> Error {
-    Error::Answer(path.to_owned(), reason)
+    Error::InvalidResponse(path.to_owned(), reason)
 }
 
 /// Requests a drain and waits until nothing is announced or bound. A zero `timeout` skips the wait.
@@ -224,10 +223,10 @@ fn exchange(path: &Path, request: &impl Serialize) -> io::Result<Vec<u8>> {
 fn classify_io_error(path: &Path, error: io::Error) -> Error {
     let path = path.to_owned();
     match error.kind() {
-        ErrorKind::NotFound => Error::Absent(path),
-        ErrorKind::ConnectionRefused => Error::Deserted(path),
+        ErrorKind::NotFound => Error::NotFound(path),
+        ErrorKind::ConnectionRefused => Error::ConnectionRefused(path),
         ErrorKind::PermissionDenied => Error::Forbidden(path),
-        ErrorKind::WouldBlock | ErrorKind::TimedOut => Error::Silent(path),
+        ErrorKind::WouldBlock | ErrorKind::TimedOut => Error::Timeout(path),
         _ => Error::Io(path, error),
     }
 }

@@ -1,7 +1,6 @@
 //! The JSON document of `vipcast status`. Field names and values are a versioned interface. Pure.
 //!
-//! The `pub` types are also part of the released Rust API, so their field names cannot change. In those names, *fit*
-//! means healthy, *refused* means rejected, and a *mistake* is a configuration error.
+//! In those names, *fit* means healthy, *refused* means rejected, and a *mistake* is a configuration error.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -65,7 +65,7 @@ pub struct Endpoint {
     pub client: Client,
     /// Whether the `kubernetes` Service lists it at another node's address. The kubeconfig's server does not count,
     /// because it may be a load balancer in front of this node.
-    pub another: bool,
+    pub is_on_other_node: bool,
 }
 
 impl std::fmt::Debug for Endpoint {
@@ -101,11 +101,6 @@ impl RefreshTrigger {
 }
 
 impl Endpoint {
-    /// Whether it is known to be the API server of another node. The field has its released name.
-    pub(crate) const fn is_on_other_node(&self) -> bool {
-        self.another
-    }
-
     /// Whether this server's `/readyz` succeeds within `limit`.
     pub async fn is_ready(&self, limit: Duration) -> bool {
         let Ok(request) = http::Request::get(READYZ).body(Vec::new()) else { return false };
@@ -146,8 +141,8 @@ impl Endpoints {
     #[must_use]
     pub fn servers(&self) -> Vec<String> {
         let list = self.list.get();
-        let on_this_node = list.iter().filter(|endpoint| !endpoint.is_on_other_node() && self.is_local(endpoint));
-        let on_other_nodes = list.iter().filter(|endpoint| endpoint.is_on_other_node());
+        let on_this_node = list.iter().filter(|endpoint| !endpoint.is_on_other_node && self.is_local(endpoint));
+        let on_other_nodes = list.iter().filter(|endpoint| endpoint.is_on_other_node);
         let urls = on_this_node.chain(on_other_nodes).map(|endpoint| &endpoint.name);
         urls.filter_map(|url| url.strip_prefix("https://")).map(str::to_owned).collect()
     }
@@ -172,7 +167,7 @@ impl Endpoints {
     /// Whether another node's API server is known.
     #[must_use]
     pub fn has_others(&self) -> bool {
-        self.list.get().iter().any(Endpoint::is_on_other_node)
+        self.list.get().iter().any(|endpoint| endpoint.is_on_other_node)
     }
 
     /// Requests a refresh.

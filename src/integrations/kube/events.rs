@@ -217,14 +217,14 @@ async fn create_event(
         async move { api.create(&PostParams::default(), &event).await }
     });
     match creation.await {
-        Err(error @ CallError::Failed(_)) => Err(error),
-        Err(CallError::Denied(_)) => {
+        Err(error @ CallError::Unavailable(_)) => Err(error),
+        Err(CallError::Forbidden(_)) => {
             // The cached review is out of date, so the next Event repeats it.
             permissions.forget(namespace);
             Ok(())
         }
         // A rejection means that the Event exists or that the namespace is terminating.
-        Ok(_) | Err(CallError::Answer(_)) => Ok(()),
+        Ok(_) | Err(CallError::Rejected(_)) => Ok(()),
     }
 }
 
@@ -305,8 +305,8 @@ async fn review_access(route: &mut Route, namespace: Option<&str>) -> Result<boo
     let review = EVENT_CREATE.access_review(namespace);
     match route.call(REQUEST_TIMEOUT, |client| rbac::review(client, review.clone())).await {
         Ok(is_allowed) => Ok(is_allowed),
-        Err(error @ CallError::Failed(_)) => Err(error),
-        Err(CallError::Answer(_) | CallError::Denied(_)) => Ok(false),
+        Err(error @ CallError::Unavailable(_)) => Err(error),
+        Err(CallError::Rejected(_) | CallError::Forbidden(_)) => Ok(false),
     }
 }
 

@@ -1,10 +1,6 @@
 //! Classifies API errors into rejected requests and server failures, which cause a failover.
 //!
-//! The variants of both enums are part of the released Rust API, so they cannot be renamed or given other fields. In
-//! the usual terms, [`CallError::Answer`] is a rejected request, [`CallError::Failed`] is an unavailable server,
-//! [`CallError::Denied`] is 403 Forbidden, and [`Rejection::Doubled`] is a write whose outcome is unknown.
-//!
-//! For the same reason `Failed` carries only a message. [`classify`] yields its kind as a separate [`Fault`].
+//! [`classify`] also yields the kind of a failure, as a [`Fault`].
 
 use std::time::Duration;
 
@@ -21,14 +17,14 @@ use crate::integrations::http::{error_chain, is_certificate_error, is_connect_er
 pub enum CallError {
     /// The API rejected the request, as any other server would.
     #[error("{0}")]
-    Answer(Rejection),
+    Rejected(Rejection),
     /// The server failed or did not respond. The next call uses the next server.
     #[error("{0}")]
-    Failed(String),
+    Unavailable(String),
     /// Permission denied (403) by a server that has finished starting. This also fails over, because the servers'
     /// authorizers may differ.
     #[error("{0}")]
-    Denied(String),
+    Forbidden(String),
 }
 
 /// Why the API rejected a request.
@@ -43,7 +39,7 @@ pub enum Rejection {
     /// The outcome of a write is unknown. It was sent to several servers and one copy got a 409, possibly because
     /// another copy had succeeded.
     #[error("the object has been modified, possibly by a duplicate of this request")]
-    Doubled,
+    OutcomeUnknown,
     /// There is no such object (404); for a creation: no such namespace.
     #[error("not found: {0}")]
     NotFound(String),
@@ -65,11 +61,11 @@ pub enum Rejection {
 impl CallError {
     /// The call took longer than `limit`.
     pub(crate) fn timeout(limit: Duration) -> Self {
-        Self::Failed(format!("timed out after {limit:?}"))
+        Self::Unavailable(format!("timed out after {limit:?}"))
     }
 }
 
-/// The error for the caller, and what it shows about the server unless it is a [`CallError::Answer`].
+/// The error for the caller, and what it shows about the server unless it is a [`CallError::Rejected`].
 pub(super) fn classify(error: kube::Error) -> (CallError, Fault) {
     let fault = match (&error, throttle::requested_delay(&error)) {
         (_, Some(delay)) => Fault::Throttled(delay),
@@ -89,7 +85,7 @@ impl From<kube::Error> for CallError {
     fn from(error: kube::Error) -> Self {
         match error {
             kube::Error::Api(status) => status_error(&status),
-            other => Self::Failed(add_certificate_remedy(&error_chain(&other))),
+            other => Self::Unavailable(add_certificate_remedy(&error_chain(&other))),
         }
     }
 }
@@ -102,14 +98,14 @@ pub(super) fn status_error(status: &Status) -> CallError {
         (404, "NotFound") => Rejection::NotFound(status.message.clone()),
         (410, _) => Rejection::Expired,
         // The client itself creates this status in place of a 401 or 403 from a server that is starting.
-        (503, NOT_READY_REASON) => return CallError::Failed(status.message.clone()),
+        (503, NOT_READY_REASON) => return CallError::Unavailable(status.message.clone()),
         (401, _) => {
             let summary = format!("{API_UNAUTHORIZED}; renew the token or client certificate (kubeadm certs renew)");
             return server_failure(status, &summary);
         }
         (403, _) if !is_namespace_terminating(status) => {
             let remedy = rbac::remedy(&status.message).map(|rule| format!("; {rule}")).unwrap_or_default();
-            return CallError::Denied(format!("{API_FORBIDDEN} {}: {}){remedy}", status.reason, status.message));
+            return CallError::Forbidden(format!("{API_FORBIDDEN} {}: {}){remedy}", status.reason, status.message));
         }
         // These concern the server rather than the request, so another server may succeed.
         (404 | 408 | 429, _) => return server_failure(status, "the API server is unavailable or overloaded"),
@@ -118,7 +114,7 @@ pub(super) fn status_error(status: &Status) -> CallError {
         }
         (_, _) => return server_failure(status, "API server error"),
     };
-    CallError::Answer(rejection)
+    CallError::Rejected(rejection)
 }
 
 /// A namespace that is being deleted forbids new objects, whatever the account's permissions.
@@ -127,7 +123,7 @@ fn is_namespace_terminating(status: &Status) -> bool {
 }
 
 fn server_failure(status: &Status, summary: &str) -> CallError {
-    CallError::Failed(format!("{summary} ({} {}: {})", status.code, status.reason, status.message))
+    CallError::Unavailable(format!("{summary} ({} {}: {})", status.code, status.reason, status.message))
 }
 
 /// Appends the remedy to the message of a certificate error, and leaves any other message as it is.

@@ -123,7 +123,7 @@ impl Etcd {
         let mut config = kube::Config::new(url.parse().unwrap());
         // Tests count the requests, so the client must not repeat any by itself.
         config.default_retry = false;
-        Endpoint { name: url, client: kube::Client::try_from(config).unwrap(), another: false }
+        Endpoint { name: url, client: kube::Client::try_from(config).unwrap(), is_on_other_node: false }
     }
 
     /// The status and body for any request other than a watch.

@@ -257,11 +257,11 @@ impl AllNodes {
 
     fn update_inventory(&self, change: &WatchUpdate<Node>) {
         match change {
-            WatchUpdate::All { items, .. } => {
+            WatchUpdate::Listed { items, .. } => {
                 let by_name = items.iter().map(|node| (inventory_key(node), node.info())).collect();
                 self.inventory.set(Some(Arc::new(by_name)));
             }
-            WatchUpdate::New(node) | WatchUpdate::Changed(node) => {
+            WatchUpdate::Added(node) | WatchUpdate::Modified(node) => {
                 let name = inventory_key(node);
                 let info = node.info();
                 self.inventory.update_if(|nodes| {
@@ -274,7 +274,7 @@ impl AllNodes {
                     true
                 });
             }
-            WatchUpdate::Gone(node) => {
+            WatchUpdate::Deleted(node) => {
                 let name = inventory_key(node);
                 self.inventory.update_if(|nodes| {
                     let nodes = Arc::make_mut(nodes.get_or_insert_default());
@@ -286,18 +286,18 @@ impl AllNodes {
 
     fn update_addresses(&self, change: &WatchUpdate<Node>) {
         match change {
-            WatchUpdate::All { items, .. } => {
+            WatchUpdate::Listed { items, .. } => {
                 let by_name = items.iter().map(|node| (node.name_any(), node.addresses())).collect();
                 self.addresses.set(Some(by_name));
             }
-            WatchUpdate::New(node) | WatchUpdate::Changed(node) => {
+            WatchUpdate::Added(node) | WatchUpdate::Modified(node) => {
                 let addresses = node.addresses();
                 self.addresses.update_if(|nodes| {
                     let previous = nodes.get_or_insert_default().insert(node.name_any(), addresses.clone());
                     previous != Some(addresses)
                 });
             }
-            WatchUpdate::Gone(node) => {
+            WatchUpdate::Deleted(node) => {
                 let name = node.name_any();
                 self.addresses.update_if(|nodes| nodes.get_or_insert_default().remove(&name).is_some());
             }
@@ -336,14 +336,14 @@ impl LocalNodeFinder {
     /// Applies an update and picks the local Node. Once identified, a Node stays the local one until it is deleted.
     fn identify(&mut self, change: WatchUpdate<Node>) -> Lookup {
         match change {
-            WatchUpdate::All { items, .. } => {
+            WatchUpdate::Listed { items, .. } => {
                 self.candidates.clear();
                 for node in items {
                     self.update_candidate(node);
                 }
             }
-            WatchUpdate::New(node) | WatchUpdate::Changed(node) => self.update_candidate(node),
-            WatchUpdate::Gone(node) => {
+            WatchUpdate::Added(node) | WatchUpdate::Modified(node) => self.update_candidate(node),
+            WatchUpdate::Deleted(node) => {
                 self.candidates.remove(&node.name_any());
             }
         }

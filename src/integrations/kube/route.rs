@@ -83,7 +83,7 @@ impl Route {
     /// also be sent to another one. The first answer wins, and cancels the other request.
     ///
     /// # Errors
-    /// [`CallError::Answer`] if the API rejected the request. After a server error the next call prefers another
+    /// [`CallError::Rejected`] if the API rejected the request. After a server error the next call prefers another
     /// endpoint.
     pub async fn call<T, F>(&mut self, limit: Duration, request: impl Fn(Client) -> F) -> Result<T, CallError>
     where
@@ -142,7 +142,9 @@ impl Route {
         let needs_slot = self.caller.class() == Class::Background && operation == Operation::Object;
         let slot = if needs_slot {
             let slot = timeout(limit / 2, self.servers.acquire_slot()).await;
-            slot.map_err(|_| CallError::Failed("not sent, because the API is slow and other requests wait".to_owned()))?
+            slot.map_err(|_| {
+                CallError::Unavailable("not sent, because the API is slow and other requests wait".to_owned())
+            })?
         } else {
             None
         };
@@ -200,7 +202,7 @@ impl Route {
                 Step::Wait(at) => at,
                 Step::TimedOut(server, limit) => return Err(self.report_timeout(&server, limit)),
                 Step::GiveUp => {
-                    return Err(last_error.unwrap_or(CallError::Failed("no API endpoint is known yet".to_owned())));
+                    return Err(last_error.unwrap_or(CallError::Unavailable("no API endpoint is known yet".to_owned())));
                 }
             };
 
@@ -216,7 +218,7 @@ impl Route {
                 () = sleep(poll_at - now()) => continue,
             };
             match self.record_result(&mut call, server, result) {
-                answer @ (Ok(_) | Err(CallError::Answer(_))) => return answer,
+                answer @ (Ok(_) | Err(CallError::Rejected(_))) => return answer,
                 Err(error) => last_error = Some(error),
             }
         }
@@ -229,9 +231,9 @@ impl Route {
                 self.record_answer(call, server);
                 Ok(value)
             }
-            Err((CallError::Answer(rejection), _)) => {
+            Err((CallError::Rejected(rejection), _)) => {
                 self.record_answer(call, server);
-                Err(CallError::Answer(qualify_conflict(rejection, call)))
+                Err(CallError::Rejected(qualify_conflict(rejection, call)))
             }
             Err((error, fault)) => {
                 self.record_failure(call, &server, fault);
@@ -251,7 +253,9 @@ impl Route {
         // Even a call that is going to fail waits, so that its caller does not retry in a busy loop.
         sleep(wait.min(limit)).await;
         if wait > limit / 2 {
-            return Err(CallError::Failed("throttled by the API server; waiting for Retry-After to pass".to_owned()));
+            return Err(CallError::Unavailable(
+                "throttled by the API server; waiting for Retry-After to pass".to_owned(),
+            ));
         }
         Ok(wait)
     }
@@ -348,7 +352,7 @@ impl Route {
 
 fn read_outcome(result: kube::Result<()>) -> Result<(), Fault> {
     match result.map_err(classify) {
-        Ok(()) | Err((CallError::Answer(_), _)) => Ok(()),
+        Ok(()) | Err((CallError::Rejected(_), _)) => Ok(()),
         Err((_, fault)) => Err(fault),
     }
 }
@@ -356,7 +360,7 @@ fn read_outcome(result: kube::Result<()>) -> Result<(), Fault> {
 /// A write that was sent twice may have conflicted with itself, so its outcome is unknown.
 fn qualify_conflict(rejection: Rejection, call: &Call) -> Rejection {
     let is_conflict = matches!(rejection, Rejection::Conflict | Rejection::AlreadyExists);
-    if is_conflict && call.is_duplicated() { Rejection::Doubled } else { rejection }
+    if is_conflict && call.is_duplicated() { Rejection::OutcomeUnknown } else { rejection }
 }
 
 /// Rate-limits the two kinds of error separately, so that an outage does not delay the report of a missing permission.

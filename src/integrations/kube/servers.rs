@@ -103,7 +103,8 @@ impl Servers {
 
 /// The endpoints that the table should have. Those after the last server of another node are fallback addresses.
 fn useful_names<'a>(list: &'a [Endpoint], table: &Table) -> Vec<&'a str> {
-    let first_fallback = list.iter().rposition(Endpoint::is_on_other_node).map_or(list.len(), |last| last + 1);
+    let first_fallback =
+        list.iter().rposition(|endpoint| endpoint.is_on_other_node).map_or(list.len(), |last| last + 1);
     let (regular, fallbacks) = list.split_at(first_fallback);
     let needed = fallbacks.iter().filter(|fallback| table.needs_fallback(&fallback.name));
     regular.iter().chain(needed).map(|endpoint| endpoint.name.as_str()).collect()
@@ -122,7 +123,7 @@ mod tests {
     fn useful_after_answer(names: &[&str]) -> Vec<String> {
         let client = kube::Client::try_from(kube::Config::new("http://127.0.0.1".parse().unwrap())).unwrap();
         let endpoint =
-            |name: &str| Endpoint { name: name.to_owned(), client: client.clone(), another: name == "other" };
+            |name: &str| Endpoint { name: name.to_owned(), client: client.clone(), is_on_other_node: name == "other" };
         let list: Vec<Endpoint> = names.iter().copied().map(endpoint).collect();
         let mut table = Table::default();
         table.set_servers(names.iter().copied());

@@ -9,8 +9,7 @@ use crate::base::clock;
 use crate::integrations::http::tls;
 use crate::integrations::http::url::BaseUrl;
 
-/// A certificate's validity by this host's clock. The variants have their released names: valid *for* some time, or
-/// *over*.
+/// A certificate's validity by this host's clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Validity {
     /// Not valid yet.
@@ -19,12 +18,12 @@ pub enum Validity {
         until: Duration,
     },
     /// Valid.
-    For {
+    Valid {
         /// The time until it expires.
         left: Duration,
     },
     /// Expired.
-    Over {
+    Expired {
         /// The time since it expired.
         ago: Duration,
     },
@@ -74,9 +73,9 @@ fn validity_at(not_before: u64, not_after: u64, now: u64) -> Validity {
     if now < not_before {
         Validity::NotYet { until: Duration::from_secs(not_before - now) }
     } else if now > not_after {
-        Validity::Over { ago: Duration::from_secs(now - not_after) }
+        Validity::Expired { ago: Duration::from_secs(now - not_after) }
     } else {
-        Validity::For { left: Duration::from_secs(not_after - now) }
+        Validity::Valid { left: Duration::from_secs(not_after - now) }
     }
 }
 
@@ -92,9 +91,9 @@ mod tests {
             [99, 100, 200, 201].map(at),
             [
                 Validity::NotYet { until: seconds(1) },
-                Validity::For { left: seconds(100) },
-                Validity::For { left: seconds(0) },
-                Validity::Over { ago: seconds(1) }
+                Validity::Valid { left: seconds(100) },
+                Validity::Valid { left: seconds(0) },
+                Validity::Expired { ago: seconds(1) }
             ]
         );
         assert_eq!(tls::validity_period(&b"no certificate".to_vec().into()), None);

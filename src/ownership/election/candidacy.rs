@@ -375,16 +375,16 @@ impl Candidacy {
     fn handle_event(&self, directory: &mut Directory, event: WatchUpdate<Lease>) {
         let now = clock::now();
         match event {
-            WatchUpdate::All { version, items } => {
+            WatchUpdate::Listed { version, items } => {
                 let reports = items.into_iter().filter_map(|lease| self.parse_lease(lease)).collect();
                 directory.replace(now, &Version(version), reports);
             }
-            WatchUpdate::New(lease) | WatchUpdate::Changed(lease) => {
+            WatchUpdate::Added(lease) | WatchUpdate::Modified(lease) => {
                 if let Some(report) = self.parse_lease(lease) {
                     directory.set(now, report);
                 }
             }
-            WatchUpdate::Gone(lease) => {
+            WatchUpdate::Deleted(lease) => {
                 if let Some(report) = self.parse_lease(lease) {
                     directory.remove(&report.record.candidate.node);
                 }
@@ -512,9 +512,10 @@ impl Writer {
 
     /// Logs a new rejection. The store logs transport errors, and conflicts are expected.
     fn log_rejection(&mut self, candidacy: &Candidacy, error: CallError) {
-        let CallError::Answer(rejection) = error else { return };
+        let CallError::Rejected(rejection) = error else { return };
         // `Doubled` is a conflict after a request was sent to several servers.
-        let is_conflict = matches!(rejection, Rejection::Conflict | Rejection::AlreadyExists | Rejection::Doubled);
+        let is_conflict =
+            matches!(rejection, Rejection::Conflict | Rejection::AlreadyExists | Rejection::OutcomeUnknown);
         if !is_conflict && self.rejection.as_ref() != Some(&rejection) {
             let lease = format!("{}/{}", candidacy.config.namespace, candidacy.lease_name(&candidacy.node));
             tracing::warn!(

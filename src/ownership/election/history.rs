@@ -1,6 +1,4 @@
 //! The observed history of a lease, for status output and Events. Pure.
-//!
-//! The fields of [`History`] are part of the released Rust API, and cannot be renamed.
 
 use std::time::Duration;
 

@@ -46,13 +46,13 @@ impl Response {
 /// Classifies the error of a create or update request for the elector. `Answer` is a rejection by the store.
 fn to_write_error(error: CallError, is_creation: bool) -> WriteError {
     match error {
-        CallError::Answer(Rejection::Conflict) => WriteError::Conflict,
-        CallError::Answer(Rejection::AlreadyExists) => WriteError::AlreadyExists,
-        CallError::Answer(Rejection::Doubled) => WriteError::HedgedConflict,
+        CallError::Rejected(Rejection::Conflict) => WriteError::Conflict,
+        CallError::Rejected(Rejection::AlreadyExists) => WriteError::AlreadyExists,
+        CallError::Rejected(Rejection::OutcomeUnknown) => WriteError::HedgedConflict,
         // For a creation, "not found" means that the namespace is missing.
-        CallError::Answer(Rejection::NotFound(_)) if !is_creation => WriteError::NotFound,
-        CallError::Answer(rejection) => WriteError::Failed(rejection.to_string()),
-        CallError::Failed(text) | CallError::Denied(text) => WriteError::Failed(text),
+        CallError::Rejected(Rejection::NotFound(_)) if !is_creation => WriteError::NotFound,
+        CallError::Rejected(rejection) => WriteError::Failed(rejection.to_string()),
+        CallError::Unavailable(text) | CallError::Forbidden(text) => WriteError::Failed(text),
     }
 }
 
@@ -105,8 +105,8 @@ impl Outcome {
     /// Why the store has rejected the request itself. A failure of its servers is no rejection.
     pub(super) fn rejection(&self) -> Option<String> {
         match &self.error {
-            Some(CallError::Answer(rejection)) => Some(rejection.to_string()),
-            Some(CallError::Failed(_) | CallError::Denied(_)) | None => None,
+            Some(CallError::Rejected(rejection)) => Some(rejection.to_string()),
+            Some(CallError::Unavailable(_) | CallError::Forbidden(_)) | None => None,
         }
     }
 
@@ -117,9 +117,9 @@ impl Outcome {
         }
         match &self.error {
             None => Some(false),
-            Some(CallError::Denied(_)) => Some(true),
+            Some(CallError::Forbidden(_)) => Some(true),
             // Any other rejection or failure says nothing about the account's permissions.
-            Some(CallError::Answer(_) | CallError::Failed(_)) => None,
+            Some(CallError::Rejected(_) | CallError::Unavailable(_)) => None,
         }
     }
 
@@ -143,10 +143,10 @@ mod tests {
 
     #[test]
     fn a_missing_object_is_an_error_only_for_a_creation() {
-        let not_found = || CallError::Answer(Rejection::NotFound("ns".to_owned()));
+        let not_found = || CallError::Rejected(Rejection::NotFound("ns".to_owned()));
         assert_eq!(to_write_error(not_found(), false), WriteError::NotFound);
         assert_eq!(to_write_error(not_found(), true), WriteError::Failed("not found: ns".to_owned()));
-        assert_eq!(to_write_error(CallError::Answer(Rejection::Doubled), false), WriteError::HedgedConflict);
+        assert_eq!(to_write_error(CallError::Rejected(Rejection::OutcomeUnknown), false), WriteError::HedgedConflict);
     }
 
     #[test]
@@ -160,7 +160,7 @@ mod tests {
             (Operation::Get, None, Some("last update failed 2 s ago: timed out")),
             (Operation::Create, None, None),
         ] {
-            let error = error.map(|text| CallError::Failed(text.to_owned()));
+            let error = error.map(|text| CallError::Unavailable(text.to_owned()));
             Outcome { operation, error }.update_failure(at, &mut last);
             assert_eq!(last.as_ref().map(|last| last.describe(at + Duration::from_secs(2))).as_deref(), expected);
         }

@@ -45,7 +45,7 @@ pub(crate) trait LeaseStore: Debug + Send + Sync {
     fn get(&mut self, name: ObjectName, timeout: Duration) -> Call<'_, Option<Lease>>;
 
     /// Replaces the Lease that has the same `resourceVersion`, or creates one if `lease` has none. Returns the stored
-    /// Lease. The write may have been applied despite [`CallError::Failed`], or despite [`Rejection::Doubled`], a
+    /// Lease. The write may have been applied despite [`CallError::Unavailable`], or despite [`Rejection::OutcomeUnknown`], a
     /// conflict after the request was sent more than once.
     fn put(&mut self, lease: Lease, timeout: Duration) -> Call<'_, Lease>;
 
@@ -75,10 +75,10 @@ pub(crate) fn conflict(lease: &Lease) -> CallError {
         Some(_) => Rejection::Conflict,
         None => Rejection::AlreadyExists,
     };
-    CallError::Answer(rejection)
+    CallError::Rejected(rejection)
 }
 
 /// The JSON document that etcd and the members store.
 fn to_json(lease: &Lease) -> Result<serde_json::Value, CallError> {
-    serde_json::to_value(lease).map_err(|error| CallError::Failed(format!("failed to encode the lease: {error}")))
+    serde_json::to_value(lease).map_err(|error| CallError::Unavailable(format!("failed to encode the lease: {error}")))
 }

@@ -58,7 +58,7 @@ pub(super) async fn other_server_ready(api: Option<Endpoints>, timeout: Timeout)
     loop {
         let next_round = tokio::time::sleep(SHARED_SILENCE_LIMIT);
         let mut servers = api.list();
-        servers.retain(Endpoint::is_on_other_node);
+        servers.retain(|endpoint| endpoint.is_on_other_node);
         let is_assumed = servers.is_empty() && timeout == Timeout::Comparative;
         if is_assumed || is_any_ready(servers).await {
             return;

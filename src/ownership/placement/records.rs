@@ -192,9 +192,9 @@ impl Records {
     /// Decodes a watch update. Returns `None` for a change of a Lease that is no valid placement record.
     fn event(&self, scope: WatchScope, update: WatchUpdate<Lease>) -> Option<WatchEvent> {
         match update {
-            WatchUpdate::All { items, .. } => Some(self.list_event(scope, &items)),
-            WatchUpdate::New(lease) | WatchUpdate::Changed(lease) => self.write_event(&lease),
-            WatchUpdate::Gone(lease) => self.removal_event(&lease),
+            WatchUpdate::Listed { items, .. } => Some(self.list_event(scope, &items)),
+            WatchUpdate::Added(lease) | WatchUpdate::Modified(lease) => self.write_event(&lease),
+            WatchUpdate::Deleted(lease) => self.removal_event(&lease),
         }
     }
 
@@ -344,7 +344,7 @@ impl Records {
     async fn put(&self, store: &mut dyn LeaseStore, lease: Lease) -> Result<Lease, CallError> {
         let is_new = lease.metadata.resource_version.is_none();
         store.put(lease, self.timeout).await.map_err(|error| match error {
-            CallError::Answer(Rejection::NotFound(message)) if is_new => CallError::Denied(message),
+            CallError::Rejected(Rejection::NotFound(message)) if is_new => CallError::Forbidden(message),
             error => error,
         })
     }
@@ -455,12 +455,12 @@ fn is_named(lease: &Lease, name: &ObjectName) -> bool {
 pub(crate) fn classify_error(error: CallError) -> RequestFailure {
     match error {
         // `Doubled` is a conflict of a request that was sent twice, possibly with its own copy.
-        CallError::Answer(
-            Rejection::Conflict | Rejection::AlreadyExists | Rejection::Doubled | Rejection::NotFound(_),
+        CallError::Rejected(
+            Rejection::Conflict | Rejection::AlreadyExists | Rejection::OutcomeUnknown | Rejection::NotFound(_),
         ) => RequestFailure::Conflict,
-        CallError::Answer(_) | CallError::Denied(_) => RequestFailure::Denied(error.to_string()),
+        CallError::Rejected(_) | CallError::Forbidden(_) => RequestFailure::Denied(error.to_string()),
         // The server has failed or has not responded.
-        CallError::Failed(text) => RequestFailure::Unavailable(text),
+        CallError::Unavailable(text) => RequestFailure::Unavailable(text),
     }
 }
 
@@ -499,9 +499,9 @@ mod tests {
         assert_eq!(lease.metadata.name.as_deref(), Some("lock-placement.shard-7"));
         assert_eq!(lease.metadata.labels.as_ref().unwrap()["vipcast.io/broadcast"], "lock");
 
-        let changed = records.event(WatchScope::All, WatchUpdate::Changed(lease.clone()));
+        let changed = records.event(WatchScope::All, WatchUpdate::Modified(lease.clone()));
         assert!(matches!(changed, Some(WatchEvent::Shard { slot: 7, lease: Some(Stored { value: None, .. }) })));
-        let deleted = records.event(WatchScope::All, WatchUpdate::Gone(lease));
+        let deleted = records.event(WatchScope::All, WatchUpdate::Deleted(lease));
         assert!(matches!(deleted, Some(WatchEvent::Shard { slot: 7, lease: None })));
     }
 
@@ -514,7 +514,8 @@ mod tests {
 
         lease.metadata.uid = Some("0b7c-41".to_owned());
         lease.metadata.resource_version = Some("17".to_owned());
-        let Some(WatchEvent::Plan(Some(seen))) = records.event(WatchScope::All, WatchUpdate::New(lease.clone())) else {
+        let Some(WatchEvent::Plan(Some(seen))) = records.event(WatchScope::All, WatchUpdate::Added(lease.clone()))
+        else {
             panic!("the Lease is not the plan");
         };
         let update = records.plan_lease(&records.plan(), PLAN, String::new(), Some(&seen.version));

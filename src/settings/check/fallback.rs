@@ -6,7 +6,7 @@
 use super::reader::Reader;
 use super::{balancers, enabled, health, metal, provided, vips};
 use crate::settings::health::TCP_SCHEME;
-use crate::settings::options::{self, Group, Mode, OPTIONS, Spec, support};
+use crate::settings::options::{self, Group, Mode, OPTIONS, Spec, Support};
 use crate::settings::scalar::split_host_port;
 use crate::settings::{Diagnostic, RawConfig};
 
@@ -54,11 +54,11 @@ fn is_unused(reader: &Reader<'_>, spec: &'static Spec) -> bool {
         return false;
     }
     // vipcast reads none of the options that it only accepts for compatibility.
-    if matches!(spec.class, support::ConfiguresUnsupported(_) | support::BuiltIn(_) | support::Ignored(_)) {
+    if matches!(spec.support, Support::ConfiguresUnsupported(_) | Support::BuiltIn(_) | Support::Ignored(_)) {
         return true;
     }
     // zebra receives the routes of BGP, so its switch has no effect without it either.
-    let needs_bgp = spec.group == Group::Bgp || spec.class == support::EnablesUnsupported(Mode::Zebra);
+    let needs_bgp = spec.group == Group::Bgp || spec.support == Support::EnablesUnsupported(Mode::Zebra);
     if needs_bgp && enabled::is_bgp_off(reader) {
         return true;
     }

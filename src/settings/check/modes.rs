@@ -8,7 +8,7 @@ use super::reader::{Invalid, Reader, Validated};
 use super::{balancers, enabled, metal};
 use crate::settings::options::{
     ARP, BGP, CONTROL_PLANE, FWMARK_MASK, Group, Kind, LOAD_BALANCER, LOAD_BALANCERS, Mode, OPTIONS, RETURN_PATH,
-    SERVICES, Spec, TABLE, support,
+    SERVICES, Spec, Support, TABLE,
 };
 use crate::settings::scalar::go_bool;
 
@@ -47,7 +47,7 @@ pub(super) fn check_modes(reader: &mut Reader<'_>, command: Command) -> Validate
 
 /// Rejects and returns the unsupported mode that `spec` enables, if any.
 fn reject_unsupported(reader: &mut Reader<'_>, spec: &'static Spec) -> Option<Mode> {
-    let support::EnablesUnsupported(mode) = spec.class else { return None };
+    let Support::EnablesUnsupported(mode) = spec.support else { return None };
     let is_on = match spec.kind {
         Kind::Switch => reader.switch(spec) == Ok(true),
         // An option with a value enables its mode by differing from the default.
@@ -88,19 +88,19 @@ fn report_if_unused(reader: &mut Reader<'_>, spec: &'static Spec, unsupported_mo
 
     let Some(text) = reader.text(spec) else { return };
     let is_off = spec.kind == Kind::Switch && go_bool(text) == Some(false);
-    match spec.class {
-        support::Supported => note_if_feature_is_off(reader, spec),
+    match spec.support {
+        Support::Supported => note_if_feature_is_off(reader, spec),
         // `reject_unsupported` reports these.
-        support::EnablesUnsupported(_) => {}
-        support::ConfiguresUnsupported(mode) if !unsupported_modes.contains(&mode) => {
+        Support::EnablesUnsupported(_) => {}
+        Support::ConfiguresUnsupported(mode) if !unsupported_modes.contains(&mode) => {
             reader.note(spec, format!("has no effect without {}", mode.title()))
         }
         // The mode is enabled, and its error covers this option.
-        support::ConfiguresUnsupported(_) => {}
-        support::BuiltIn(explanation) => reader.note(spec, format!("has no effect: {explanation}")),
+        Support::ConfiguresUnsupported(_) => {}
+        Support::BuiltIn(explanation) => reader.note(spec, format!("has no effect: {explanation}")),
         // A switch that is off asks for nothing that vipcast lacks, so it needs no warning.
-        support::Ignored(reason) if is_off => reader.note(spec, format!("has no effect: {reason}")),
-        support::Ignored(reason) => reader.warn(spec, format!("is ignored: {reason}")),
+        Support::Ignored(reason) if is_off => reader.note(spec, format!("has no effect: {reason}")),
+        Support::Ignored(reason) => reader.warn(spec, format!("is ignored: {reason}")),
     }
 }
 

@@ -4,7 +4,7 @@
 
 use std::ops::RangeInclusive;
 
-use super::{Group, Kind, Mode, Spec, support};
+use super::{Group, Kind, KubeVipVersions, Mode, Spec, Support};
 use crate::settings::Config;
 use crate::settings::file::ValueType;
 
@@ -140,9 +140,9 @@ impl Declaration {
             default: "",
             help,
             group,
-            class: support::Supported,
+            support: Support::Supported,
             // By default kube-vip has the option, since an unknown version.
-            life: support::InKubeVipSince(""),
+            kube_vip_versions: KubeVipVersions::Since(""),
             differs: "",
         };
         Self { spec, rules: Rules::NONE, is_constant: false }
@@ -177,43 +177,43 @@ impl Declaration {
 
     /// Marks a switch that enables an unsupported mode.
     pub(super) const fn enables_unsupported(mut self, mode: Mode) -> Self {
-        self.spec.class = support::EnablesUnsupported(mode);
+        self.spec.support = Support::EnablesUnsupported(mode);
         self
     }
 
     /// Marks a setting of an unsupported mode.
     pub(super) const fn configures_unsupported(mut self, mode: Mode) -> Self {
-        self.spec.class = support::ConfiguresUnsupported(mode);
+        self.spec.support = Support::ConfiguresUnsupported(mode);
         self
     }
 
     /// Marks an option that has no effect, because its behaviour is built in.
     pub(super) const fn built_in(mut self, explanation: Text) -> Self {
-        self.spec.class = support::BuiltIn(explanation);
+        self.spec.support = Support::BuiltIn(explanation);
         self
     }
 
     /// Marks an option whose behaviour vipcast lacks, so that setting it causes a warning.
     pub(super) const fn ignored(mut self, reason: Text) -> Self {
-        self.spec.class = support::Ignored(reason);
+        self.spec.support = Support::Ignored(reason);
         self
     }
 
     /// Marks a vipcast extension.
     pub(super) const fn extension(mut self) -> Self {
-        self.spec.life = support::Extension;
+        self.spec.kube_vip_versions = KubeVipVersions::Extension;
         self
     }
 
     /// Names the version of kube-vip that introduced the option.
     pub(super) const fn kube_vip_since(mut self, version: Text) -> Self {
-        self.spec.life = support::InKubeVipSince(version);
+        self.spec.kube_vip_versions = KubeVipVersions::Since(version);
         self
     }
 
     /// Marks an option that kube-vip had from version `first` to `last`.
     pub(super) const fn kube_vip_between(mut self, first: Text, last: Text) -> Self {
-        self.spec.life = support::InKubeVipBetween(first, last);
+        self.spec.kube_vip_versions = KubeVipVersions::Between(first, last);
         self
     }
 

@@ -1,6 +1,6 @@
 //! Settings that kube-vip starts with, or that are unused, cause at most a warning.
 
-use super::options::{Group, support};
+use super::options::{Group, Support};
 use super::*;
 
 const ARP: &[(&str, &str)] = &[("bgp", "false"), ("arp", "true")];
@@ -14,12 +14,12 @@ fn no_value_of_an_unused_option_changes_the_configuration() {
     let switches = ["bgp", "table", "services", "metallbNamespace", "metal", "enableLoadBalancer", "loadBalancers"];
     let base = [ARP, &[("enableLoadBalancer", "false")]].concat();
     let used = |config: Config| (config.vips, config.arp, config.election, config.table, config.balancers);
-    let is_unused = |spec: &Spec| match spec.class {
-        support::Supported => {
+    let is_unused = |spec: &Spec| match spec.support {
+        Support::Supported => {
             matches!(spec.group, Group::Bgp | Group::Table | Group::Services | Group::Metal | Group::Balancer)
         }
-        support::EnablesUnsupported(_) => false,
-        support::ConfiguresUnsupported(_) | support::BuiltIn(_) | support::Ignored(_) => true,
+        Support::EnablesUnsupported(_) => false,
+        Support::ConfiguresUnsupported(_) | Support::BuiltIn(_) | Support::Ignored(_) => true,
     };
     for spec in OPTIONS.iter().filter(|spec| is_unused(spec) && !switches.contains(&spec.flag)) {
         for value in ["0", "-1", "99999999999", "not valid!"] {

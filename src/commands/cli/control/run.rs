@@ -103,13 +103,13 @@ impl Reply {
 
     /// Whether a process listens on the socket, even if the request failed.
     const fn has_process(&self) -> bool {
-        let is_missing_socket = matches!(self.result, Err(Error::Client(client::Error::Absent(_))));
+        let is_missing_socket = matches!(self.result, Err(Error::Client(client::Error::NotFound(_))));
         !is_missing_socket && !self.is_stale_socket()
     }
 
     /// Whether the socket file exists, but refuses connections.
     const fn is_stale_socket(&self) -> bool {
-        matches!(self.result, Err(Error::Client(client::Error::Deserted(_))))
+        matches!(self.result, Err(Error::Client(client::Error::ConnectionRefused(_))))
     }
 }
 
@@ -125,7 +125,7 @@ pub(in crate::commands::cli) fn send(request: &ControlRequest, caller: &Caller) 
         let others = other_sockets(&own);
         return match send_to_all(operation, own, others) {
             // Nothing shows which of the sockets this node is meant to have.
-            Err(Error::Client(client::Error::Absent(own))) => {
+            Err(Error::Client(client::Error::NotFound(own))) => {
                 Err(Error::NoProcess(own.parent().unwrap_or(&own).to_owned()))
             }
             result => result,
@@ -260,7 +260,7 @@ fn send_to_all(operation: &Operation, own: PathBuf, others: Vec<PathBuf>) -> Res
             && !own.is_stale_socket()
             && let Some(stale) = others.into_iter().find(Reply::is_stale_socket)
         {
-            return Err(client::Error::Deserted(stale.socket).into());
+            return Err(client::Error::ConnectionRefused(stale.socket).into());
         }
         let status = own.result?;
         return Ok(Outcome { text: format_result(operation, &status)?, notes, errors: Vec::new() });
@@ -568,7 +568,7 @@ mod tests {
         let stale = dir.0.join("services.sock");
         std::fs::write(&stale, "").unwrap();
         let error = send_to_all(&JSON, dir.0.join("vipcast.sock"), vec![stale.clone()]).unwrap_err();
-        assert!(matches!(&error, Error::Client(client::Error::Deserted(path)) if *path == stale), "{error}");
+        assert!(matches!(&error, Error::Client(client::Error::ConnectionRefused(path)) if *path == stale), "{error}");
     }
 
     #[test]

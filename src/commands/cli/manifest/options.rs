@@ -12,8 +12,8 @@ use super::{ManifestKind, ManifestRequest, option_error, services};
 use crate::commands::cli::args::Flags;
 use crate::commands::cli::processes::SERVICES_SOCKET;
 use crate::settings::options::{
-    ADDRESS, ANNOTATIONS, BGP, CONFIG_FILE, CONTROL_PLANE, CONTROL_SOCKET, Class, HTTP, Kind, METAL, METALLB_NAMESPACE,
-    OPTIONS, SERVICES, SERVICES_NAMESPACE, Spec, VIP,
+    ADDRESS, ANNOTATIONS, BGP, CONFIG_FILE, CONTROL_PLANE, CONTROL_SOCKET, HTTP, Kind, METAL, METALLB_NAMESPACE,
+    OPTIONS, SERVICES, SERVICES_NAMESPACE, Spec, Support, VIP,
 };
 use crate::settings::{ConfigErrors, Origin, RawConfig, go_bool};
 
@@ -199,7 +199,8 @@ impl<'a> Options<'a> {
     /// The switch of an enabled kube-vip mode that vipcast does not support.
     pub fn unsupported_mode(&self) -> Option<&'static Spec> {
         // This class marks the switches that turn on such a mode.
-        let mut unsupported_switches = OPTIONS.iter().copied().filter(|spec| matches!(spec.class, Class::Turns(_)));
+        let mut unsupported_switches =
+            OPTIONS.iter().copied().filter(|spec| matches!(spec.support, Support::EnablesUnsupported(_)));
         unsupported_switches.find(|&spec| self.is_on(spec))
     }
 

@@ -68,7 +68,7 @@ async fn a_lost_digit_fails_and_names_the_way_on() {
     let remedy = "add it to --address, or set --controlSocket if these options are for a second process; to give the \
                   address up, first point the kubeconfigs of all nodes at another one (docs/operate/changes.md#the-vip)";
     assert_eq!(node.check(&[("address", TYPO)]).await, [Check::fail("endpoint 192.0.2.40", finding).remedy(remedy)]);
-    assert_eq!(node.verdicts(&[("vip", TYPO)]).await, [Verdict::Wrong]);
+    assert_eq!(node.verdicts(&[("vip", TYPO)]).await, [Verdict::Error]);
     assert_eq!(node.verdicts(&[("address", "192.0.2.40/24")]).await, []);
 }
 
@@ -76,7 +76,7 @@ async fn a_lost_digit_fails_and_names_the_way_on() {
 async fn the_old_vip_may_go_only_after_every_kubeconfig_has_left_it() {
     let new = "192.0.2.41";
     assert_eq!(Node::new("add", &[VIP], &[VIP]).verdicts(&[("address", "192.0.2.40,192.0.2.41")]).await, []);
-    for (servers, expected) in [([VIP, VIP], &[Verdict::Wrong][..]), ([new, VIP], &[Verdict::Wrong]), ([new, new], &[])]
+    for (servers, expected) in [([VIP, VIP], &[Verdict::Error][..]), ([new, VIP], &[Verdict::Error]), ([new, new], &[])]
     {
         assert_eq!(Node::new("change", &[VIP, new], &servers).verdicts(&[("address", new)]).await, expected);
     }
@@ -96,7 +96,7 @@ async fn an_endpoint_that_the_daemon_does_not_serve_is_no_concern() {
 #[tokio::test]
 async fn addresses_are_compared_by_value() {
     let node = Node::new("ipv6", &[VIP, VIP6], &["[2001:DB8:0::40]"]);
-    assert_eq!(node.verdicts(&[("address", VIP)]).await, [Verdict::Wrong]);
+    assert_eq!(node.verdicts(&[("address", VIP)]).await, [Verdict::Error]);
     assert_eq!(node.verdicts(&[("address", "2001:db8:0:0::40")]).await, []);
 }
 
@@ -104,9 +104,9 @@ async fn addresses_are_compared_by_value() {
 #[tokio::test]
 async fn names_are_resolved_on_both_sides() {
     let node = Node::new("names", &["127.0.0.1"], &["localhost"]);
-    assert_eq!(node.verdicts(&[("address", TYPO)]).await, [Verdict::Wrong]);
+    assert_eq!(node.verdicts(&[("address", TYPO)]).await, [Verdict::Error]);
     assert_eq!(node.verdicts(&[("address", "api.localhost")]).await, []);
-    assert_eq!(node.verdicts(&[("address", "api.localhost"), ("dnsMode", "ipv6")]).await, [Verdict::Wrong]);
+    assert_eq!(node.verdicts(&[("address", "api.localhost"), ("dnsMode", "ipv6")]).await, [Verdict::Error]);
 }
 
 #[tokio::test]
@@ -134,7 +134,7 @@ async fn options_for_services_alone_are_for_another_process() {
     assert_eq!(node.verdicts(&[SERVICES, ("address", VIP)]).await, []);
     assert_eq!(node.verdicts(&[("metallbNamespace", "metallb-system"), ("address", VIP)]).await, []);
     assert_eq!(node.verdicts(&[SERVICES, CONTROL_PLANE, ("address", VIP)]).await, []);
-    assert_eq!(node.verdicts(&[SERVICES, CONTROL_PLANE, ("address", TYPO)]).await, [Verdict::Wrong]);
+    assert_eq!(node.verdicts(&[SERVICES, CONTROL_PLANE, ("address", TYPO)]).await, [Verdict::Error]);
 }
 
 #[tokio::test]
@@ -142,7 +142,7 @@ async fn the_address_of_a_service_stays_unless_it_is_a_shared_vip() {
     let mut node = Node::new("shared", &[VIP], &[VIP]);
     node.running.vips[0].services.push("default/api".to_owned());
     assert_eq!(node.verdicts(&[SERVICES, CONTROL_PLANE, ("address", TYPO)]).await, []);
-    assert_eq!(node.verdicts(&[CONTROL_PLANE, ("address", TYPO)]).await, [Verdict::Wrong]);
+    assert_eq!(node.verdicts(&[CONTROL_PLANE, ("address", TYPO)]).await, [Verdict::Error]);
     let sharing = [SERVICES, CONTROL_PLANE, ("address", TYPO), ("servicesShareControlPlaneVIP", "true")];
-    assert_eq!(node.verdicts(&sharing).await, [Verdict::Wrong]);
+    assert_eq!(node.verdicts(&sharing).await, [Verdict::Error]);
 }

@@ -127,7 +127,7 @@ pub(super) fn compare(config: &Config, settings: &ServicesConfig, snapshot: Snap
             None => checks.extend(comparison.check_address(forecast)),
         }
     }
-    if checks.iter().all(|check| check.verdict != Verdict::Wrong) {
+    if checks.iter().all(|check| check.verdict != Verdict::Error) {
         let kept = forecasts.iter().filter(|forecast| forecast.rejection.is_none()).count();
         let announced = forecasts.iter().filter(|forecast| announcing_nodes(forecast).next().is_some()).count();
         let finding = format!("with vipcast on every node, {kept} addresses are kept and {announced} announced");
@@ -247,7 +247,7 @@ impl Comparison<'_> {
         let is_silent_now = self.present.reported.contains_key(&protocol)
             && (reported.is_none() || outcome == Some(&Outcome::OtherFamily));
         let only_moves = protocol == Protocol::L2 && has_node;
-        let verdict = if is_silent_now || only_moves { Verdict::Warning } else { Verdict::Wrong };
+        let verdict = if is_silent_now || only_moves { Verdict::Warning } else { Verdict::Error };
 
         let effect = match (protocol, has_node) {
             (Protocol::L2, true) => "would move to another node",

@@ -76,7 +76,7 @@ impl Cluster {
         let pool = json!({"addresses": ["192.0.2.0/29"]});
         for (kind, spec) in [(Kind::Pool, &pool), (kind, &self.advertisement), (Kind::Peer, &self.peer)] {
             let object = json!({"metadata": {"name": "p", "annotations": self.annotations}, "spec": spec});
-            store.apply(kind, WatchUpdate::New(after_handover(parse(object))));
+            store.apply(kind, WatchUpdate::Added(after_handover(parse(object))));
         }
         let metadata = json!({"name": "web-1", "namespace": "shop", "labels": {"kubernetes.io/service-name": "web"}});
         let slices = parse(json!([{"metadata": metadata, "addressType": "IPv4", "endpoints": self.endpoints}]));
@@ -84,7 +84,7 @@ impl Cluster {
             Snapshot { store, nodes: parse(self.nodes.clone()), services: parse(json!([self.service])), slices };
 
         let checks = migration::compare(&config, config.services.as_ref().unwrap(), snapshot, &self.present);
-        assert!(checks.iter().all(|check| check.verdict == Verdict::Good || check.remedy.is_some()));
+        assert!(checks.iter().all(|check| check.verdict == Verdict::Pass || check.remedy.is_some()));
         checks
     }
 }
@@ -138,13 +138,13 @@ fn a_speakers_node_needs_a_toleration_in_one_of_vipcasts_daemon_sets() {
         taints::check(&nodes, &daemon_sets, present).iter().map(|check| check.verdict).collect()
     };
     let other = json!({"key": "edge", "value": "no"});
-    assert_eq!(verdicts(&cluster.present, &[]), [Verdict::Good]);
+    assert_eq!(verdicts(&cluster.present, &[]), [Verdict::Pass]);
     for toleration in [json!({"operator": "Exists", "effect": "NoSchedule"}), json!({"key": "edge", "value": "yes"})] {
         assert_eq!(verdicts(&cluster.present, &[other.clone(), toleration]), []);
     }
     assert_eq!(verdicts(&cluster.present, &[json!({"operator": "Exists", "effect": "NoExecute"})]), [Verdict::Warning]);
     cluster.report("web", "n1");
-    assert_eq!(verdicts(&cluster.present, &[other]), [Verdict::Wrong]);
+    assert_eq!(verdicts(&cluster.present, &[other]), [Verdict::Error]);
 }
 
 #[test]

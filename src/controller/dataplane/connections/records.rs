@@ -63,10 +63,10 @@ pub(super) async fn watch(api: Endpoints, namespace: String, output: publish::Se
     let mut records = BTreeMap::new();
     while let Some(update) = updates.next().await {
         match update {
-            Ok(WatchUpdate::All { items, .. }) => records = items.into_iter().collect(),
-            Ok(WatchUpdate::New(record) | WatchUpdate::Changed(record)) => records.extend([record]),
-            Ok(WatchUpdate::Gone((name, _))) => drop(records.remove(&name)),
-            Err(ListError::Transient(CallError::Failed(_))) => continue,
+            Ok(WatchUpdate::Listed { items, .. }) => records = items.into_iter().collect(),
+            Ok(WatchUpdate::Added(record) | WatchUpdate::Modified(record)) => records.extend([record]),
+            Ok(WatchUpdate::Deleted((name, _))) => drop(records.remove(&name)),
+            Err(ListError::Transient(CallError::Unavailable(_))) => continue,
             Err(_) => {}
         }
         output.set(Some(records.clone()));

@@ -162,7 +162,7 @@ fn objects(kind: Kind, spec: Value) -> Pools {
         (kind, "main", spec),
     ] {
         let object = serde_json::from_value(json!({"metadata": {"name": name}, "spec": spec})).unwrap();
-        store.apply(kind, WatchUpdate::Changed(object));
+        store.apply(kind, WatchUpdate::Modified(object));
     }
     let excluded = NodeInfo { labels: [(EXCLUDE_LABEL.to_owned(), String::new())].into(), ..NodeInfo::default() };
     let inventory = Inventory::from_iter([("n1".to_owned(), NodeInfo::default()), ("n2".to_owned(), excluded)]);

@@ -78,7 +78,7 @@ impl Server {
     }
 
     pub fn endpoint(&self) -> Endpoint {
-        Endpoint { name: self.url.clone(), client: anonymous(&self.url, Vec::new()), another: false }
+        Endpoint { name: self.url.clone(), client: anonymous(&self.url, Vec::new()), is_on_other_node: false }
     }
 
     fn headers(&self, name: &str) -> Vec<String> {
@@ -198,7 +198,7 @@ async fn write_to(status: fn(usize, &str) -> &'static str) -> (Result<String, Ca
 #[tokio::test]
 async fn a_rejection_by_a_starting_server_is_a_server_failure() {
     let failed = |status| {
-        Err(CallError::Failed(format!("the API server is not ready and may be starting (it returned {status})")))
+        Err(CallError::Unavailable(format!("the API server is not ready and may be starting (it returned {status})")))
     };
     let requests = ["PUT /lease", "GET /readyz"].map(str::to_owned).to_vec();
     assert_eq!(write_to(|_, _| "403 Forbidden").await, (failed("403 Forbidden"), requests.clone()));
@@ -215,7 +215,7 @@ async fn a_request_succeeds_if_the_startup_ends_just_after_the_rejection() {
 #[tokio::test]
 async fn a_rejection_by_a_ready_server_counts_at_once() {
     let (result, _) = write_to(|_, head| if head.contains(READYZ) { "200 OK" } else { "403 Forbidden" }).await;
-    assert!(matches!(result, Err(CallError::Denied(_))), "{result:?}");
+    assert!(matches!(result, Err(CallError::Forbidden(_))), "{result:?}");
 
     // The credentials are rejected on every path.
     let server = Server::start(|_, head| if head.contains("Bearer") { "401 Unauthorized" } else { "200 OK" }).await;
@@ -250,7 +250,7 @@ async fn a_lease_call_leaves_a_load_balancers_failed_backend_for_good() {
         }
     });
 
-    let endpoint = Endpoint { client: anonymous(&name, Vec::new()), name, another: false };
+    let endpoint = Endpoint { client: anonymous(&name, Vec::new()), name, is_on_other_node: false };
     let mut route =
         Endpoints::fixed(vec![endpoint]).route_in_class("test", crate::integrations::kube::policy::Class::Lease);
     for _ in 0..3 {

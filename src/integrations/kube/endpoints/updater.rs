@@ -117,7 +117,7 @@ impl EndpointUpdater {
         }
 
         // Failed calls request a refresh, so a long wait is safe.
-        let has_no_other_node = !self.list.get().iter().any(Endpoint::is_on_other_node);
+        let has_no_other_node = !self.list.get().iter().any(|endpoint| endpoint.is_on_other_node);
         let interval =
             if has_no_other_node || self.discovered.has_missing() { UNSETTLED_INTERVAL } else { REFRESH_INTERVAL };
         tokio::select! {
@@ -347,7 +347,7 @@ fn build_endpoint(credentials: &Credentials, target: &Target, vips: Vips) -> Res
         None => target.url.clone(),
     };
     match api_client(options, &credentials.namespace, vips) {
-        Ok(client) => Ok(Endpoint { name, client, another: target.is_other_node }),
+        Ok(client) => Ok(Endpoint { name, client, is_on_other_node: target.is_other_node }),
         Err(reason) => Err(UpdateError::Client { name, reason }),
     }
 }

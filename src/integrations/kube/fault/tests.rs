@@ -14,7 +14,7 @@ fn refusals_are_answers() {
         (422, "Invalid", Rejection::Other { code: 422, reason: "Invalid".to_owned(), message: "why".to_owned() }),
     ];
     for (code, reason, refusal) in cases {
-        assert_eq!(classify(code, reason), CallError::Answer(refusal));
+        assert_eq!(classify(code, reason), CallError::Rejected(refusal));
     }
 }
 
@@ -23,7 +23,7 @@ fn a_terminating_namespace_is_no_missing_permission() {
     let details = serde_json::json!({"causes": [{"reason": "NamespaceTerminating", "field": "metadata.namespace"}]});
     let status = serde_json::json!({"code": 403, "reason": "Forbidden", "message": "why", "details": details});
     let rejection = Rejection::Other { code: 403, reason: "Forbidden".to_owned(), message: "why".to_owned() };
-    assert_eq!(status_error(&serde_json::from_value(status).unwrap()), CallError::Answer(rejection));
+    assert_eq!(status_error(&serde_json::from_value(status).unwrap()), CallError::Rejected(rejection));
 }
 
 #[test]
@@ -36,10 +36,10 @@ fn faults_are_failures_with_a_remedy() {
         (503, "API server error (503 R: why)"),
     ];
     for (code, text) in cases {
-        assert_eq!(classify(code, "R"), CallError::Failed(text.to_owned()));
+        assert_eq!(classify(code, "R"), CallError::Unavailable(text.to_owned()));
     }
     let denied = "not permitted (403 R: why)";
-    assert_eq!(classify(403, "R"), CallError::Denied(denied.to_owned()));
+    assert_eq!(classify(403, "R"), CallError::Forbidden(denied.to_owned()));
 }
 
 #[test]

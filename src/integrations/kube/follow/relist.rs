@@ -101,7 +101,7 @@ where
             self.stage = Stage::Trial { from };
             self.schedule_poll(now() - started_at);
         }
-        Ok(WatchUpdate::All { version, items })
+        Ok(WatchUpdate::Listed { version, items })
     }
 
     /// The `resourceVersion` of the server's watch cache.

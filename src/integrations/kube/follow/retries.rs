@@ -69,8 +69,8 @@ impl Retries {
         let is_permanent = match error {
             ListError::Denied(_) => true,
             // A new list fixes an expired version. Any other rejection would recur.
-            ListError::Transient(CallError::Answer(rejection)) => *rejection != Rejection::Expired,
-            ListError::Transient(CallError::Failed(_) | CallError::Denied(_)) => false,
+            ListError::Transient(CallError::Rejected(rejection)) => *rejection != Rejection::Expired,
+            ListError::Transient(CallError::Unavailable(_) | CallError::Forbidden(_)) => false,
         };
         if is_permanent {
             self.not_before = self.not_before.max(Some(self.retry.after_failure(now())));

@@ -47,44 +47,43 @@ impl Selector {
     }
 }
 
-/// A list result or a watch event. `New`, `Changed` and `Gone` are the released names for Kubernetes' `ADDED`,
-/// `MODIFIED` and `DELETED`.
+/// A list result or a watch event.
 #[derive(Clone, Debug)]
 pub enum WatchUpdate<K> {
     /// A complete list, which replaces all earlier state.
-    All {
+    Listed {
         /// The `resourceVersion` of the list.
         version: String,
         /// The objects.
         items: Vec<K>,
     },
     /// The object was added.
-    New(K),
+    Added(K),
     /// The object was modified.
-    Changed(K),
+    Modified(K),
     /// The object was deleted. Its `resourceVersion` is that of the deletion.
-    Gone(K),
+    Deleted(K),
 }
 
 impl<K> WatchUpdate<K> {
     /// Converts each object.
     pub(super) fn map<T>(self, convert: impl Fn(K) -> T) -> WatchUpdate<T> {
         match self {
-            Self::All { version, items } => {
-                WatchUpdate::All { version, items: items.into_iter().map(convert).collect() }
+            Self::Listed { version, items } => {
+                WatchUpdate::Listed { version, items: items.into_iter().map(convert).collect() }
             }
-            Self::New(object) => WatchUpdate::New(convert(object)),
-            Self::Changed(object) => WatchUpdate::Changed(convert(object)),
-            Self::Gone(object) => WatchUpdate::Gone(convert(object)),
+            Self::Added(object) => WatchUpdate::Added(convert(object)),
+            Self::Modified(object) => WatchUpdate::Modified(convert(object)),
+            Self::Deleted(object) => WatchUpdate::Deleted(convert(object)),
         }
     }
 
     /// The current object of a single-object watch, if it exists.
     pub fn only(self) -> Option<K> {
         match self {
-            Self::All { items, .. } => items.into_iter().next(),
-            Self::New(object) | Self::Changed(object) => Some(object),
-            Self::Gone(_) => None,
+            Self::Listed { items, .. } => items.into_iter().next(),
+            Self::Added(object) | Self::Modified(object) => Some(object),
+            Self::Deleted(_) => None,
         }
     }
 }

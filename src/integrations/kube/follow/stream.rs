@@ -144,9 +144,9 @@ where
     /// Advances the watch past `event`, or ends it if the event is an error. A bookmark yields no update.
     fn apply_event(&mut self, watch: Watch<K>, event: WatchEvent<K>) -> Option<WatchUpdate<K>> {
         let (version, update) = match event {
-            WatchEvent::Added(object) => (resource_version(&object), Some(WatchUpdate::New(object))),
-            WatchEvent::Modified(object) => (resource_version(&object), Some(WatchUpdate::Changed(object))),
-            WatchEvent::Deleted(object) => (resource_version(&object), Some(WatchUpdate::Gone(object))),
+            WatchEvent::Added(object) => (resource_version(&object), Some(WatchUpdate::Added(object))),
+            WatchEvent::Modified(object) => (resource_version(&object), Some(WatchUpdate::Modified(object))),
+            WatchEvent::Deleted(object) => (resource_version(&object), Some(WatchUpdate::Deleted(object))),
             WatchEvent::Bookmark(bookmark) => (bookmark.metadata.resource_version, None),
             WatchEvent::Error(status) => {
                 self.back_off_after_error_event(&status);

@@ -18,7 +18,7 @@ const LIMIT: Duration = Duration::from_secs(3);
 /// What is listed next.
 async fn listed(follow: &mut Watcher<Lease>) -> (String, Vec<Lease>) {
     match follow.next(WATCH_IDLE_TIMEOUT).await {
-        WatchUpdate::All { version, items } => (version, items),
+        WatchUpdate::Listed { version, items } => (version, items),
         other => panic!("{other:?}"),
     }
 }
@@ -71,7 +71,8 @@ fn scripted(delay: Duration, respond: fn(usize, &str) -> (u16, Value)) -> (Watch
             http::Response::builder().status(code).body(kube::client::Body::from(format!("{body}\n").into_bytes()))
         }
     });
-    let endpoint = Endpoint { name: "scripted".to_owned(), client: Client::new(service, "default"), another: false };
+    let endpoint =
+        Endpoint { name: "scripted".to_owned(), client: Client::new(service, "default"), is_on_other_node: false };
     let scope = WatchScope { namespace: String::new(), select: Selector::All };
     (
         Watcher::new(
@@ -117,7 +118,7 @@ async fn a_page_is_converted_before_the_next_is_requested() {
     let convert =
         move |lease: Lease| format!("{} after {}", lease.metadata.name.unwrap(), requests.lock().unwrap().len());
     let mut updates = watcher.into_converted(None, convert);
-    let Some(Ok(WatchUpdate::All { items, .. })) = updates.next().await else { panic!("no list") };
+    let Some(Ok(WatchUpdate::Listed { items, .. })) = updates.next().await else { panic!("no list") };
     assert_eq!(items, ["a after 1", "b after 2"]);
     assert_eq!(updates.next().await.unwrap().unwrap().only().unwrap(), "c after 3");
 }
@@ -192,7 +193,7 @@ async fn after_a_restore_lists_replace_the_watch_until_etcd_has_caught_up_with_t
     let mut versions = Vec::new();
     while versions.last().is_none_or(|last| last != "event 62") && versions.len() < 20 {
         versions.push(match follow.next(LIMIT).await {
-            WatchUpdate::All { version, .. } => format!("list {version}"),
+            WatchUpdate::Listed { version, .. } => format!("list {version}"),
             event => format!("event {}", event.only().unwrap().metadata.resource_version.unwrap()),
         });
     }

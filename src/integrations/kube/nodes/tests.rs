@@ -18,21 +18,21 @@ fn the_local_node_is_found_by_name_or_by_a_unique_hostname_label() {
         Lookup::Found(node) => node.name,
         Lookup::Failed(reason) | Lookup::Pending(reason) => reason.split(';').next().unwrap().to_owned(),
     };
-    let list = |items| WatchUpdate::All { version: String::new(), items };
+    let list = |items| WatchUpdate::Listed { version: String::new(), items };
     assert_eq!(after(list(vec![node("n0", "h0")])), "no Node is named h1 or has the label kubernetes.io/hostname=h1");
     assert_eq!(after(list(vec![node("a", "h1"), node("h1", "other")])), "h1");
     let ambiguous = "several Nodes have the label kubernetes.io/hostname=h1: n1, n2";
     assert_eq!(after(list(vec![node("n2", "H1"), node("n1", "h1")])), ambiguous);
-    assert_eq!(after(WatchUpdate::Changed(node("n1", "other"))), "n2");
-    assert_eq!(after(WatchUpdate::New(node("n3", "h1"))), "n2");
-    assert_eq!(after(WatchUpdate::Gone(node("n2", "H1"))), "n3");
+    assert_eq!(after(WatchUpdate::Modified(node("n1", "other"))), "n2");
+    assert_eq!(after(WatchUpdate::Added(node("n3", "h1"))), "n2");
+    assert_eq!(after(WatchUpdate::Deleted(node("n2", "H1"))), "n3");
 }
 
 #[test]
 fn only_an_unschedulable_node_is_cordoned() {
     let is_cordoned = |spec: Value| {
         let node = serde_json::from_value(json!({"metadata": {"name": "n1"}, "spec": spec})).unwrap();
-        matches!(LocalNodeFinder::new("n1".to_owned()).identify(WatchUpdate::New(node)), Lookup::Found(node) if node.is_cordoned)
+        matches!(LocalNodeFinder::new("n1".to_owned()).identify(WatchUpdate::Added(node)), Lookup::Found(node) if node.is_cordoned)
     };
     let specs = [Value::Null, json!({}), json!({"unschedulable": false}), json!({"unschedulable": true})];
     assert_eq!(specs.map(is_cordoned), [false, false, false, true]);
@@ -56,10 +56,10 @@ fn addresses_exclude_hostnames_and_are_published_only_on_change() {
         nodes.update_addresses(&seen);
         (addresses.has_changed().unwrap(), json!(*addresses.get_and_update()))
     };
-    assert_eq!(after(WatchUpdate::All { version: String::new(), items: Vec::new() }), (true, json!({})));
-    assert_eq!(after(WatchUpdate::New(node.clone())), (true, json!({"n1": ["10.0.0.1"]})));
-    assert_eq!(after(WatchUpdate::Changed(node.clone())), (false, json!({"n1": ["10.0.0.1"]})));
-    assert_eq!(after(WatchUpdate::Gone(node)), (true, json!({})));
+    assert_eq!(after(WatchUpdate::Listed { version: String::new(), items: Vec::new() }), (true, json!({})));
+    assert_eq!(after(WatchUpdate::Added(node.clone())), (true, json!({"n1": ["10.0.0.1"]})));
+    assert_eq!(after(WatchUpdate::Modified(node.clone())), (false, json!({"n1": ["10.0.0.1"]})));
+    assert_eq!(after(WatchUpdate::Deleted(node)), (true, json!({})));
 }
 
 /// Reads the inventory at the moment at which it is woken, as a task on another thread might.

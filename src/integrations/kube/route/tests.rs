@@ -15,7 +15,7 @@ async fn endpoint(responds: bool) -> (Endpoint, TcpListener) {
     let url = format!("http://{}", listener.local_addr().unwrap());
     let client = Client::try_from(kube::Config::new(url.parse().unwrap())).unwrap();
     let name = if responds { "ready" } else { "hanging" }.to_owned();
-    (Endpoint { name, client, another: false }, listener)
+    (Endpoint { name, client, is_on_other_node: false }, listener)
 }
 
 /// Passes `/readyz`, and sends `response` to any other request.
@@ -57,9 +57,9 @@ async fn a_hedged_request_finds_the_ready_server_and_stays_with_it() {
 #[tokio::test]
 async fn a_conflict_is_ambiguous_only_if_the_request_was_hedged() {
     let (mut route, _open) = route_with_third_server(CONFLICT).await;
-    assert_eq!(route.call(LIMIT, get_root).await, Err(CallError::Answer(Rejection::Doubled)));
+    assert_eq!(route.call(LIMIT, get_root).await, Err(CallError::Rejected(Rejection::OutcomeUnknown)));
     // Only the ready server receives this request.
-    assert_eq!(route.call(LIMIT, get_root).await, Err(CallError::Answer(Rejection::Conflict)));
+    assert_eq!(route.call(LIMIT, get_root).await, Err(CallError::Rejected(Rejection::Conflict)));
 }
 
 #[tokio::test]
@@ -130,7 +130,9 @@ async fn a_write_is_not_sent_if_its_strict_timeout_has_passed_while_it_waited() 
 #[tokio::test]
 async fn a_write_is_copied_after_any_answer_to_its_read() {
     // Like "not found", a conflict is a rejection that proves the server to work.
-    for (response, expected) in [(OK, Ok("ok".to_owned())), (CONFLICT, Err(CallError::Answer(Rejection::Doubled)))] {
+    for (response, expected) in
+        [(OK, Ok("ok".to_owned())), (CONFLICT, Err(CallError::Rejected(Rejection::OutcomeUnknown)))]
+    {
         let (mut route, _open) = route_with_third_server(response).await;
         let read = |client| get_root(client).map(|result| result.map(drop)).boxed();
         assert_eq!(route.write(LIMIT, get_root, &read).await, expected);

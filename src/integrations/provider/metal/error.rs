@@ -19,18 +19,18 @@ const MAX_RETRY_AFTER: Duration = Duration::from_secs(300);
 /// The maximum length of a quoted API error message.
 const MAX_MESSAGE_LEN: usize = 200;
 
-/// A failed API call. The text completes "failed to ". The fields are part of the released Rust API.
+/// A failed API call. The text completes "failed to ".
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{text}")]
 pub struct MetalError {
     /// The operation, the cause and the remedy.
     pub text: String,
     /// When to try the request again.
-    pub again: Retry,
+    pub retry: Retry,
     /// Whether the resource was not found (404).
     pub is_missing: bool,
     /// Whether the error is specific to one resource, so that other requests may succeed.
-    pub is_of_one: bool,
+    pub concerns_one_resource: bool,
 }
 
 /// When to try again.
@@ -55,25 +55,35 @@ impl MetalError {
     /// An error that requires operator action.
     #[must_use]
     pub(crate) fn permanent(operation: &str, reason: &str) -> Self {
-        Self { text: format!("{operation}: {reason}"), again: Retry::Later, is_missing: false, is_of_one: false }
+        Self {
+            text: format!("{operation}: {reason}"),
+            retry: Retry::Later,
+            is_missing: false,
+            concerns_one_resource: false,
+        }
     }
 
     /// A transient error.
     #[must_use]
     pub(crate) fn transient(operation: &str, reason: &str) -> Self {
-        Self { text: format!("{operation}: {reason}"), again: Retry::Soon, is_missing: false, is_of_one: false }
+        Self {
+            text: format!("{operation}: {reason}"),
+            retry: Retry::Soon,
+            is_missing: false,
+            concerns_one_resource: false,
+        }
     }
 
     /// Marks the error as specific to one resource.
     #[cfg(feature = "daemon")]
     pub(super) fn for_one_resource(self) -> Self {
-        Self { is_of_one: true, ..self }
+        Self { concerns_one_resource: true, ..self }
     }
 
     /// Whether requests for other resources may still succeed.
     #[cfg(feature = "daemon")]
     pub(super) const fn affects_one_resource(&self) -> bool {
-        self.is_of_one
+        self.concerns_one_resource
     }
 
     /// Classifies a non-2xx response. Redacts `token`, which the API may echo.
@@ -114,14 +124,14 @@ impl MetalError {
 
         // A redirect, a rejected token and the rate limit affect every request.
         let affects_all_requests = matches!(status, 300..=399 | UNAUTHORIZED | TOO_MANY_REQUESTS);
-        Self { is_of_one: !affects_all_requests, ..error }
+        Self { concerns_one_resource: !affects_all_requests, ..error }
     }
 
     fn rate_limited(operation: &str, summary: &str, retry_after: Option<Duration>) -> Self {
         let delay = retry_after.unwrap_or(DEFAULT_RETRY_AFTER).min(MAX_RETRY_AFTER);
         let seconds = delay.as_secs();
         let text = format!("{operation}: API rate limit exceeded ({summary}); retrying in {seconds} s");
-        Self { text, again: Retry::After(delay), is_missing: false, is_of_one: false }
+        Self { text, retry: Retry::After(delay), is_missing: false, concerns_one_resource: false }
     }
 }
 
@@ -167,7 +177,7 @@ mod tests {
         assert_eq!(text(502, "<html>"), "list the devices: API server error (502)");
         assert_eq!(text(422, r#"{"errors":["a\nb"]}"#), "list the devices: the API rejected the request (422: a b)");
         assert!(error(404, "").is_missing);
-        let retries = [401, 403, 404, 422, 429, 500, 503].map(|status| error(status, "").again);
+        let retries = [401, 403, 404, 422, 429, 500, 503].map(|status| error(status, "").retry);
         let later = Retry::Later;
         let minute = Retry::After(Duration::from_secs(60));
         assert_eq!(retries, [later, later, later, Retry::Soon, minute, Retry::Soon, Retry::Soon]);
@@ -186,7 +196,7 @@ mod tests {
 
     #[test]
     fn retry_after_is_honoured_up_to_a_limit() {
-        let delay = |seconds| MetalError::from_status("x", 429, Some(Duration::from_secs(seconds)), b"", "").again;
+        let delay = |seconds| MetalError::from_status("x", 429, Some(Duration::from_secs(seconds)), b"", "").retry;
         assert_eq!(delay(7), Retry::After(Duration::from_secs(7)));
         assert_eq!(delay(86_400), Retry::After(Duration::from_secs(300)));
     }

@@ -43,7 +43,7 @@ impl MetalProvider {
                     failures += 1;
                     let errors = vec![format!("failed to {error}")];
                     publisher.change(|reported| reported.set_provided(METAL, Err(errors)));
-                    retry_delay(error.again, failures)
+                    retry_delay(error.retry, failures)
                 }
             };
             sleep_until(now() + delay).await;

@@ -30,12 +30,12 @@ pub(super) fn watch(config: &LeaseConfig, store: Box<dyn LeaseStore>) -> BoxStre
 
 fn to_input(event: WatchUpdate<Lease>) -> Input {
     match event {
-        WatchUpdate::All { version, items } => match items.into_iter().next() {
+        WatchUpdate::Listed { version, items } => match items.into_iter().next() {
             Some(lease) => to_watched_record(lease),
             None => Input::Watched { version: Version(version), record: None },
         },
-        WatchUpdate::New(lease) | WatchUpdate::Changed(lease) => to_watched_record(lease),
-        WatchUpdate::Gone(lease) => Input::Watched { version: convert::to_record(lease).version, record: None },
+        WatchUpdate::Added(lease) | WatchUpdate::Modified(lease) => to_watched_record(lease),
+        WatchUpdate::Deleted(lease) => Input::Watched { version: convert::to_record(lease).version, record: None },
     }
 }
 

@@ -115,7 +115,7 @@ impl Node {
 }
 
 fn rejected() -> CallError {
-    CallError::Answer(Rejection::Other { code: 400, reason: "BadRequest".to_owned(), message: "webhook".to_owned() })
+    CallError::Rejected(Rejection::Other { code: 400, reason: "BadRequest".to_owned(), message: "webhook".to_owned() })
 }
 
 /// A renewal and a fail-back are due at the moment of an observation, which reports the announcement and may lower the
@@ -172,8 +172,8 @@ fn a_new_lease_is_marked_as_unserved() {
 
 #[test]
 fn a_store_that_rejects_renewals_is_not_reported_as_failing() {
-    let unavailable = CallError::Failed("timed out".to_owned());
-    let denied = CallError::Denied("forbidden".to_owned());
+    let unavailable = CallError::Unavailable("timed out".to_owned());
+    let denied = CallError::Forbidden("forbidden".to_owned());
     for (error, expected) in [(unavailable, true), (denied, true), (rejected(), false)] {
         let mut node = Node::new();
         let stored = node.acquire();

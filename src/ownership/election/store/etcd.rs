@@ -133,7 +133,7 @@ async fn read(client: Client, key: String) -> Result<Option<Lease>, EtcdError> {
     let response = client.range(RangeRequest::single(&key)).await?;
     let lease = response.kvs.first().map(decode).transpose();
     lease.map_err(|error| {
-        CallError::Failed(format!("etcd key {key} is not a valid Lease ({error}); delete the key")).into()
+        CallError::Unavailable(format!("etcd key {key} is not a valid Lease ({error}); delete the key")).into()
     })
 }
 
@@ -186,7 +186,7 @@ async fn list_and_watch(client: Client, WatchScope { namespace, select }: WatchS
     // A key that is not a valid Lease is skipped here. Reading it reports the error.
     let leases = listing.kvs.iter().filter_map(|stored| decode(stored).ok());
     let items = leases.filter(|lease| is_selected(&select, lease)).collect();
-    let list = WatchUpdate::All { version: listing.header.revision.to_string(), items };
+    let list = WatchUpdate::Listed { version: listing.header.revision.to_string(), items };
 
     let RangeRequest { key, range_end } = range;
     let start_revision = listing.header.revision.saturating_add(1);
@@ -204,10 +204,10 @@ async fn list_and_watch(client: Client, WatchScope { namespace, select }: WatchS
 fn watch_updates(response: WatchResponse, select: &Selector) -> Vec<Result<WatchUpdate<Lease>, CallError>> {
     // The start revision has been compacted, so the caller must list again.
     if response.compact_revision > 0 {
-        return vec![Err(CallError::Answer(Rejection::Expired))];
+        return vec![Err(CallError::Rejected(Rejection::Expired))];
     }
     if response.canceled {
-        return vec![Err(CallError::Failed(response.cancel_reason))];
+        return vec![Err(CallError::Unavailable(response.cancel_reason))];
     }
     response.events.iter().filter_map(|event| watch_update(event, select)).map(Ok).collect()
 }
@@ -219,7 +219,7 @@ fn watch_update(event: &Event, select: &Selector) -> Option<WatchUpdate<Lease>> 
     let stored = if is_deleted { event.prev_kv.as_ref()? } else { &event.kv };
     let mut lease = decode(stored).ok().filter(|lease| is_selected(select, lease))?;
     lease.metadata.resource_version = Some(event.kv.mod_revision.to_string());
-    Some(if is_deleted { WatchUpdate::Gone(lease) } else { WatchUpdate::Changed(lease) })
+    Some(if is_deleted { WatchUpdate::Deleted(lease) } else { WatchUpdate::Modified(lease) })
 }
 
 /// Parses a stored Lease, and derives its UID and version from the key's revisions.
@@ -267,7 +267,7 @@ mod tests {
     fn a_deleted_lease_carries_the_revision_of_the_deletion() {
         let kv = KeyValue { mod_revision: 9, ..KeyValue::default() };
         let event = Event { r#type: DELETE, kv, prev_kv: Some(stored()) };
-        let Some(WatchUpdate::Gone(lease)) = watch_update(&event, &Selector::All) else { panic!("not a deletion") };
+        let Some(WatchUpdate::Deleted(lease)) = watch_update(&event, &Selector::All) else { panic!("not a deletion") };
         assert_eq!(lease.metadata.resource_version.as_deref(), Some("9"));
         assert!(watch_update(&event, &Selector::Labels("app=other".to_owned())).is_none());
     }

@@ -98,9 +98,9 @@ impl<E: Clone + Display + Send + Sync + 'static> Failover<E> {
         };
         match result {
             // `Denied` would start the kubeadm bootstrap rule, which binds the VIP without a lease.
-            Err(CallError::Failed(reason) | CallError::Denied(reason)) => Err(CallError::Failed(reason)),
+            Err(CallError::Unavailable(reason) | CallError::Forbidden(reason)) => Err(CallError::Unavailable(reason)),
             // A rejection of the request shows that the endpoint works.
-            Ok(_) | Err(CallError::Answer(_)) => {
+            Ok(_) | Err(CallError::Rejected(_)) => {
                 self.mark_working(server.index);
                 result
             }
@@ -170,7 +170,7 @@ impl<E: Clone + Display + Send + Sync + 'static> Failover<E> {
         match event? {
             Ok(update) => Some(update),
             // The watch's revision was compacted, which is no fault of the endpoint.
-            Err(CallError::Answer(Rejection::Expired)) => None,
+            Err(CallError::Rejected(Rejection::Expired)) => None,
             Err(error) => {
                 self.mark_failed(self.current, &format!("watch failed: {error}"));
                 None
@@ -273,8 +273,8 @@ mod tests {
     async fn respond(endpoint: &'static str) -> Result<&'static str, CallError> {
         match endpoint {
             "hangs" => std::future::pending().await,
-            "down" => Err(CallError::Failed("connection refused".to_owned())),
-            "conflicts" => Err(CallError::Answer(Rejection::Conflict)),
+            "down" => Err(CallError::Unavailable("connection refused".to_owned())),
+            "conflicts" => Err(CallError::Rejected(Rejection::Conflict)),
             _ => Ok(endpoint),
         }
     }
@@ -301,14 +301,14 @@ mod tests {
     #[tokio::test]
     async fn a_conflict_is_ambiguous_only_if_the_write_was_sent_twice() {
         let mut failover = Failover::new(vec!["down", "conflicts"]);
-        assert_eq!(failover.call(TIMEOUT, respond).await, Err(CallError::Answer(Rejection::Doubled)));
-        assert_eq!(failover.call(TIMEOUT, respond).await, Err(CallError::Answer(Rejection::Conflict)));
+        assert_eq!(failover.call(TIMEOUT, respond).await, Err(CallError::Rejected(Rejection::OutcomeUnknown)));
+        assert_eq!(failover.call(TIMEOUT, respond).await, Err(CallError::Rejected(Rejection::Conflict)));
     }
 
     #[tokio::test]
     async fn a_call_fails_with_the_cause_or_times_out() {
         assert_eq!(Failover::new(vec!["down", "down"]).call(TIMEOUT, respond).await, respond("down").await);
         let timed_out = Failover::new(vec!["hangs"]).call(Duration::from_millis(50), respond).await;
-        assert_eq!(timed_out, Err(CallError::Failed("timed out after 50ms".to_owned())));
+        assert_eq!(timed_out, Err(CallError::Unavailable("timed out after 50ms".to_owned())));
     }
 }

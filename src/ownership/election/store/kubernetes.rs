@@ -67,7 +67,7 @@ impl LeaseStore for KubernetesStore {
     fn get(&mut self, name: ObjectName, timeout: Duration) -> Call<'_, Option<Lease>> {
         Box::pin(async move {
             match self.route.call(timeout, |client| read(client, name.clone())).await {
-                Err(CallError::Answer(Rejection::NotFound(_))) => Ok(None),
+                Err(CallError::Rejected(Rejection::NotFound(_))) => Ok(None),
                 Err(error) => Err(error),
                 Ok(lease) => {
                     self.detect_restore(&lease);

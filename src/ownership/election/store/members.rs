@@ -125,7 +125,7 @@ async fn list_and_watch(member: Member, scope: WatchScope, timeout: Duration) ->
     items.retain(|lease| is_selected(&scope.select, lease));
 
     // The watch cannot resume from the list's version, so it starts by replaying every learned value.
-    let list = WatchUpdate::All { version: LIST_VERSION.to_owned(), items };
+    let list = WatchUpdate::Listed { version: LIST_VERSION.to_owned(), items };
     let watch = Watch { learned: member.learned(), prefix, scope, reported: BTreeMap::new() };
     let changes = stream::unfold(watch, Watch::next).flat_map(stream::iter);
     Ok(stream::iter([list]).chain(changes).map(Ok).boxed())
@@ -164,7 +164,7 @@ impl Watch {
             if let Ok(lease) = decode(value.clone())
                 && is_selected(&self.scope.select, &lease)
             {
-                events.push(WatchUpdate::Changed(lease));
+                events.push(WatchUpdate::Modified(lease));
             }
         }
         events
@@ -173,16 +173,16 @@ impl Watch {
 
 fn decode(Versioned { number: version, value }: Versioned<Value>) -> Result<Lease, CallError> {
     let mut lease: Lease = serde_json::from_value(value)
-        .map_err(|error| CallError::Failed(format!("the members store an invalid lease: {error}")))?;
+        .map_err(|error| CallError::Unavailable(format!("the members store an invalid lease: {error}")))?;
     lease.metadata.resource_version = Some(version.to_string());
     Ok(lease)
 }
 
 pub(crate) fn call_error(error: ProposalError) -> CallError {
     match error {
-        ProposalError::Mismatch => CallError::Answer(Rejection::Conflict),
-        ProposalError::UncertainMismatch => CallError::Answer(Rejection::Doubled),
-        ProposalError::NoMajority { .. } | ProposalError::Contended => CallError::Failed(error.to_string()),
+        ProposalError::Mismatch => CallError::Rejected(Rejection::Conflict),
+        ProposalError::UncertainMismatch => CallError::Rejected(Rejection::OutcomeUnknown),
+        ProposalError::NoMajority { .. } | ProposalError::Contended => CallError::Unavailable(error.to_string()),
     }
 }
 

@@ -69,7 +69,7 @@ impl LeaseStore for OwnedStore {
         Box::pin(async move {
             match self.inner.put(owned, timeout).await {
                 // If the write succeeds without the owner, that was the reason for the denial.
-                Err(CallError::Denied(_)) => {
+                Err(CallError::Forbidden(_)) => {
                     let stored = self.inner.put(lease, timeout).await?;
                     self.is_forbidden.store(true, Ordering::Relaxed);
                     Ok(stored)

@@ -46,7 +46,7 @@ pub(crate) enum EtcdError {
 impl From<EtcdError> for CallError {
     fn from(error: EtcdError) -> Self {
         match error {
-            EtcdError::HttpOnly | EtcdError::Http2(_) => Self::Failed(error.to_string()),
+            EtcdError::HttpOnly | EtcdError::Http2(_) => Self::Unavailable(error.to_string()),
             EtcdError::Call(error) => error,
         }
     }
@@ -148,18 +148,18 @@ pub(super) fn call_error(status: Status) -> EtcdError {
     let message = status.message();
     // With authentication on, etcd reports an empty user name if the request carries no user.
     if status.code() == Code::PermissionDenied || message.contains("user name is empty") {
-        return CallError::Denied(format!(
+        return CallError::Forbidden(format!(
             "{message}; {ETCD_USER_DENIED} with access to the prefixes that `vipcast check` lists"
         ))
         .into();
     }
     if status.code() == Code::Unimplemented {
-        return CallError::Failed(format!(
+        return CallError::Unavailable(format!(
             "{message}; set --etcdEndpoints to etcd's --listen-client-urls, which serve gRPC"
         ))
         .into();
     }
-    CallError::Failed(message.to_owned()).into()
+    CallError::Unavailable(message.to_owned()).into()
 }
 
 /// Reports the innermost cause of `error`, and the options to check for common misconfigurations.
@@ -183,7 +183,7 @@ pub(super) fn transport_error(error: &(dyn Error + 'static)) -> EtcdError {
     } else {
         ""
     };
-    CallError::Failed(format!("{cause}{remedy}")).into()
+    CallError::Unavailable(format!("{cause}{remedy}")).into()
 }
 
 #[cfg(test)]
@@ -194,6 +194,6 @@ mod tests {
     fn a_cause_is_recognized_by_its_type_and_not_by_its_text() {
         assert_eq!(call_error(Status::from_error(Box::new(EtcdError::HttpOnly))), EtcdError::HttpOnly);
         let text = EtcdError::HttpOnly.to_string();
-        assert_eq!(call_error(Status::unavailable(text.clone())), EtcdError::Call(CallError::Failed(text)));
+        assert_eq!(call_error(Status::unavailable(text.clone())), EtcdError::Call(CallError::Unavailable(text)));
     }
 }
