@@ -69,7 +69,7 @@ use crate::controller::request::needs::PodCache;
 use crate::controller::request::pooled::PooledService;
 use crate::controller::request::readiness::API_SERVICE;
 use crate::controller::request::record::Record;
-use crate::controller::request::{AddressSource, ExtraSpec, Readiness, ServiceObject, ServiceRequest, pooled, read};
+use crate::controller::request::{AddressSource, Readiness, ServiceObject, ServiceRequest, pooled, read};
 use crate::settings::ServicesConfig;
 
 /// The host state that reconciliation depends on. A copy is cheap.
@@ -176,15 +176,15 @@ impl ServiceCache {
     /// Replaces all Services.
     #[cfg(test)]
     pub fn replace(&mut self, all: impl Iterator<Item = ServiceObject>) {
-        self.replace_labelled(all.map(|object| (object, Labels::new(), ExtraSpec::default())));
+        self.replace_labelled(all.map(|object| (object, Labels::new())));
     }
 
-    /// Replaces all Services, each of which comes with its labels and the rest of its spec.
-    pub(super) fn replace_labelled(&mut self, all: impl Iterator<Item = (ServiceObject, Labels, ExtraSpec)>) {
+    /// Replaces all Services, each of which comes with its labels.
+    pub(super) fn replace_labelled(&mut self, all: impl Iterator<Item = (ServiceObject, Labels)>) {
         let mut deleted: BTreeSet<ObjectName> = self.services.names().cloned().collect();
-        for (object, labels, extra) in all {
+        for (object, labels) in all {
             deleted.remove(&object.full_name());
-            self.apply_labelled(&object, labels, extra);
+            self.apply_labelled(&object, labels);
         }
         for name in &deleted {
             self.remove(name);
@@ -195,18 +195,16 @@ impl ServiceCache {
 
     /// Adds or updates a Service.
     pub(crate) fn apply(&mut self, object: &ServiceObject) {
-        self.apply_labelled(object, Labels::new(), ExtraSpec::default());
+        self.apply_labelled(object, Labels::new());
     }
 
-    /// Adds or updates a Service with its labels and the rest of its spec.
-    pub(super) fn apply_labelled(&mut self, object: &ServiceObject, labels: Labels, extra: ExtraSpec) {
-        let ExtraSpec { source_ranges, external_ips, has_cleanup_finalizer } = extra;
+    /// Adds or updates a Service with its labels.
+    pub(super) fn apply_labelled(&mut self, object: &ServiceObject, labels: Labels) {
         let name = self.services.shared_name(object.full_name());
         self.reservations.set_cluster_ips(&name, &object.spec.cluster_ips, &mut self.dirty);
 
         self.put_record(&name, object);
         let request = self.parse_service(&name, object, labels);
-        let request = request.map(|request| ServiceRequest { source_ranges, has_cleanup_finalizer, ..request });
         let is_managed = request.is_some();
         let changed_foreign = self.admission.apply(&name, object, is_managed);
         self.dirty.addresses.extend(changed_foreign);
@@ -214,7 +212,7 @@ impl ServiceCache {
         match &request {
             Some(request) => {
                 let pool_request = self.pooled.as_ref().and_then(|pooled| pooled.requests.get(&name));
-                let ignored = ignored_input(object, &external_ips, request, pool_request.map(Arc::as_ref));
+                let ignored = ignored_input(object, request, pool_request.map(Arc::as_ref));
                 if !ignored.is_empty() {
                     self.options.ignored.insert(name.clone(), ignored);
                 }

@@ -94,14 +94,6 @@ pub(crate) struct DhcpRequest {
     pub(crate) preferred_address: Option<IpAddr>,
 }
 
-/// The fields of a Service that [`ServiceObject`] and [`ServiceSpec`], whose fields are released, lack.
-#[derive(Clone, Debug, Default)]
-pub(super) struct ExtraSpec {
-    pub(super) source_ranges: Vec<IpNetwork>,
-    pub(super) external_ips: Vec<IpAddr>,
-    pub(super) has_cleanup_finalizer: bool,
-}
-
 /// The validated request of a Service.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ServiceRequest {
@@ -152,7 +144,7 @@ pub(crate) struct ServiceRequest {
     pub(crate) marks: BTreeSet<Mark>,
     /// Whether it is being deleted, and waits for a cloud provider.
     pub(crate) awaits_cleanup: bool,
-    /// Whether it has the finalizer of a cloud provider or of ServiceLB. Only the watch reads it.
+    /// Whether it has the finalizer of a cloud provider or of ServiceLB.
     pub(crate) has_cleanup_finalizer: bool,
     /// The node named by the `vipHost` annotation.
     pub(crate) vip_host: Option<String>,
@@ -161,7 +153,7 @@ pub(crate) struct ServiceRequest {
     pub(crate) keep_connections: KeepConnections,
     /// Whether it has a `spec.loadBalancerClass`.
     pub(crate) has_class: bool,
-    /// `spec.loadBalancerSourceRanges`. Only the watch reads it.
+    /// `spec.loadBalancerSourceRanges`.
     pub(crate) source_ranges: Vec<IpNetwork>,
     /// The errors in its settings. Each becomes an Event.
     pub(crate) errors: Vec<Message>,
@@ -293,6 +285,9 @@ fn read_plain_fields(object: &ServiceObject) -> ServiceRequest {
         vip_host: annotations.get(VIP_HOST).cloned(),
         skips_port_filter: object.is_enabled(SKIP_PORT_FILTER),
         has_class: spec.load_balancer_class.is_some(),
+        has_cleanup_finalizer: object.has_cleanup_finalizer,
+        // The API server accepts spaces around a range.
+        source_ranges: spec.source_ranges.iter().filter_map(|text| text.trim().parse().ok()).collect(),
         ..ServiceRequest::default()
     }
 }
@@ -306,7 +301,8 @@ fn cleanup_request(object: &ServiceObject, is_status_ours: bool) -> Option<Servi
         uid: object.uid.clone(),
         address_source: AddressSource::Withdrawn,
         is_status_ours,
-        awaits_cleanup: object.awaits_cleanup,
+        awaits_cleanup: object.is_deleted && object.has_cleanup_finalizer,
+        has_cleanup_finalizer: object.has_cleanup_finalizer,
         ..ServiceRequest::default()
     })
 }

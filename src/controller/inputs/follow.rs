@@ -147,11 +147,10 @@ fn apply_update(services: &mut ServiceCache, update: Update) {
     match update {
         Update::Services(update) => match *update {
             WatchUpdate::Listed { items, .. } => {
-                services
-                    .replace_labelled(items.into_iter().map(|service| (service.object, service.labels, service.extra)));
+                services.replace_labelled(items.into_iter().map(|service| (service.object, service.labels)));
             }
             WatchUpdate::Added(item) | WatchUpdate::Modified(item) => {
-                services.apply_labelled(&item.object, item.labels, item.extra)
+                services.apply_labelled(&item.object, item.labels)
             }
             WatchUpdate::Deleted(item) => services.remove(&item.object.full_name()),
         },

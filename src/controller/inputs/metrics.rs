@@ -177,11 +177,7 @@ mod tests {
         let registry = Registry::new();
         let mut metrics = Metrics::new(&registry).unwrap();
         let mut desired = DesiredServices::default();
-        let gone = WatchedService {
-            object: object("gone", 0, 1, 80, "Cluster"),
-            labels: BTreeMap::new(),
-            extra: crate::controller::request::ExtraSpec::default(),
-        };
+        let gone = WatchedService { object: object("gone", 0, 1, 80, "Cluster"), labels: BTreeMap::new() };
         metrics.count_event(&WatchUpdate::Deleted(gone));
         // The address of the second is a router's.
         let objects = [object("good", 1, 1, 80, "Cluster"), object("wrong", 2, 99, 80, "Cluster")];

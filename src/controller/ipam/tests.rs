@@ -180,7 +180,7 @@ impl Api {
         let services = self.services.get();
         let watched =
             services.values().map(|one| WatchedService::with_labels(serde_json::from_value(one.clone()).unwrap()));
-        cache.replace_labelled(watched.map(|service| (service.object, service.labels, service.extra)));
+        cache.replace_labelled(watched.map(|service| (service.object, service.labels)));
         cache.replace_endpoints(std::iter::empty());
         let nodes = Some(NODES.map(|address| address.parse::<IpAddr>().unwrap()).into());
         DesiredServices { is_incomplete: false, ..cache.reconcile(&HostState { nodes, ..host() }).desired }

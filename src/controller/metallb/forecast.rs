@@ -105,9 +105,7 @@ pub(crate) fn predict(config: &Config, settings: &ServicesConfig, snapshot: Snap
     let mut cache = new_cache(config, settings);
     cache.set_pools(&Pools::Objects(Arc::new(model)));
     let watched = services.iter().filter(|service| is_watched(settings, service));
-    cache.replace_labelled(
-        watched.map(|service| (service.object.clone(), service.labels.clone(), service.extra.clone())),
-    );
+    cache.replace_labelled(watched.map(|service| (service.object.clone(), service.labels.clone())));
     cache.replace_endpoints(std::iter::empty());
     for slice in slices.into_iter().filter_map(|EndpointSlice(slice)| EndpointObject::of_slice(slice)) {
         cache.apply_slice(slice.service, slice.summary);

@@ -104,7 +104,7 @@ impl Inspection<'_> {
         }
 
         let services = self.list().await?.into_iter().map(WatchedService::with_labels);
-        cache.replace_labelled(services.map(|service| (service.object, service.labels, service.extra)));
+        cache.replace_labelled(services.map(|service| (service.object, service.labels)));
         let names = cache.names.all();
         let answers = futures::future::join_all(names.iter().map(|name| dns::lookup(name))).await;
         for object in cache.names.update(now(), names.into_iter().zip(answers).collect()) {

@@ -12,7 +12,6 @@ use crate::settings::listed;
 /// A message for each ignored input. `pool_request` is set if the pools are MetalLB's objects.
 pub(in crate::controller) fn ignored_input(
     object: &ServiceObject,
-    external_ips: &[IpAddr],
     request: &ServiceRequest,
     pool_request: Option<&PoolRequest>,
 ) -> Vec<Message> {
@@ -33,9 +32,10 @@ pub(in crate::controller) fn ignored_input(
         messages.extend(ignored_for_metallb(object, request));
     }
 
+    let mut external_ips = object.spec.external_ips.iter().filter_map(|text| text.parse::<IpAddr>().ok());
     // An owner who also requests an address knows that the two differ.
     if !requests_address(object, request, pool_request)
-        && let Some(address) = external_ips.iter().find(|address| !request.addresses.contains(address))
+        && let Some(address) = external_ips.find(|address| !request.addresses.contains(address))
     {
         let key = if pool_request.is_some() { REQUESTED_ADDRESSES } else { ADDRESSES };
         let remedy = format!("unless it is the address of a node, request it in the annotation {key}");

@@ -28,8 +28,8 @@ pub struct ServiceObject {
     pub annotations: BTreeMap<String, String>,
     /// Whether it is being deleted.
     pub is_deleted: bool,
-    /// Whether deletion is blocked by the load balancer finalizer.
-    pub awaits_cleanup: bool,
+    /// Whether it has the finalizer of a cloud provider or of ServiceLB.
+    pub has_cleanup_finalizer: bool,
     /// The spec.
     pub spec: ServiceSpec,
     /// The status.
@@ -105,6 +105,12 @@ pub struct ServiceSpec {
     /// The ports.
     #[serde(deserialize_with = "or_default")]
     pub ports: Vec<Port>,
+    /// The only networks whose clients may connect.
+    #[serde(rename = "loadBalancerSourceRanges", deserialize_with = "or_default")]
+    pub source_ranges: Vec<String>,
+    /// Addresses that kube-proxy captures, and that vipcast does not announce.
+    #[serde(rename = "externalIPs", deserialize_with = "or_default")]
+    pub external_ips: Vec<String>,
 }
 
 impl ServiceSpec {

@@ -83,8 +83,8 @@ fn a_deleted_or_ignored_service_is_only_cleaned_up() {
         ServiceRequest { address_source: AddressSource::Withdrawn, is_status_ours: true, ..ServiceRequest::default() };
     assert_eq!(ignored, Some(over.clone()));
     let spec = serde_json::from_str(r#"{"type": "LoadBalancer", "loadBalancerIP": "10.0.0.2"}"#).unwrap();
-    let deleted = ServiceObject { spec, is_deleted: true, awaits_cleanup: true, ..ServiceObject::default() };
-    let expected = ServiceRequest { is_status_ours: false, awaits_cleanup: true, ..over };
+    let deleted = ServiceObject { spec, is_deleted: true, has_cleanup_finalizer: true, ..ServiceObject::default() };
+    let expected = ServiceRequest { is_status_ours: false, awaits_cleanup: true, has_cleanup_finalizer: true, ..over };
     assert_eq!(read(&deleted, &config()), Some(expected));
 }
 

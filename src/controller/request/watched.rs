@@ -12,7 +12,7 @@ use serde::Deserialize;
 pub(crate) use self::endpoints::{EndpointObject, Slice};
 use super::{ServiceObject, ServiceSpec, ServiceStatus};
 use crate::base::labels::Labels;
-use crate::controller::request::{ExtraSpec, or_default};
+use crate::controller::request::or_default;
 use crate::integrations::kube::partial::{metadata, resource};
 
 /// The finalizer that delays the deletion of a Service until a cloud provider has cleaned up.
@@ -24,20 +24,9 @@ pub struct Service {
     #[serde(deserialize_with = "metadata")]
     metadata: ObjectMeta,
     #[serde(default, deserialize_with = "or_default")]
-    spec: Spec,
+    spec: ServiceSpec,
     #[serde(default, deserialize_with = "or_default")]
     status: ServiceStatus,
-}
-
-/// A [`ServiceSpec`], whose fields are released, and those that it lacks.
-#[derive(Clone, Debug, Default, Deserialize)]
-struct Spec {
-    #[serde(flatten)]
-    released: ServiceSpec,
-    #[serde(default, deserialize_with = "or_default", rename = "loadBalancerSourceRanges")]
-    source_ranges: Vec<String>,
-    #[serde(default, deserialize_with = "or_default", rename = "externalIPs")]
-    external_ips: Vec<String>,
 }
 
 resource!(Service, NamespaceResourceScope, "Service", "", "services");
@@ -45,22 +34,17 @@ resource!(Service, NamespaceResourceScope, "Service", "", "services");
 /// Converts a Service to the model.
 #[must_use]
 pub fn object(Service { metadata, spec, status }: Service) -> ServiceObject {
-    let is_deleted = metadata.deletion_timestamp.is_some();
     ServiceObject {
-        is_deleted,
-        awaits_cleanup: is_deleted && has_cleanup_finalizer(&metadata),
+        is_deleted: metadata.deletion_timestamp.is_some(),
+        has_cleanup_finalizer: metadata.finalizers.iter().flatten().any(|finalizer| finalizer == CLEANUP),
         name: metadata.name.unwrap_or_default(),
         namespace: metadata.namespace.unwrap_or_default(),
         uid: metadata.uid.unwrap_or_default(),
         created: metadata.creation_timestamp.map_or(0, |time| time.0.as_second()),
         annotations: metadata.annotations.unwrap_or_default(),
-        spec: spec.released,
+        spec,
         status,
     }
-}
-
-fn has_cleanup_finalizer(metadata: &ObjectMeta) -> bool {
-    metadata.finalizers.iter().flatten().any(|finalizer| finalizer == CLEANUP)
 }
 
 /// Like [`object`], but without the parts that have no effect on this Service. A list holds all Services at once.
@@ -82,22 +66,16 @@ fn trimmed_object(service: Service) -> ServiceObject {
 pub(crate) struct WatchedService {
     pub(crate) object: ServiceObject,
     pub(crate) labels: Labels,
-    pub(crate) extra: ExtraSpec,
 }
 
 impl WatchedService {
     pub(crate) fn without_labels(service: Service) -> Self {
-        // The API server accepts spaces around a range.
-        let source_ranges = service.spec.source_ranges.iter().filter_map(|text| text.trim().parse().ok()).collect();
-        let external_ips = service.spec.external_ips.iter().filter_map(|text| text.parse().ok()).collect();
-        let has_cleanup_finalizer = has_cleanup_finalizer(&service.metadata);
-        let extra = ExtraSpec { source_ranges, external_ips, has_cleanup_finalizer };
-        Self { object: trimmed_object(service), labels: Labels::new(), extra }
+        Self { object: trimmed_object(service), labels: Labels::new() }
     }
 
     /// Keeps the labels of a load balancer, by which pool objects and advertisements select it.
     pub(crate) fn with_labels(mut service: Service) -> Self {
-        let labels = if service.spec.released.is_load_balancer() { service.metadata.labels.take() } else { None };
+        let labels = if service.spec.is_load_balancer() { service.metadata.labels.take() } else { None };
         Self { labels: labels.unwrap_or_default(), ..Self::without_labels(service) }
     }
 }
@@ -107,23 +85,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_deleted_service_with_the_finalizer_awaits_cleanup() {
+    fn the_deletion_and_the_cleanup_finalizer_are_read() {
         let of = |meta: &str| {
             let service: Service = serde_json::from_str(&format!(r#"{{"metadata": {{{meta}}}}}"#)).unwrap();
             let object = object(service);
-            (object.is_deleted, object.awaits_cleanup)
+            (object.is_deleted, object.has_cleanup_finalizer)
         };
         let finalizers = format!(r#""finalizers": ["other", "{CLEANUP}"]"#);
         let deleted = r#""deletionTimestamp": "2026-01-01T00:00:00Z""#;
-        assert_eq!([of(&finalizers), of(deleted)], [(false, false), (true, false)]);
+        assert_eq!([of(&finalizers), of(deleted)], [(false, true), (true, false)]);
         assert_eq!(of(&format!("{finalizers}, {deleted}")), (true, true));
     }
 
     #[test]
     fn source_ranges_may_be_padded_or_null() {
         let read = |ranges: serde_json::Value| {
-            let service = serde_json::json!({"metadata": {}, "spec": {"loadBalancerSourceRanges": ranges}});
-            WatchedService::with_labels(serde_json::from_value(service).unwrap()).extra.source_ranges
+            let service = serde_json::json!({"metadata": {}, "spec": {"type": "LoadBalancer", "loadBalancerSourceRanges": ranges}});
+            let object = WatchedService::with_labels(serde_json::from_value(service).unwrap()).object;
+            let config = crate::controller::reconcile::tests::config(crate::settings::Election::None);
+            crate::controller::request::read(&object, &config).unwrap().source_ranges
         };
         let expected: [ipnetwork::IpNetwork; 2] = ["10.0.0.0/8", "fd00::/8"].map(|text| text.parse().unwrap());
         assert_eq!(read(serde_json::json!([" 10.0.0.0/8 ", "fd00::/8"])), expected);

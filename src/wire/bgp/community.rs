@@ -253,7 +253,7 @@ fn with_long_administrator(kind: u8, subtype: u8, global: [u8; 4], local: &str) 
 }
 
 /// A sorted set of communities. The empty set is always `None`, so it does not allocate. Clones share their storage.
-#[derive(Clone, Default, PartialEq, Eq)]
+#[derive(Clone, Default, PartialEq, Eq, Hash)]
 pub struct Communities(Option<Arc<[Community]>>);
 
 impl Communities {

@@ -329,7 +329,6 @@ mod tests {
     use super::*;
     use crate::base::vip::{Assignment, Via};
     use crate::controller::reconcile::tests::{host, object, services};
-    use crate::controller::request::ExtraSpec;
     use crate::settings::Election;
 
     fn networks(texts: &[&str]) -> Vec<IpNetwork> {
@@ -343,9 +342,11 @@ mod tests {
     /// Two Services in BGP mode that share [`address`], each with its source ranges.
     fn desired(web: &[&str], ssh: &[&str]) -> DesiredServices {
         let mut cache = services(Election::None, &[], &[("web", &["n1"]), ("ssh", &["n1"])]);
-        let extra = |ranges: &[&str]| ExtraSpec { source_ranges: networks(ranges), ..ExtraSpec::default() };
-        cache.apply_labelled(&object("web", 1, 1, 80, "Cluster"), BTreeMap::new(), extra(web));
-        cache.apply_labelled(&object("ssh", 2, 1, 22, "Cluster"), BTreeMap::new(), extra(ssh));
+        let services = [(object("web", 1, 1, 80, "Cluster"), web), (object("ssh", 2, 1, 22, "Cluster"), ssh)];
+        for (mut service, ranges) in services {
+            service.spec.source_ranges = ranges.iter().map(ToString::to_string).collect();
+            cache.apply(&service);
+        }
         cache.reconcile(&host()).desired
     }
 

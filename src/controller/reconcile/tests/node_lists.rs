@@ -41,7 +41,7 @@ fn with_objects(service: &ServiceObject) -> ServiceCache {
 /// Like [`with_objects`], for a Service with the cleanup finalizer.
 fn with_finalizer(service: &ServiceObject) -> ServiceCache {
     let mut cache = with_objects(service);
-    cache.apply_labelled(service, Labels::new(), ExtraSpec { has_cleanup_finalizer: true, ..ExtraSpec::default() });
+    cache.apply(&ServiceObject { has_cleanup_finalizer: true, ..service.clone() });
     cache
 }
 
@@ -189,7 +189,7 @@ fn a_list_that_replaces_an_allocation_counts_as_an_overwrite() {
 
 #[test]
 fn either_kind_of_pool_lets_a_deleted_service_of_its_class_go() {
-    let deleted = ServiceObject { is_deleted: true, awaits_cleanup: true, ..listing(&["10.0.0.11"]) };
+    let deleted = ServiceObject { is_deleted: true, has_cleanup_finalizer: true, ..listing(&["10.0.0.11"]) };
     assert!(verdict(&mut with_config_map(&deleted), &host()).awaits_cleanup);
     assert!(verdict(&mut with_objects(&deleted), &host()).awaits_cleanup);
     assert!(!verdict(&mut without_pool(&deleted), &host()).awaits_cleanup);
@@ -203,7 +203,7 @@ fn either_kind_of_pool_lets_a_deleted_service_of_its_class_go() {
 fn with_pool_objects_the_finalizer_of_a_cloud_controller_stays() {
     // The provider's address is in a pool, outside the pools, or not assigned yet.
     for ingress in [&["10.0.0.1"][..], &["198.51.100.1"], &[]] {
-        let deleted = ServiceObject { is_deleted: true, awaits_cleanup: true, ..listing(ingress) };
+        let deleted = ServiceObject { is_deleted: true, has_cleanup_finalizer: true, ..listing(ingress) };
         assert!(!verdict(&mut with_finalizer(&deleted), &host()).awaits_cleanup, "{ingress:?}");
         assert!(verdict(&mut with_config_map(&deleted), &host()).awaits_cleanup, "{ingress:?}");
     }
@@ -220,6 +220,6 @@ fn a_service_whose_list_has_been_replaced_can_be_deleted() {
     assert_eq!((served.marks(&[ip(1)]), served.needs_address, served.addresses), (marks, false, vec![ip(1)]));
     assert_eq!(verdict(&mut with_objects(&web), &host()).marks(&[ip(1)]), [].into());
 
-    let deleted = ServiceObject { is_deleted: true, awaits_cleanup: true, ..web };
+    let deleted = ServiceObject { is_deleted: true, has_cleanup_finalizer: true, ..web };
     assert!(verdict(&mut with_finalizer(&deleted), &host()).awaits_cleanup);
 }

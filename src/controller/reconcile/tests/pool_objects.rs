@@ -113,7 +113,7 @@ fn an_advertisement_selects_services_by_their_labels() {
     let object = allocated("Cluster");
     let mut cache = cache(&model(vec![advertisement], vec![bgp("lan", &["n1"])]), &object);
     assert_eq!(announced(&mut cache, &host()), ["/24"]);
-    cache.apply_labelled(&object, [("tier".to_owned(), "edge".to_owned())].into(), ExtraSpec::default());
+    cache.apply_labelled(&object, [("tier".to_owned(), "edge".to_owned())].into());
     assert_eq!(announced(&mut cache, &host()), ["/24", "L2 on eth1"]);
 }
 

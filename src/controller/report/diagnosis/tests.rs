@@ -15,7 +15,7 @@ use crate::controller::pools::model::EXCLUDE_LABEL;
 use crate::controller::reconcile::tests::{config, host, name, numbered_services, object, services};
 use crate::controller::reconcile::{Reconciled, ServiceCache};
 use crate::controller::report::events::notices_of;
-use crate::controller::request::{ExtraSpec, Ingress, Readiness, ServiceObject};
+use crate::controller::request::{Ingress, Readiness, ServiceObject};
 use crate::integrations::kube::WatchUpdate;
 use crate::integrations::kube::inventory::{Inventory, NodeInfo};
 use crate::ownership::election::record::{MicroTime, Version};
@@ -216,8 +216,9 @@ fn ignored_input_is_advice_while_the_service_works() {
 fn external_ips_are_reported_unless_the_service_requests_an_address() {
     let severities = |service: &ServiceObject| {
         let mut cache = services(Election::None, &[], &[("web", &["n1"])]);
-        let extra = ExtraSpec { external_ips: vec![[10, 0, 0, 7].into()], ..ExtraSpec::default() };
-        cache.apply_labelled(service, BTreeMap::new(), extra);
+        let mut service = service.clone();
+        service.spec.external_ips = vec!["10.0.0.7".to_owned()];
+        cache.apply(&service);
         let remarks = cache.reconcile(&host()).remarks;
         let findings = remarks.values().flat_map(|remarks| &remarks.findings);
         findings.filter(|finding| finding.code == IGNORED_INPUT).map(|finding| finding.severity).collect::<Vec<_>>()

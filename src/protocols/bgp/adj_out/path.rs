@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 use std::fmt;
-use std::hash::{Hash, Hasher};
 use std::net::IpAddr;
 
 use ipnetwork::IpNetwork;
@@ -66,7 +65,7 @@ impl fmt::Display for Unsendable {
 }
 
 /// Path attributes, which thousands of routes may share.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Path {
     pub(crate) origin: Origin,
     pub(crate) next_hop: NextHop,
@@ -74,14 +73,6 @@ pub(crate) struct Path {
     pub(crate) med: Option<u32>,
     pub(crate) local_pref: Option<u32>,
     pub(crate) communities: Communities,
-}
-
-/// `Communities` is a released type without this trait.
-impl Hash for Path {
-    fn hash<H: Hasher>(&self, state: &mut H) {
-        (self.origin, self.next_hop, &self.as_path, self.med, self.local_pref).hash(state);
-        self.communities.iter().for_each(|community| community.hash(state));
-    }
 }
 
 impl Path {
