@@ -2,11 +2,12 @@
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
+use std::sync::Arc;
 
 use crate::base::keyed::Set;
 use crate::base::vip::Vip;
 use crate::controller::index::Index;
-use crate::controller::reconcile::DesiredServices;
+use crate::controller::reconcile::{DesiredServices, ServiceVerdict};
 use crate::host::net::Allowed;
 
 /// The accepted ports of each address. An address without any is not filtered.
@@ -18,8 +19,10 @@ pub(super) struct OpenPorts {
     /// The inputs of the last update.
     desired: DesiredServices,
     bound: Set<Vip>,
-    /// The Services that this node may serve at each address.
+    /// The Services that have each address.
     by_address: Index<IpAddr>,
+    /// The addresses that this node may serve.
+    served: BTreeSet<IpAddr>,
     allowed: Set<Allowed>,
 }
 
@@ -30,17 +33,17 @@ impl OpenPorts {
 
     /// Whether no address is filtered, and none is about to be.
     pub(super) fn is_idle(&self) -> bool {
-        self.allowed.is_empty() && self.by_address.keys().next().is_none()
+        self.allowed.is_empty() && self.served.is_empty()
     }
 
     pub(super) fn update(&mut self, desired: &DesiredServices, bound: &Set<Vip>) {
         let mut changed: BTreeSet<IpAddr> = bound.changed_keys(&self.bound).map(|vip| vip.address()).collect();
         for change in desired.verdicts.changes_since(&self.desired.verdicts) {
-            for address in change.old.into_iter().flat_map(|verdict| &verdict.served) {
+            for address in change.old.into_iter().flat_map(|verdict| &verdict.addresses) {
                 self.by_address.remove(address, change.key);
                 changed.insert(*address);
             }
-            for address in change.new.into_iter().flat_map(|verdict| &verdict.served) {
+            for address in change.new.into_iter().flat_map(|verdict| &verdict.addresses) {
                 self.by_address.insert(*address, change.key);
                 changed.insert(*address);
             }
@@ -56,20 +59,28 @@ impl OpenPorts {
     /// Replaces the accepted ports of one address.
     fn update_address(&mut self, address: IpAddr) {
         let verdicts = self.by_address.get(&address).iter().filter_map(|name| self.desired.verdicts.get(name));
-        let ports = verdicts.clone().flat_map(|verdict| &verdict.request.ports);
-        let mut desired_ports: BTreeSet<Allowed> =
-            ports.map(|port| Allowed { address, protocol: port.number(), port: port.port }).collect();
+        let is_served = |verdict: &&Arc<ServiceVerdict>| verdict.served.contains(&address);
+        let is_in_status = |verdict: &&Arc<ServiceVerdict>| verdict.request.ingress.contains(&address);
+        // kube-proxy handles the ports of a Service without endpoints too, whose open connections may still work.
+        let users: Vec<_> = verdicts.filter(|verdict| is_served(verdict) || is_in_status(verdict)).collect();
         let is_bound = self.bound.contains(&Vip::new(address));
-        let is_in_status = verdicts.clone().any(|verdict| verdict.request.ingress.contains(&address));
-        if !is_bound && !is_in_status {
-            desired_ports.clear();
-        } else if verdicts.clone().any(|verdict| verdict.request.skips_port_filter && verdict.pool_request.is_none()) {
-            // A Service that opts out disables the filter for every Service that shares its address. One
-            // from MetalLB's pools cannot.
-            desired_ports.clear();
-        } else if desired_ports.is_empty() && is_bound {
+        let may_serve = users.iter().any(is_served);
+        if may_serve {
+            self.served.insert(address);
+        } else {
+            self.served.remove(&address);
+        }
+        if is_bound && !may_serve {
             // An address that is being removed keeps its previous ports until it is unbound.
             return;
+        }
+
+        // A Service that opts out does so for all that share its address. One from MetalLB's pools cannot.
+        let is_exempt = users.iter().any(|verdict| verdict.request.skips_port_filter && verdict.pool_request.is_none());
+        let mut desired_ports = BTreeSet::new();
+        if may_serve && !is_exempt && (is_bound || users.iter().any(is_in_status)) {
+            let ports = users.iter().flat_map(|verdict| &verdict.request.ports);
+            desired_ports.extend(ports.map(|port| Allowed { address, protocol: port.number(), port: port.port }));
         }
 
         let first = Allowed { address, protocol: u8::MIN, port: u16::MIN };
@@ -128,5 +139,28 @@ mod tests {
         cache.apply(&web);
         ports.update(&cache.reconcile(&host()).desired, &Set::new());
         assert_eq!(*ports.allowed(), filtered);
+    }
+
+    #[test]
+    fn a_service_without_endpoints_keeps_its_port_at_a_shared_address_if_its_status_has_that() {
+        let mut database = object("database", 2, 1, 5432, "Cluster");
+        let objects = [object("web", 1, 1, 80, "Cluster"), database.clone()];
+        let mut cache = services(Election::None, &objects, &[("web", &["n1"])]);
+        let bound = Set::from([Vip::new([10, 0, 0, 1].into())]);
+        let mut ports = OpenPorts::default();
+        let numbers = |ports: &OpenPorts| Vec::from_iter(ports.allowed().iter().map(|allowed| allowed.port));
+
+        // kube-proxy does not capture the port yet, so it would lead to the node.
+        ports.update(&cache.reconcile(&host()).desired, &bound);
+        assert_eq!(numbers(&ports), [80]);
+
+        database.status = serde_json::from_str(r#"{"loadBalancer": {"ingress": [{"ip": "10.0.0.1"}]}}"#).unwrap();
+        cache.apply(&database);
+        ports.update(&cache.reconcile(&host()).desired, &bound);
+        assert_eq!(numbers(&ports), [80, 5432]);
+
+        cache.remove(&name("web"));
+        ports.update(&cache.reconcile(&host()).desired, &Set::new());
+        assert!(ports.is_idle());
     }
 }
