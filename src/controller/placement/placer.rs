@@ -310,9 +310,12 @@ impl Placer {
 
     /// Whether the addresses without a successor *linger*: they stay bound after the process exits, so that a
     /// restart does not interrupt them. Only ARP and NDP keep working without the process.
+    ///
+    /// If all nodes stop, none may return. The port filter's guard would then outlast the installation.
     fn may_linger(&self, now: Instant) -> bool {
         let uses_arp = self.agent.settings().announce_mode.uses_arp();
-        uses_arp && self.has_valid_membership(now) && self.output.is_serving()
+        let all_nodes_stop = self.agent.roster().are_others_leaving(now, &self.agent.settings().node);
+        uses_arp && !all_nodes_stop && self.has_valid_membership(now) && self.output.is_serving()
     }
 
     /// Whether every address that has a successor has moved.

@@ -185,8 +185,47 @@ impl Roster {
         self.iter().filter(move |(_, member)| member.is_alive(now))
     }
 
+    /// Whether `node` has had peers until now, and they are all stopping too, as when their DaemonSet is deleted.
+    pub(crate) fn are_others_leaving(&self, now: Instant, node: &str) -> bool {
+        let others = self.iter().filter(|(name, _)| ***name != *node).map(|(_, member)| member);
+        let mut recent = others.filter(|member| member.was_running && now < member.changed_at + GONE_AFTER).peekable();
+        recent.peek().is_some() && recent.all(|member| member.report.profile.is_leaving())
+    }
+
     /// The first expiry after `time`.
     pub(crate) fn next_expiry(&self, time: Instant) -> Option<Instant> {
         self.members.values().map(Member::expires_at).filter(|at| time < *at).min()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn at(seconds: u64) -> Moment {
+        Moment { now: Instant::from_boot(Duration::from_secs(seconds)), wall: MicroTime(0) }
+    }
+
+    fn lease(node: &str, state: &str, impairments: &[&str]) -> ObservedLease {
+        let report = serde_json::json!({
+            "node": node, "instance": node, "epoch": 1, "state": state, "durationSeconds": 5,
+            "profile": {"impairments": impairments},
+        });
+        let version = Version(format!("{state} {impairments:?}"));
+        ObservedLease { report: Stored { version, value: serde_json::from_value(report).unwrap() }, renewed: None }
+    }
+
+    #[test]
+    fn all_nodes_stop_only_if_there_are_recent_peers_and_each_is_leaving() {
+        let mut roster = Roster::default();
+        let mut observe = |lease| {
+            roster.observe(at(100), lease, Source::Event);
+            [100, 100 + GONE_AFTER.as_secs()].map(|time| roster.are_others_leaving(at(time).now, "n1"))
+        };
+        assert_eq!(observe(lease("n1", "active", &["leaving"])), [false, false]);
+        assert_eq!(observe(lease("n2", "idle", &["leaving"])), [true, false]);
+        assert_eq!(observe(lease("n3", "idle", &["drained"])), [false, false]);
+        assert_eq!(observe(lease("n3", "revoked", &["leaving"])), [true, false]);
+        assert_eq!(observe(lease("n2", "idle", &[])), [false, false]);
     }
 }
