@@ -127,16 +127,17 @@ fn stored_services_are_read_whole() {
 #[test]
 fn stored_services_of_ip_address_pools_are_read_whole() {
     let cases = [
-        (include_str!("../../../../tests/golden/stored/4-service-metallb.json"), "10.77.0.200", None, None),
+        (include_str!("../../../../tests/golden/stored/4-service-metallb.json"), "10.77.0.200", None, None, false),
         (
             include_str!("../../../../tests/golden/stored/8-service-metallb.json"),
             "10.77.0.200",
             Some(Mark::Listed(ip("10.77.0.12"))),
             Some([("zone".to_owned(), "a".to_owned())].into()),
+            true,
         ),
     ];
     let config = config(&[("services", "true")], &[]).services.unwrap();
-    for (sample, address, mark, pool_labels) in cases {
+    for (sample, address, mark, pool_labels, has_cleanup_finalizer) in cases {
         let WatchedService { object, labels, .. } = watched(sample);
         let service = pooled::read(&object, labels, &config).unwrap();
         let request = ServiceRequest {
@@ -146,6 +147,7 @@ fn stored_services_of_ip_address_pools_are_read_whole() {
             is_ipv6_allocated: true,
             is_status_ours: false,
             marks: mark.into_iter().collect(),
+            has_cleanup_finalizer,
             ..served(&[address], Some("n1"))
         };
         let pool_request = PoolRequest { allocated_from: Some("lan".into()), pool_labels, ..PoolRequest::default() };
