@@ -180,7 +180,7 @@ impl ServiceCache {
     }
 
     /// Replaces all Services, each of which comes with its labels.
-    pub(super) fn replace_labelled(&mut self, all: impl Iterator<Item = (ServiceObject, Labels)>) {
+    pub(crate) fn replace_labelled(&mut self, all: impl Iterator<Item = (ServiceObject, Labels)>) {
         let mut deleted: BTreeSet<ObjectName> = self.services.names().cloned().collect();
         for (object, labels) in all {
             deleted.remove(&object.full_name());

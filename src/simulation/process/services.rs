@@ -6,6 +6,7 @@ use serde_json::json;
 
 use super::settings::{INTERFACE, Settings, node_name};
 use crate::base::keyed::Set;
+use crate::base::labels::Labels;
 use crate::controller::reconcile::Reconciled;
 use crate::controller::reconcile::{HostState, ServiceCache};
 use crate::controller::request::{Readiness, ServiceObject};
@@ -56,7 +57,7 @@ impl ServiceView {
 
     fn replace(&mut self, services: Services) {
         let slice = |service| (object(service).full_name(), SLICE.to_owned(), readiness(service));
-        self.cache.replace(services.0.iter().map(object));
+        self.cache.replace_labelled(services.0.iter().map(|service| (object(service), Labels::new())));
         self.cache.replace_endpoints(services.0.iter().map(slice));
         self.known = services;
     }
