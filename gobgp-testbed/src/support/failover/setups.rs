@@ -3,6 +3,7 @@
 use std::net::{IpAddr, Ipv4Addr};
 
 use anyhow::Result;
+use serde_json::json;
 
 use super::client::{Client, LanHost};
 use super::fixture::FailoverFixture;
@@ -14,7 +15,8 @@ use crate::lab::{Net, VIP, VIP6, node_numbers};
 use crate::lan;
 use crate::parts::client_go::Timing;
 use crate::parts::router::{Router, RouterConfig, RouterKind};
-use crate::parts::service::{Service, ready_on};
+use crate::parts::service::{ADDRESSES, Service, ready_on};
+use crate::parts::tcp_traffic;
 use crate::parts::vipcast::VipcastSpec;
 use crate::site::Site;
 use crate::wait::TIMEOUT;
@@ -42,8 +44,12 @@ fn start(
 }
 
 /// Creates a Service at this address, with one endpoint. Its traffic policy is Cluster, so any node may own it.
+///
+/// It lists the port that [`Client::connect`] uses, because the owner closes all others.
 pub(crate) fn create_service(cluster: &Cluster, name: &str, address: IpAddr) -> Result<()> {
-    let service = Service::at(&cluster.api(1)?, name, &address.to_string())?;
+    let address = address.to_string();
+    let spec = json!({"ports": [{"name": "http", "protocol": "TCP", "port": tcp_traffic::PORT}]});
+    let service = Service::create(&cluster.api(1)?, name, &[(ADDRESSES, &address)], &spec)?;
     service.set_endpoints(MAIN_SLICE, &[ready_on("n3")])
 }
 
