@@ -4,6 +4,8 @@ use std::fs::File;
 use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 
+use encoding_rs::UTF_8;
+
 use super::sandbox;
 
 const MAX_PASSWD_SIZE: u64 = 16 << 20;
@@ -20,10 +22,30 @@ pub(crate) fn read(path: &Path, limit: u64) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// Like [`read`], for UTF-8 text.
+/// The payload of the [`io::ErrorKind::InvalidData`] error for a file that is not text.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("the file is not valid UTF-8; save it as UTF-8")]
+pub(crate) enum Undecodable {
+    Utf8 { line: usize },
+    Utf16,
+}
+
+/// Like [`read`], for UTF-8, or UTF-16 with a byte order mark, which PowerShell writes. The mark is removed.
 pub(crate) fn read_to_string(path: &Path, limit: u64) -> io::Result<String> {
-    String::from_utf8(read(path, limit)?)
-        .map_err(|_| io::Error::new(io::ErrorKind::InvalidData, "the file is not valid UTF-8; save it as UTF-8"))
+    let bytes = read(path, limit)?;
+    let (text, encoding, is_malformed) = UTF_8.decode(&bytes);
+    if is_malformed {
+        let error =
+            if encoding == UTF_8 { Undecodable::Utf8 { line: first_invalid_line(&bytes) } } else { Undecodable::Utf16 };
+        return Err(io::Error::new(io::ErrorKind::InvalidData, error));
+    }
+    // iconv adds a second mark to a file that has one.
+    Ok(text.trim_start_matches('\u{feff}').to_owned())
+}
+
+fn first_invalid_line(bytes: &[u8]) -> usize {
+    let valid_start = bytes.utf8_chunks().next().map_or("", |chunk| chunk.valid());
+    1 + valid_start.matches('\n').count()
 }
 
 /// The directory in `HOME`, or else the user's in `/etc/passwd`. `std::env::home_dir` would load the host's NSS
@@ -46,8 +68,49 @@ fn home_in_passwd(passwd: &str, user_id: u32) -> Option<PathBuf> {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
+    use std::sync::atomic::{AtomicU32, Ordering};
+
     use super::*;
+
+    /// `text` in each form in which an editor may save it.
+    pub(crate) fn saved_forms(text: &str) -> Vec<Vec<u8>> {
+        let mut forms = Vec::new();
+        for text in [text.to_owned(), text.replace('\n', "\r\n")] {
+            for marked in [format!("\u{feff}{text}"), format!("\u{feff}\u{feff}{text}")] {
+                forms.push(marked.encode_utf16().flat_map(u16::to_le_bytes).collect());
+                forms.push(marked.encode_utf16().flat_map(u16::to_be_bytes).collect());
+                forms.push(marked.into_bytes());
+            }
+            forms.push(text.into_bytes());
+        }
+        forms
+    }
+
+    /// Calls `read` with the path of a temporary file that has this content.
+    pub(crate) fn with_file<T>(content: &[u8], read: impl FnOnce(&Path) -> T) -> T {
+        static NEXT: AtomicU32 = AtomicU32::new(0);
+        let number = NEXT.fetch_add(1, Ordering::Relaxed);
+        let path = std::env::temp_dir().join(format!("vipcast-text-{}-{number}", std::process::id()));
+        std::fs::write(&path, content).unwrap();
+        let result = read(&path);
+        std::fs::remove_file(&path).unwrap();
+        result
+    }
+
+    #[test]
+    fn text_loses_its_byte_order_mark_and_bytes_do_not() {
+        for content in saved_forms("é 𝄞") {
+            assert_eq!(with_file(&content, |path| read_to_string(path, 64)).unwrap(), "é 𝄞");
+            assert_eq!(with_file(&content, |path| read(path, 64)).unwrap(), content);
+        }
+    }
+
+    #[test]
+    fn an_undecodable_file_is_rejected() {
+        let error = with_file(b"caf\xe9", |path| read_to_string(path, 64)).unwrap_err();
+        assert_eq!(error.to_string(), "the file is not valid UTF-8; save it as UTF-8");
+    }
 
     #[test]
     fn an_endless_file_is_rejected_with_the_limit() {

@@ -31,7 +31,6 @@ use serde::de::IgnoredAny;
 
 use super::mpbgp::MpBgp;
 use super::option_keys::Setting;
-use super::scalar::BYTE_ORDER_MARK;
 use super::{ConfigErrors, Finding, PeerSettings, describe_invisible};
 use crate::base::message::Message;
 use crate::base::vip::Vip;
@@ -90,7 +89,6 @@ impl File {
     /// # Errors
     /// If the text is not a YAML or JSON mapping.
     pub fn parse(name: &str, text: &str) -> Result<Self, ConfigErrors> {
-        let text = text.trim_start_matches(BYTE_ORDER_MARK);
         let source = Source(Arc::from(name));
         let invisible = find_invisible(text);
         let root = parse_mapping(name, text).map_err(|errors| {

@@ -4,15 +4,12 @@ use std::io::{self, ErrorKind};
 use std::path::Path;
 
 use super::facts::host_name;
-use crate::base::files;
+use crate::base::files::{self, Undecodable};
 use crate::settings::options::{CONFIG_FILE, NODE_NAME};
 use crate::settings::{ConfigErrors, File, Finding, RawConfig, RuntimeInputs};
 
 /// The size limit of a configuration file, which is also that of a ConfigMap.
 const MAX_FILE_SIZE: u64 = 1 << 20;
-/// The byte order marks of UTF-16.
-const BOM_LITTLE_ENDIAN: [u8; 2] = [0xff, 0xfe];
-const BOM_BIG_ENDIAN: [u8; 2] = [0xfe, 0xff];
 
 /// Why a configuration file cannot be read. The text follows the file name.
 #[derive(Debug, thiserror::Error)]
@@ -55,43 +52,36 @@ fn node_name(raw: &RawConfig, file: &File) -> String {
 
 /// Reads a text file.
 pub(super) fn read(path: &Path) -> Result<String, ReadError> {
-    let bytes = files::read(path, MAX_FILE_SIZE).map_err(|error| match error.kind() {
-        ErrorKind::NotFound => ReadError::NotFound,
-        ErrorKind::IsADirectory => ReadError::IsDirectory,
-        _ => ReadError::Io(error),
-    })?;
-    decode(bytes)
-}
-
-/// Decodes UTF-8, or UTF-16 with a byte order mark, which PowerShell writes and kube-vip reads.
-fn decode(bytes: Vec<u8>) -> Result<String, ReadError> {
-    let (pairs, rest) = bytes.as_chunks::<2>();
-    if rest.is_empty()
-        && let Some((mark, units)) = pairs.split_first()
-        && [BOM_LITTLE_ENDIAN, BOM_BIG_ENDIAN].contains(mark)
-    {
-        let decode_unit = if *mark == BOM_LITTLE_ENDIAN { u16::from_le_bytes } else { u16::from_be_bytes };
-        let text: Result<String, _> = char::decode_utf16(units.iter().copied().map(decode_unit)).collect();
-        return text.map_err(|_| ReadError::InvalidUtf16);
-    }
-    String::from_utf8(bytes).map_err(|error| {
-        let valid_length = error.utf8_error().valid_up_to();
-        let line = 1 + error.as_bytes().iter().take(valid_length).filter(|byte| **byte == b'\n').count();
-        ReadError::InvalidUtf8 { line }
+    files::read_to_string(path, MAX_FILE_SIZE).map_err(|error| match error.downcast() {
+        Ok(Undecodable::Utf8 { line }) => ReadError::InvalidUtf8 { line },
+        Ok(Undecodable::Utf16) => ReadError::InvalidUtf16,
+        Err(error) if error.kind() == ErrorKind::NotFound => ReadError::NotFound,
+        Err(error) if error.kind() == ErrorKind::IsADirectory => ReadError::IsDirectory,
+        Err(error) => ReadError::Io(error),
     })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::base::files::tests::{saved_forms, with_file};
 
     #[test]
-    fn byte_order_marks_are_accepted() {
-        let text = "\u{feff}{\"nodeName\": \"n1\"}";
-        let utf16 = |unit: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(unit).collect::<Vec<u8>>();
-        for bytes in [text.as_bytes().to_vec(), utf16(u16::to_le_bytes), utf16(u16::to_be_bytes)] {
-            assert_eq!(File::parse("c.json", &decode(bytes).unwrap()).unwrap().node_name(), Some("n1"));
+    fn a_file_may_come_from_any_editor() {
+        for (name, text) in [("c.json", "{\n\"nodeName\": \"n1\"\n}\n"), ("c.yaml", "# é\nnodeName: n1\n")] {
+            for content in saved_forms(text) {
+                let text = with_file(&content, read).unwrap();
+                assert_eq!(File::parse(name, &text).unwrap().node_name(), Some("n1"), "{content:?}");
+            }
         }
+    }
+
+    #[test]
+    fn an_undecodable_file_is_rejected() {
+        let error = |content: &[u8]| with_file(content, read).unwrap_err().to_string();
+        // The first line has a valid replacement character.
+        assert_eq!(error(b"# \xef\xbf\xbd\r\n\n# caf\xe9\n"), "is not UTF-8 in line 3");
+        assert_eq!(error(b"\xff\xfe\x00\xd8a\x00"), "is not valid UTF-16; save it as UTF-8");
     }
 
     #[test]

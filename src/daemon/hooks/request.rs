@@ -18,8 +18,6 @@ use crate::settings::hooks::{Hooks, HttpCall};
 
 /// The size limit of `--hookHeadersFile`.
 const MAX_HEADERS_BYTES: u64 = 64 << 10;
-/// Some editors start a UTF-8 file with this character.
-const BYTE_ORDER_MARK: char = '\u{feff}';
 /// What is percent-encoded in a placeholder's value. Addresses stay as they are.
 const ENCODE_SET: &AsciiSet = &NON_ALPHANUMERIC.remove(b'.').remove(b':').remove(b'-').remove(b'_');
 
@@ -61,7 +59,7 @@ fn read_headers(path: &Path) -> Result<HeaderMap, HeadersError> {
 /// Parses `NAME: VALUE` lines, skipping blank lines and comments.
 fn parse_headers(text: &str) -> Result<HeaderMap, HeadersError> {
     let mut headers = HeaderMap::new();
-    let lines = text.trim_start_matches(BYTE_ORDER_MARK).lines().map(str::trim);
+    let lines = text.lines().map(str::trim);
     for (line, number) in lines.zip(1..) {
         if line.is_empty() || line.starts_with('#') {
             continue;
@@ -185,6 +183,7 @@ mod tests {
     use tokio::net::TcpListener;
 
     use super::*;
+    use crate::base::files::tests::{saved_forms, with_file};
     use crate::daemon::hooks::Event;
     use crate::daemon::hooks::schedule::tests::{call, hooks};
     use crate::settings::hooks::{Template, Url};
@@ -233,8 +232,10 @@ mod tests {
 
     #[test]
     fn a_headers_file_may_come_from_any_editor_and_is_never_quoted() {
-        let parsed = parse_headers("\u{feff}# provider\r\n\r\n Authorization : Bearer a:b \r\n").unwrap();
-        assert_eq!((parsed.len(), parsed[AUTHORIZATION].to_str().unwrap()), (1, "Bearer a:b"));
+        for content in saved_forms("# provider\n\n Authorization : Bearer a:b \n") {
+            let parsed = with_file(&content, read_headers).unwrap();
+            assert_eq!((parsed.len(), parsed[AUTHORIZATION].to_str().unwrap()), (1, "Bearer a:b"));
+        }
         let expected = "line 2 is not a header; expected ASCII such as \"Authorization: Bearer TOKEN\"";
         assert_eq!(parse_headers("\nhunter2").unwrap_err().to_string(), expected);
         assert_eq!(parse_headers("\nA: hunter2\u{a0}x").unwrap_err().to_string(), expected);

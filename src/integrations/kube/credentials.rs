@@ -95,13 +95,13 @@ pub(super) struct Source {
     pub path: PathBuf,
     pub context: CurrentContext,
     /// The bytes of the kubeconfig, for the fingerprint. Empty for a service account.
-    content: Vec<u8>,
+    content: String,
 }
 
 impl Source {
     /// A context that no single file selects, so it is never read again.
     pub fn fixed(context: CurrentContext) -> Self {
-        Self { path: PathBuf::new(), context, content: Vec::new() }
+        Self { path: PathBuf::new(), context, content: String::new() }
     }
 
     /// Validates the cluster's settings, and builds the client options. Blocks.
@@ -177,7 +177,7 @@ pub(super) fn hash(value: impl Hash) -> u64 {
 
 /// Reads the kubeconfig. Like client-go, falls back to the service account if the file selects no cluster. Blocks.
 pub(super) fn find(path: &Path) -> Result<Source, CredentialsError> {
-    let content = match files::read(path, kubeconfig::MAX_BYTES.into()) {
+    let content = match files::read_to_string(path, kubeconfig::MAX_BYTES.into()) {
         Ok(content) => content,
         Err(error) => return fall_back(path, error),
     };
@@ -199,6 +199,7 @@ fn fall_back(path: &Path, error: io::Error) -> Result<Source, CredentialsError> 
         },
         // kubelet creates a directory in place of a missing hostPath file.
         io::ErrorKind::IsADirectory => service_account(path).map_err(|_| CredentialsError::Directory(path.to_owned())),
+        io::ErrorKind::InvalidData => Err(CredentialsError::invalid(path, KubeconfigError::Encoding)),
         io::ErrorKind::FileTooLarge => Err(CredentialsError::invalid(path, error)),
         _ => Err(CredentialsError::Read(path.to_owned(), error)),
     }
@@ -247,7 +248,7 @@ fn service_account(path: &Path) -> Result<Source, CredentialsError> {
         context.cluster.certificate_authority = Text(ca);
     }
     context.user.token_file = Text(format!("{SERVICE_ACCOUNT}/token"));
-    Ok(Source { path: SERVICE_ACCOUNT.into(), context, content: Vec::new() })
+    Ok(Source { path: SERVICE_ACCOUNT.into(), context, content: String::new() })
 }
 
 /// The URL of the `kubernetes` Service, without the port if that is the default.

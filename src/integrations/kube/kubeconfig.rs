@@ -22,11 +22,6 @@ pub(super) const MAX_BYTES: u32 = 4 << 20;
 const BASE64: GeneralPurpose =
     GeneralPurpose::new(&base64::alphabet::STANDARD, PAD.with_decode_allow_trailing_bits(true));
 
-/// The byte order marks with which editors on Windows may start a file.
-const UTF16_LE_BOM: &[u8] = &[0xff, 0xfe];
-const UTF16_BE_BOM: &[u8] = &[0xfe, 0xff];
-const UTF8_BOM: &[u8] = &[0xef, 0xbb, 0xbf];
-
 /// What is wrong with a kubeconfig. No message quotes a secret.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum KubeconfigError {
@@ -217,15 +212,14 @@ pub(super) struct File<'a> {
 }
 
 impl<'a> File<'a> {
-    pub fn parse(bytes: &[u8], path: &'a Path) -> Result<Self, KubeconfigError> {
-        let text = decode(bytes).ok_or(KubeconfigError::Encoding)?;
-        Ok(Self { path, documents: parse_documents(&text)? })
+    pub fn parse(text: &str, path: &'a Path) -> Result<Self, KubeconfigError> {
+        Ok(Self { path, documents: parse_documents(text)? })
     }
 }
 
 /// Parses the content of the kubeconfig at `path`. Returns `None` if it selects no cluster.
-pub(super) fn parse(bytes: &[u8], path: &Path) -> Result<Option<CurrentContext>, KubeconfigError> {
-    select(&[File::parse(bytes, path)?], None)
+pub(super) fn parse(text: &str, path: &Path) -> Result<Option<CurrentContext>, KubeconfigError> {
+    select(&[File::parse(text, path)?], None)
 }
 
 /// Selects the `requested` or else the current context. As in kubectl, the first file that defines a name wins.
@@ -311,24 +305,6 @@ fn parse_documents(text: &str) -> Result<Vec<Document>, KubeconfigError> {
         }
         KubeconfigError::Syntax { line: error.location().map(|location| location.line()) }
     })
-}
-
-/// Decodes UTF-8, or UTF-16 if the file starts with its byte order mark.
-fn decode(bytes: &[u8]) -> Option<String> {
-    if let Some(text) = bytes.strip_prefix(UTF16_LE_BOM) {
-        return decode_utf16(text, u16::from_le_bytes);
-    }
-    if let Some(text) = bytes.strip_prefix(UTF16_BE_BOM) {
-        return decode_utf16(text, u16::from_be_bytes);
-    }
-    let text = bytes.strip_prefix(UTF8_BOM).unwrap_or(bytes);
-    String::from_utf8(text.to_vec()).ok()
-}
-
-fn decode_utf16(bytes: &[u8], to_code_unit: fn([u8; 2]) -> u16) -> Option<String> {
-    let (pairs, []) = bytes.as_chunks() else { return None };
-    let code_units: Vec<u16> = pairs.iter().copied().map(to_code_unit).collect();
-    String::from_utf16(&code_units).ok()
 }
 
 /// The content of `FIELD-data`, or else of the file that `FIELD` names. Blocks.

@@ -93,9 +93,12 @@ impl Selection {
 fn read_existing(paths: &[PathBuf]) -> Result<Vec<File<'_>>, ConnectError> {
     let mut parsed = Vec::new();
     for path in paths {
-        let content = match files::read(path, kubeconfig::MAX_BYTES.into()) {
+        let content = match files::read_to_string(path, kubeconfig::MAX_BYTES.into()) {
             Ok(content) => content,
             Err(error) if error.kind() == ErrorKind::NotFound => continue,
+            Err(error) if error.kind() == ErrorKind::InvalidData => {
+                return Err(ConnectError::Parse(path.clone(), KubeconfigError::Encoding));
+            }
             Err(error) => return Err(ConnectError::Read(path.clone(), error)),
         };
         parsed.push(File::parse(&content, path).map_err(|error| ConnectError::Parse(path.clone(), error))?);
@@ -169,7 +172,7 @@ mod tests {
         let second = "current-context: b\nclusters: [{name: c, cluster: {server: s, certificate-authority: ca}}]\n\
                       users: [{name: u, user: {token: ignored}}, {name: v, user: {tokenFile: t}}]";
         let files = [(first, "/1/config"), (second, "/2/config")];
-        let files = files.map(|(text, path)| File::parse(text.as_bytes(), Path::new(path)).unwrap());
+        let files = files.map(|(text, path)| File::parse(text, Path::new(path)).unwrap());
         let paths = |context_name| {
             let context = kubeconfig::select(&files, context_name).unwrap().unwrap();
             format!("{} {}", context.cluster.certificate_authority.0, context.user.token_file.0)

@@ -1,4 +1,5 @@
 use super::*;
+use crate::base::files::tests::{saved_forms, with_file};
 use crate::integrations::kube::client::tests::Dir;
 
 fn load_error(path: &Path) -> String {
@@ -26,11 +27,23 @@ fn errors_name_the_problem_with_the_file() {
         load_error(&dir.file(" \n")),
         "read the kubeconfig FILE: it is empty; provide a kubeconfig such as kubeadm's /etc/kubernetes/admin.conf"
     );
+    assert_eq!(with_file(b"caf\xe9", load_error), "use the kubeconfig FILE: the file is neither UTF-8 nor UTF-16");
     let context = VALID.replace("current-context: c", "current-context: other");
     assert_eq!(
         load_error(&dir.file(&context)),
         "use the kubeconfig FILE: current-context \"other\" is not defined; add it to contexts"
     );
+}
+
+#[test]
+fn a_token_file_may_come_from_any_editor() {
+    let dir = Dir::new("token-forms");
+    let path = dir.file(&VALID.replace("token: SECRET", "tokenFile: token"));
+    for content in saved_forms("SECRET\n") {
+        std::fs::write(dir.0.join("token"), &content).unwrap();
+        let headers = auth::read(&find(&path).unwrap().context).unwrap().0.headers;
+        assert_eq!(headers.values().collect::<Vec<_>>(), ["Bearer SECRET"], "{content:?}");
+    }
 }
 
 #[test]
@@ -110,8 +123,7 @@ fn accepts_what_client_go_accepts() {
         ("\napiVersion: v1\nkind: Config", "\u{feff}preferences: {unknown: 1}"),
         ("\n", "\r\n"),
     ];
-    let utf16 = format!("\u{feff}{VALID}").encode_utf16().flat_map(u16::to_le_bytes).collect();
-    for content in edits.map(|(from, to)| VALID.replace(from, to).into_bytes()).into_iter().chain([utf16]) {
+    for content in edits.map(|(from, to)| VALID.replace(from, to).into_bytes()).into_iter().chain(saved_forms(VALID)) {
         let path = dir.file("");
         let text = String::from_utf8_lossy(&content);
         std::fs::write(&path, &content).unwrap();
