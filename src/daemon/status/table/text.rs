@@ -1,5 +1,10 @@
 //! Lays out terminal output: aligned columns, labelled fields and wrapped lines. Pure.
 
+use std::iter;
+
+use textwrap::core::Word;
+use textwrap::wrap_algorithms::wrap_first_fit;
+
 use crate::base::findings::{Finding, Severity};
 use crate::base::text::{MAX_CELL, MAX_MESSAGE, elide, escape};
 use crate::daemon::status::causes::Cause;
@@ -29,7 +34,7 @@ impl Text {
         let head: Vec<String> = head.iter().map(|&word| word.to_owned()).collect();
         let rows =
             rows.into_iter().map(|row| row.iter().map(|cell| elide(&escape(cell), MAX_CELL).into_owned()).collect());
-        let table: Vec<Vec<String>> = std::iter::once(head).chain(rows).collect();
+        let table: Vec<Vec<String>> = iter::once(head).chain(rows).collect();
 
         let columns = table.iter().map(Vec::len).max().unwrap_or_default();
         let mut widths = vec![0_usize; columns];
@@ -104,23 +109,17 @@ impl Text {
 
     /// Wraps at [`WIDTH`]. The first line starts with `first`, and the others with `continuation`.
     fn wrap(&mut self, first: &str, continuation: &str, sentence: &str) {
-        let mut line = first.to_owned();
-        let mut has_text = false;
-        for word in split_words(&elide(&escape(sentence), MAX_MESSAGE)) {
-            let width_with_word = line.chars().count() + " ".len() + word.chars().count();
-            // A word that is longer than a line is not split.
-            if has_text && width_with_word > WIDTH {
-                self.push_line(&line);
-                continuation.clone_into(&mut line);
-                has_text = false;
-            }
-            if has_text {
-                line.push(' ');
-            }
-            line.push_str(&word);
-            has_text = true;
+        let texts = split_words(&elide(&escape(sentence), MAX_MESSAGE));
+        // `Word::from` would count an arrow as two columns.
+        let words: Vec<Word<'_>> =
+            texts.iter().map(|word| Word { word, whitespace: " ", penalty: "", width: word.chars().count() }).collect();
+        let widths = [first, continuation].map(|indent| WIDTH.saturating_sub(indent.chars().count()) as f64);
+
+        let indents = iter::once(first).chain(iter::repeat(continuation));
+        for (indent, line) in indents.zip(wrap_first_fit(&words, &widths)) {
+            let line: Vec<&str> = line.iter().map(|word| word.word).collect();
+            self.push_line(&format!("{indent}{}", line.join(" ")));
         }
-        self.push_line(&line);
     }
 
     fn push_line(&mut self, line: &str) {
@@ -141,4 +140,23 @@ fn split_words(sentence: &str) -> Vec<String> {
         }
     }
     words
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_line_is_filled_to_the_width_and_no_word_is_split() {
+        let wrapped = |sentence: &str| {
+            let mut text = Text::default();
+            text.line("  ", sentence);
+            text.0
+        };
+        let word = "x".repeat(WIDTH - "  > 10 s".len() - 1);
+        assert_eq!(wrapped(&format!("→ {word} 10 s")), format!("  → {word} 10 s\n"));
+        assert_eq!(wrapped(&format!("→ {word} 10 ms")), format!("  → {word}\n    10 ms\n"));
+        assert_eq!(wrapped(&format!("{word}-{word} a")), format!("  {word}-{word}\n    a\n"));
+        assert_eq!(wrapped(""), "\n");
+    }
 }
