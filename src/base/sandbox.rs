@@ -9,13 +9,13 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 
+use rustix::thread::{CapabilitySet, capability_is_in_bounding_set};
+
 const GUIDE: &str = "docs/install/without-kubernetes.md#the-sandbox";
 /// Where the guides and the Debian package install the unit.
 const UNIT_FILES: [&str; 2] = ["/etc/systemd/system/vipcast.service", "/lib/systemd/system/vipcast.service"];
-/// Bits of capabilities(7).
-const CAP_DAC_OVERRIDE: u64 = 1 << 1;
-const CAP_KILL: u64 = 1 << 5;
-const CAP_SETUID: u64 = 1 << 7;
+/// The capabilities whose absence explains a failure.
+const CAPABILITIES: CapabilitySet = CapabilitySet::DAC_OVERRIDE.union(CapabilitySet::KILL).union(CapabilitySet::SETUID);
 /// The kernel's limit of symbolic links in a path.
 const MAX_LINKS: usize = 40;
 /// How the programs that change the user begin their errors.
@@ -56,8 +56,8 @@ impl std::error::Error for Restriction {}
 /// The restrictions of a service that runs as root.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Sandbox {
-    /// The capability bounding set.
-    capabilities: u64,
+    /// Those of [`CAPABILITIES`] that are in the bounding set.
+    capabilities: CapabilitySet,
     homes: Vec<PathBuf>,
     temporaries: Vec<PathBuf>,
 }
@@ -73,14 +73,12 @@ impl Sandbox {
         if !is_service() || !rustix::process::geteuid().is_root() {
             return None;
         }
-        let status = fs::read_to_string("/proc/self/status").ok()?;
+        let bounded = CAPABILITIES.iter().filter(|capability| capability_is_in_bounding_set(*capability) != Ok(false));
         let mounts = fs::read("/proc/self/mountinfo").ok()?;
-        Self::parse(&status, &String::from_utf8_lossy(&mounts))
+        Self::parse(bounded.collect(), &String::from_utf8_lossy(&mounts))
     }
 
-    fn parse(status: &str, mounts: &str) -> Option<Self> {
-        let bounding_set = status.lines().find_map(|line| line.strip_prefix("CapBnd:"))?;
-        let capabilities = u64::from_str_radix(bounding_set.trim(), 16).ok()?;
+    fn parse(capabilities: CapabilitySet, mounts: &str) -> Option<Self> {
         let mut sandbox = Self { capabilities, homes: Vec::new(), temporaries: Vec::new() };
         for line in mounts.lines() {
             let mut fields = line.split(' ').skip(3);
@@ -94,12 +92,12 @@ impl Sandbox {
             }
         }
         let hides_files = !sandbox.homes.is_empty() || !sandbox.temporaries.is_empty();
-        let is_restricted = hides_files || sandbox.lacks(CAP_DAC_OVERRIDE | CAP_KILL | CAP_SETUID);
+        let is_restricted = hides_files || sandbox.lacks(CAPABILITIES);
         is_restricted.then_some(sandbox)
     }
 
-    const fn lacks(&self, capabilities: u64) -> bool {
-        self.capabilities & capabilities != capabilities
+    const fn lacks(&self, capabilities: CapabilitySet) -> bool {
+        !self.capabilities.contains(capabilities)
     }
 
     /// The restriction that hides `path`, or the target of a symbolic link in it.
@@ -120,7 +118,7 @@ impl Sandbox {
     }
 
     fn private_files(&self) -> Option<Restriction> {
-        self.lacks(CAP_DAC_OVERRIDE).then_some(Restriction::PrivateFiles)
+        self.lacks(CapabilitySet::DAC_OVERRIDE).then_some(Restriction::PrivateFiles)
     }
 
     /// The restriction that keeps root from running a file that only other users may execute.
@@ -153,7 +151,7 @@ impl Sandbox {
                 if USER_SWITCHERS.iter().any(|prefix| line.starts_with(prefix)) {
                     return Some(Restriction::SwitchingUsers);
                 }
-                self.lacks(CAP_KILL).then_some(Restriction::Signals)
+                self.lacks(CapabilitySet::KILL).then_some(Restriction::Signals)
             } else if line.contains("Permission denied") {
                 hidden().or_else(|| self.private_files())
             } else if line.contains("No such file") {
@@ -209,8 +207,8 @@ mod tests {
     use super::Restriction::{Home, PrivateFiles, Signals, SwitchingUsers, Temporary, Writing};
     use super::*;
 
-    const UNIT_CAPABILITIES: &str = "CapEff:\t0000000000803400\nCapBnd:\t0000000000803400\n";
-    const ALL_CAPABILITIES: &str = "CapBnd:\t000001ffffffffff\n";
+    const UNIT_CAPABILITIES: CapabilitySet = CapabilitySet::empty();
+    const ALL_CAPABILITIES: CapabilitySet = CapabilitySet::all();
     const UNIT_MOUNTS: &str = "\
 91 60 254:0 / / ro,nosuid shared:50 - ext4 /dev/vda rw
 92 91 0:25 /systemd/inaccessible/dir /home ro,nosuid shared:51 - tmpfs tmpfs rw

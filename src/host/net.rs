@@ -50,7 +50,7 @@ pub(crate) use anchor::{ANCHOR, remove_abandoned};
 pub(crate) use arp_responder::ArpResponder;
 pub use datagrams::Datagrams;
 pub(crate) use destination_filter::DestinationFilter;
-pub(crate) use dump::{altnames, interface_addresses};
+pub(crate) use dump::{interface_addresses, link_names};
 pub use error::Error;
 pub(crate) use error::FailureCount;
 pub use firewall::{Allowed, Firewall};

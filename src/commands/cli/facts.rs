@@ -5,14 +5,14 @@ use std::path::Path;
 
 use crate::base::files;
 use crate::daemon::reload::passwords;
-use crate::host::net::altnames;
+use crate::host::net::link_names;
 use crate::host::sockopt::local_addresses;
 use crate::settings::{HostFacts, RawConfig, RuntimeInputs, password_files};
 
 /// The file in which the kubelet provides the pod's namespace.
 const SERVICE_ACCOUNT_NAMESPACE: &str = "/var/run/secrets/kubernetes.io/serviceaccount/namespace";
-/// The size limit of the files read here; enough for a table of 100,000 interfaces.
-const MAX_FILE_SIZE: u64 = 16 << 20;
+/// The size limit of the files read here, each of which holds one name.
+const MAX_FILE_SIZE: u64 = 4 << 10;
 
 /// Reads the host facts and adds `inputs`. Unavailable facts are `None`; only a password file can cause an error.
 pub(super) fn read(raw: &RawConfig, inputs: &RuntimeInputs) -> HostFacts {
@@ -24,7 +24,7 @@ pub(super) fn read(raw: &RawConfig, inputs: &RuntimeInputs) -> HostFacts {
         host_name: host_name(),
         service_account_namespace: read_trimmed(SERVICE_ACCOUNT_NAMESPACE),
         password_files: passwords.collect(),
-        interfaces: interfaces(),
+        interfaces: link_names().ok(),
         addresses: local_addresses().into_iter().flatten().map(|local| local.address).collect(),
         provided: inputs.provided.clone(),
         names: inputs.names.clone(),
@@ -34,17 +34,6 @@ pub(super) fn read(raw: &RawConfig, inputs: &RuntimeInputs) -> HostFacts {
 /// The host's name, which is also the node name of uname(2).
 pub(super) fn host_name() -> Option<String> {
     read_trimmed("/proc/sys/kernel/hostname")
-}
-
-/// The interfaces of this network namespace. /sys/class/net may show another namespace.
-fn interfaces() -> Option<Vec<String>> {
-    let table = files::read_to_string(Path::new("/proc/self/net/dev"), MAX_FILE_SIZE).ok()?;
-    // Each interface has a row `NAME: COUNTERS`. The headings contain no colon.
-    let rows = table.lines().filter_map(|line| line.split_once(':'));
-    let mut names: Vec<String> = rows.map(|(name, _)| name.trim().to_owned()).collect();
-    // An option may also refer to an interface by one of its alternative names.
-    names.extend(altnames().unwrap_or_default());
-    Some(names)
 }
 
 /// `None` if the file is unreadable or empty.

@@ -9,8 +9,7 @@ use super::{Check, Verdict};
 use crate::base::findings::{Finding, summarize};
 use crate::controller::dataplane::connections;
 use crate::daemon::checks::heartbeat_link::HEARTBEATS_ELSEWHERE;
-use crate::daemon::checks::host::{self, read_proc_status};
-use crate::daemon::checks::network;
+use crate::daemon::checks::{host, network};
 use crate::daemon::control::protocol::{Command, Request};
 use crate::daemon::control::{client, location};
 use crate::daemon::status::causes;
@@ -18,20 +17,18 @@ use crate::daemon::status::document::NodeStatus;
 use crate::host::net::Links;
 use crate::settings::Config;
 
-const ROOT_UID: u32 = 0;
 const SEE_STATUS: &str = "run `vipcast status` for its findings and their remedies";
 /// The name of the daemon's check in the JSON document.
 pub(super) const CONTROL_SOCKET_CHECK: &str = "control socket";
 
 pub(super) fn run_checks(config: &Config, links: &Links, running: Option<&NodeStatus>) -> Vec<Check> {
-    let status = read_proc_status();
     let is_root = is_root();
     let mut checks = Vec::new();
     if !is_root {
         let text = "not running as root, so capabilities, kubeconfigs and other processes were not checked";
         checks.push(Check::unknown("user", text).remedy("run this check as root"));
     }
-    checks.extend([check_capabilities(config, &status, is_root), check_kernel_version()]);
+    checks.extend([check_capabilities(config, is_root), check_kernel_version()]);
     if is_root && config.keeps_connections() {
         let text = format!("the kernel can forward them after a move, on UDP port {}", config.keep_connections.port);
         checks.push(Check::pass("open connections", text).unless(connections::check_kernel()));
@@ -92,13 +89,14 @@ pub(super) fn check_daemon(path: &Path, running: Option<&NodeStatus>, checks: &[
 
 /// Whether the effective user is root.
 pub(super) fn is_root() -> bool {
-    effective_uid(&read_proc_status()) == Some(ROOT_UID)
+    rustix::process::geteuid().is_root()
 }
 
-fn check_capabilities(config: &Config, status: &str, is_root: bool) -> Check {
+fn check_capabilities(config: &Config, is_root: bool) -> Check {
     let name = "capabilities";
-    let Some(effective_mask) = host::effective_capabilities(status) else {
-        return Check::unknown(name, "failed to read the capabilities from /proc/self/status");
+    let effective_mask = match host::effective_capabilities() {
+        Ok(mask) => mask,
+        Err(error) => return Check::unknown(name, format!("failed to read the capabilities: {error}")),
     };
     match host::check_capabilities(config, effective_mask) {
         None => Check::pass(name, host::join_names(&config.capabilities())),
@@ -106,13 +104,6 @@ fn check_capabilities(config: &Config, status: &str, is_root: bool) -> Check {
         // Another user's capabilities show nothing about those of the daemon, which runs as root.
         Some(finding) => Check { verdict: Verdict::Unknown, ..Check::from_finding(finding) },
     }
-}
-
-/// The effective user, from `/proc/self/status`.
-fn effective_uid(status: &str) -> Option<u32> {
-    let line = status.lines().find_map(|line| line.strip_prefix("Uid:"))?;
-    // The real user ID comes first.
-    line.split_whitespace().nth(1)?.parse().ok()
 }
 
 fn check_kernel_version() -> Check {
@@ -170,10 +161,5 @@ mod tests {
             assert_eq!(check.finding, format!("vipcast is running (s), and reports {expected}"));
             assert_eq!(check.verdict, Verdict::Warning);
         }
-    }
-
-    #[test]
-    fn the_effective_user_follows_the_real_one() {
-        assert_eq!(effective_uid("Uid:\t0\t65534\t0\t0\n"), Some(65534));
     }
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::fs;
+use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -30,7 +31,7 @@ const RENEW_COMMAND: &str = "kubeadm certs renew admin.conf";
 
 /// The findings that cannot change while the process runs.
 pub(super) fn check_process(config: &Config) -> impl Iterator<Item = Finding> {
-    let effective = effective_capabilities(&read_proc_status());
+    let effective = effective_capabilities().ok();
     let capabilities = effective.and_then(|mask| check_capabilities(config, mask));
     capabilities.into_iter().chain(check_kernel(&kernel_release()))
 }
@@ -50,14 +51,8 @@ pub(super) fn check_files(config: &Config) -> Vec<Finding> {
     findings
 }
 
-pub(crate) fn read_proc_status() -> String {
-    fs::read_to_string("/proc/self/status").unwrap_or_default()
-}
-
-/// The effective set, from `/proc/self/status`.
-pub(crate) fn effective_capabilities(status: &str) -> Option<u64> {
-    let line = status.lines().find_map(|line| line.strip_prefix("CapEff:"))?;
-    u64::from_str_radix(line.trim(), 16).ok()
+pub(crate) fn effective_capabilities() -> io::Result<u64> {
+    Ok(rustix::thread::capabilities(None)?.effective.bits())
 }
 
 pub(crate) fn check_capabilities(config: &Config, effective_mask: u64) -> Option<Finding> {
@@ -172,9 +167,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn proc_files_are_parsed() {
-        assert_eq!(effective_capabilities("Name:\tx\nCapEff:\t0000000000001000\n"), Some(1 << 12));
-        assert_eq!(effective_capabilities("Name:\tx\n"), None);
+    fn kernel_versions_are_parsed() {
         assert_eq!(
             ["6.1.0-18-amd64", "5.18", "5.4.0", "six"].map(parse_kernel_version),
             [Some((6, 1)), Some((5, 18)), Some((5, 4)), None]

@@ -5,12 +5,13 @@ use std::net::IpAddr;
 
 use rtnetlink::packet_core::Parseable as _;
 use rtnetlink::packet_route::address::AddressMessage;
-use rtnetlink::packet_route::link::{LinkAttribute, LinkExtentMask, LinkMessage, Prop};
+use rtnetlink::packet_route::link::{LinkAttribute, LinkExtentMask, LinkMessage};
 use rtnetlink::packet_route::route::{RouteHeader, RouteMessage};
 use rtnetlink::packet_route::{AddressFamily, RouteNetlinkMessage};
 use rtnetlink::sys::protocols::NETLINK_ROUTE;
 
 use super::error::{Error, refused};
+use super::links::parse_link;
 use super::mark::address_of;
 use super::netlink::Socket;
 
@@ -19,22 +20,13 @@ pub(super) async fn links<T: Send + 'static>(select: fn(&LinkMessage) -> Option<
     run_dump("interfaces", link_dump_request(), move |payload| select(&LinkMessage::parse(payload).ok()?)).await
 }
 
-/// Lists the altnames of all links. Blocks.
-pub(crate) fn altnames() -> io::Result<Vec<String>> {
-    let links = Socket::open(NETLINK_ROUTE)?.dump(link_dump_request(), link_properties)?;
-    let names = links.into_iter().flatten().filter_map(|property| match property {
-        Prop::AltIfName(name) => Some(name),
-        _ => None,
-    });
-    Ok(names.collect())
-}
-
-fn link_properties(payload: &[u8]) -> Option<Vec<Prop>> {
-    let link = LinkMessage::parse(payload).ok()?;
-    link.attributes.into_iter().find_map(|attribute| match attribute {
-        LinkAttribute::PropList(properties) => Some(properties),
-        _ => None,
-    })
+/// Lists the names of all links, and then their altnames. Blocks.
+pub(crate) fn link_names() -> io::Result<Vec<String>> {
+    let select = |payload: &[u8]| parse_link(&LinkMessage::parse(payload).ok()?);
+    let links = Socket::open(NETLINK_ROUTE)?.dump(link_dump_request(), select)?;
+    let names = links.iter().map(|(_, link)| &link.name);
+    let altnames = links.iter().flat_map(|(_, link)| link.names().skip(1));
+    Ok(names.chain(altnames).cloned().collect())
 }
 
 fn link_dump_request() -> RouteNetlinkMessage {

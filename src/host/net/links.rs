@@ -253,7 +253,7 @@ pub(crate) const fn is_routable(ip: &IpAddr) -> bool {
 }
 
 /// Returns the index and the link, without addresses: those arrive in messages of their own.
-fn parse_link(message: &LinkMessage) -> Option<(u32, Link)> {
+pub(super) fn parse_link(message: &LinkMessage) -> Option<(u32, Link)> {
     let name = link_name(message)?;
     let has_carrier = message.header.flags.contains(LinkFlags::Up | LinkFlags::LowerUp);
     let mut link = Link { mac: mac_of(message), ..Link::new(name, has_carrier, &[]) };
