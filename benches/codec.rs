@@ -14,7 +14,7 @@ use divan::counter::BytesCount;
 use ipnetwork::{IpNetwork, Ipv4Network};
 use rustbgpd_wire::{Ipv4UnicastMode, ParsedUpdate, UpdateMessage};
 use vipcast::wire::bgp::{
-    Communities, HEADER_LEN, MAX_LEN, NextHop, Outgoing, Packer, Route, Session, Update, decode, encode,
+    Communities, HEADER_LEN, MAX_LEN, NextHop, Origin, Outgoing, Packer, Route, Session, Update, decode, encode,
 };
 use zettabgp::prelude::{BgpMessage as _, BgpSessionParams, BgpTransportMode, BgpUpdateMessage};
 
@@ -34,6 +34,7 @@ fn host_route(offset: u32) -> Update {
     let address = Ipv4Addr::from_bits(u32::from(Ipv4Addr::new(10, 9, 0, 0)) + offset);
     Update::Announce(Route {
         prefix: IpNetwork::V4(Ipv4Network::new(address, 32).unwrap()),
+        origin: Origin::Igp,
         next_hop: NextHop::V4(Ipv4Addr::new(192, 0, 2, 1)),
         as_path: vec![4_200_000_001, 65001],
         med: Some(7),

@@ -15,8 +15,8 @@ use format::{Fixture, read_all};
 use ipnetwork::IpNetwork;
 use rustbgpd_wire::{AsPathSegment, ParsedUpdate, PathAttribute, decode_message};
 use vipcast::wire::bgp::{
-    Capability, Communities, Community, Family, Message, NextHop, Notification, Outcome, Outgoing, ReceivedUpdate,
-    Route, Session, Update, decode, encode, frame_len,
+    Capability, Communities, Community, Family, Message, NextHop, Notification, Origin, Outcome, Outgoing,
+    ReceivedUpdate, Route, Session, Update, decode, encode, frame_len,
 };
 
 fn fixtures(kind: &str) -> Vec<Fixture> {
@@ -249,7 +249,7 @@ fn to_route(prefix: IpNetwork, parsed: &ParsedUpdate) -> Route {
     }
     let communities: Communities = communities.into_iter().collect();
     let next_hop = next_hop.unwrap();
-    Route { prefix, next_hop, as_path, med, local_pref, communities }
+    Route { prefix, origin: Origin::Igp, next_hop, as_path, med, local_pref, communities }
 }
 
 #[test]

@@ -34,7 +34,7 @@ pub use inbox::Inbox;
 pub use next_hop::NextHop;
 pub use notification::{ErrorCode, error};
 pub(crate) use open::AS_TRANS;
-pub(crate) use origin::Origin;
+pub use origin::Origin;
 pub use pack::Packer;
 
 use crate::wire::reader::Reader;
@@ -186,6 +186,8 @@ pub enum Update {
 pub struct Route {
     /// The destination.
     pub prefix: IpNetwork,
+    /// ORIGIN.
+    pub origin: Origin,
     /// The next hop of the route.
     pub next_hop: NextHop,
     /// The AS_SEQUENCE, starting with the local AS; empty for iBGP. Truncated to 510 ASNs when sent.
@@ -277,7 +279,7 @@ fn decode_route_refresh(body: &[u8]) -> Option<Family> {
 pub fn encode(message: &Outgoing, session: &Session) -> Vec<u8> {
     let body = match message {
         Outgoing::Open(open) => open::encode(open),
-        Outgoing::Update(update) => update::encode(update, Origin::Igp, session),
+        Outgoing::Update(update) => update::encode(update, session),
         Outgoing::Notification(notification) => notification::encode(notification),
         Outgoing::Keepalive => Vec::new(),
         Outgoing::RouteRefresh(family) => {

@@ -7,10 +7,13 @@ use serde::{Deserialize, Serialize};
 /// The values of ORIGIN, from the most to the least preferred (RFC 4271 §9.1.2.2). The discriminant is the wire value.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum Origin {
+pub enum Origin {
+    /// The route is interior to the originating AS.
     #[default]
     Igp = 0,
+    /// It was learned by EGP (RFC 904).
     Egp = 1,
+    /// It was learned by other means.
     Incomplete = 2,
 }
 

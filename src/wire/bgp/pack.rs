@@ -3,7 +3,7 @@
 use ipnetwork::IpNetwork;
 
 use super::header::{self, MAX_LEN};
-use super::{Family, MessageType, Origin, Route, Session, Update, prefix, update};
+use super::{Family, MessageType, Route, Session, Update, prefix, update};
 
 /// Packs updates into messages. Only consecutive updates are combined, so their order is preserved.
 #[derive(Debug)]
@@ -21,7 +21,6 @@ pub struct Packer<'a> {
 struct PartialMessage {
     /// The update that started the message. Later ones contribute only their prefix.
     first: Update,
-    origin: Origin,
     /// The encoding of `first` on its own.
     first_encoded: Vec<u8>,
     /// All prefixes, including that of `first`.
@@ -37,15 +36,9 @@ impl<'a> Packer<'a> {
         Self { session, bytes: Vec::new(), partial: None, messages: 0 }
     }
 
-    /// Appends an update. An advertisement gets the ORIGIN IGP.
+    /// Appends an update.
     pub fn push(&mut self, update: Update) {
-        self.push_with_origin(update, Origin::Igp);
-    }
-
-    /// Appends an update. `origin` applies to an advertisement.
-    pub(crate) fn push_with_origin(&mut self, update: Update, origin: Origin) {
         if let (Some(prefix), Some(partial)) = (prefix_of(&update), &mut self.partial)
-            && partial.origin == origin
             && partial.can_append(&update, prefix)
         {
             partial.len += prefix::len(prefix);
@@ -55,12 +48,11 @@ impl<'a> Packer<'a> {
 
         self.flush_partial();
         self.messages += 1;
-        let first_encoded = header::frame(MessageType::Update, &update::encode(&update, origin, self.session));
+        let first_encoded = header::frame(MessageType::Update, &update::encode(&update, self.session));
         match prefix_of(&update) {
             Some(prefix) => {
                 let len = first_encoded.len();
-                self.partial =
-                    Some(PartialMessage { first: update, origin, first_encoded, prefixes: vec![prefix], len });
+                self.partial = Some(PartialMessage { first: update, first_encoded, prefixes: vec![prefix], len });
             }
             None => self.bytes.extend(first_encoded),
         }
@@ -92,11 +84,11 @@ impl<'a> Packer<'a> {
     }
 
     fn flush_partial(&mut self) {
-        let Some(PartialMessage { first, origin, first_encoded, prefixes, .. }) = self.partial.take() else { return };
+        let Some(PartialMessage { first, first_encoded, prefixes, .. }) = self.partial.take() else { return };
         if prefixes.len() == 1 {
             return self.bytes.extend(first_encoded);
         }
-        let body = update::encode_all(&first, origin, &prefixes, self.session);
+        let body = update::encode_all(&first, &prefixes, self.session);
         self.bytes.extend(header::frame(MessageType::Update, &body));
     }
 }
@@ -124,8 +116,9 @@ const fn prefix_of(update: &Update) -> Option<IpNetwork> {
 
 /// Whether two routes have the same family and path attributes.
 fn has_same_attributes(one: &Route, other: &Route) -> bool {
-    let Route { prefix, next_hop, as_path, med, local_pref, communities } = one;
+    let Route { prefix, origin, next_hop, as_path, med, local_pref, communities } = one;
     Family::of(*prefix) == Family::of(other.prefix)
+        && *origin == other.origin
         && *next_hop == other.next_hop
         && *as_path == other.as_path
         && *med == other.med

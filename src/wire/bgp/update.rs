@@ -8,8 +8,8 @@ use ipnetwork::IpNetwork;
 use super::attribute::{self, Attribute, AttributeError};
 use super::notification::error;
 use super::{
-    Communities, Community, Family, NextHop, Notification, Origin, Outcome, ReceivedUpdate, Route, Session, Update,
-    header, multiprotocol, open, prefix,
+    Communities, Community, Family, NextHop, Notification, Outcome, ReceivedUpdate, Route, Session, Update, header,
+    multiprotocol, open, prefix,
 };
 use crate::wire::reader::Reader;
 
@@ -19,20 +19,17 @@ const LENGTH_FIELDS_LEN: usize = 4;
 /// Room for the attributes of a typical route, to avoid reallocation.
 const TYPICAL_ATTRIBUTES_LEN: usize = 96;
 
-/// `origin` applies to an advertisement.
-pub(super) fn encode(update: &Update, origin: Origin, session: &Session) -> Vec<u8> {
+pub(super) fn encode(update: &Update, session: &Session) -> Vec<u8> {
     match update {
-        Update::Announce(Route { prefix, .. }) | Update::Withdraw(prefix) => {
-            encode_all(update, origin, &[*prefix], session)
-        }
-        Update::EndOfRib(_) => encode_all(update, origin, &[], session),
+        Update::Announce(Route { prefix, .. }) | Update::Withdraw(prefix) => encode_all(update, &[*prefix], session),
+        Update::EndOfRib(_) => encode_all(update, &[], session),
     }
 }
 
 /// Encodes `update` for several prefixes of one family.
-pub(super) fn encode_all(update: &Update, origin: Origin, prefixes: &[IpNetwork], session: &Session) -> Vec<u8> {
+pub(super) fn encode_all(update: &Update, prefixes: &[IpNetwork], session: &Session) -> Vec<u8> {
     match update {
-        Update::Announce(route) => encode_announcement(route, origin, prefixes, session),
+        Update::Announce(route) => encode_announcement(route, prefixes, session),
         Update::Withdraw(IpNetwork::V4(_)) => join_fields(&encode_prefixes(prefixes), &[], &[]),
         Update::Withdraw(IpNetwork::V6(_)) => encode_mp_withdrawal(Family::Ipv6Unicast, prefixes),
         Update::EndOfRib(Family::Ipv4Unicast) => join_fields(&[], &[], &[]),
@@ -41,7 +38,7 @@ pub(super) fn encode_all(update: &Update, origin: Origin, prefixes: &[IpNetwork]
 }
 
 /// Attributes in the order of their codes (RFC 4271 §5), but MP_REACH_NLRI before them all (RFC 7606 §5.1).
-fn encode_announcement(route: &Route, origin: Origin, prefixes: &[IpNetwork], session: &Session) -> Vec<u8> {
+fn encode_announcement(route: &Route, prefixes: &[IpNetwork], session: &Session) -> Vec<u8> {
     let mut attributes = Vec::with_capacity(TYPICAL_ATTRIBUTES_LEN);
     // Only an IPv4 route with an IPv4 next hop uses NEXT_HOP and the NLRI field. All others use MP_REACH_NLRI.
     let ipv4_next_hop = match (route.prefix, route.next_hop) {
@@ -53,7 +50,7 @@ fn encode_announcement(route: &Route, origin: Origin, prefixes: &[IpNetwork], se
         attribute::push(&mut attributes, attribute::MP_REACH_NLRI, &value);
     }
 
-    attribute::push(&mut attributes, attribute::ORIGIN, &[origin as u8]);
+    attribute::push(&mut attributes, attribute::ORIGIN, &[route.origin as u8]);
     attribute::push(&mut attributes, attribute::AS_PATH, &as_path(&route.as_path, session));
     if let Some(next_hop) = ipv4_next_hop {
         attribute::push(&mut attributes, attribute::NEXT_HOP, &next_hop);

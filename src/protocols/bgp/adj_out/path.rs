@@ -76,12 +76,11 @@ pub(crate) struct Path {
 }
 
 impl Path {
-    /// The route without its ORIGIN, which that released type lacks.
     pub(super) fn to_route(&self, prefix: IpNetwork) -> Route {
-        let Self { next_hop, med, local_pref, .. } = *self;
+        let Self { origin, next_hop, med, local_pref, .. } = *self;
         let as_path = self.as_path.clone();
         let communities = self.communities.clone();
-        Route { prefix, next_hop, as_path, med, local_pref, communities }
+        Route { prefix, origin, next_hop, as_path, med, local_pref, communities }
     }
 }
 

@@ -9,7 +9,7 @@ use proptest::prelude::*;
 use super::*;
 use crate::base::time::Until;
 use crate::base::vip::{Announcement, PeerHost, Preference};
-use crate::wire::bgp::{Communities, Community, NextHop, Route};
+use crate::wire::bgp::{Communities, Community, NextHop, Origin, Route};
 
 const T0: Instant = Instant::from_boot(Duration::from_secs(1000));
 
@@ -66,6 +66,7 @@ fn earliest_expiry(adj: &AdjOut) -> Option<Instant> {
 fn route(prefix: &str, next_hop: &str) -> Route {
     Route {
         prefix: net(prefix),
+        origin: Origin::Igp,
         next_hop: next_hop.parse::<IpAddr>().unwrap().into(),
         as_path: vec![65001],
         med: None,

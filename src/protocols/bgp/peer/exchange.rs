@@ -213,13 +213,8 @@ impl Peer {
                 continue;
             }
 
-            let path = match &pending.update {
-                Update::Announce(route) => adj_out.paths().get(&route.prefix),
-                Update::Withdraw(_) | Update::EndOfRib(_) => None,
-            };
-            let origin = path.map(|path| path.origin).unwrap_or_default();
-            log.record(&pending, origin);
-            messages.push_with_origin(pending.update, origin);
+            log.record(&pending);
+            messages.push(pending.update);
         }
 
         let update_count = log.finish();

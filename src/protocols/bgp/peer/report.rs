@@ -14,7 +14,7 @@ use crate::protocols::bgp::fsm::{Input, Reason, SessionState, Side, StateName, f
 use crate::protocols::bgp::settings::{Connect, PeerSettings};
 use crate::protocols::bgp::{Mismatch, Obstacle};
 use crate::wire::bgp::error::{BAD_IDENTIFIER, BAD_PEER_AS};
-use crate::wire::bgp::{Family, Message, MessageType, Origin, Outcome, Outgoing, Route, Update};
+use crate::wire::bgp::{Family, Message, MessageType, Outcome, Outgoing, Route, Update};
 
 /// How many consecutive attempts with the same failure are logged.
 const LOGGED_REPEATS: u8 = 3;
@@ -260,10 +260,10 @@ impl<'a> UpdateLog<'a> {
         Self { settings, updates: 0, unlogged_changes: 0 }
     }
 
-    pub(super) fn record(&mut self, update: &PendingUpdate, origin: Origin) {
+    pub(super) fn record(&mut self, update: &PendingUpdate) {
         self.updates += 1;
         if self.updates <= MAX_LOGGED_ROUTES {
-            log_update(self.settings, update, origin);
+            log_update(self.settings, update);
         } else if update.is_change() {
             self.unlogged_changes += 1;
         }
@@ -279,14 +279,14 @@ impl<'a> UpdateLog<'a> {
 }
 
 /// Logs an update. Re-advertisements use debug level, because a peer can request any number of route refreshes.
-fn log_update(settings: &PeerSettings, pending: &PendingUpdate, origin: Origin) {
+fn log_update(settings: &PeerSettings, pending: &PendingUpdate) {
     let peer = settings.key();
     let description = settings.description();
     match &pending.update {
         Update::Announce(Route { prefix, .. }) if pending.is_repeated => {
             tracing::debug!(%peer, description, %prefix, event = "route_readvertised", "route re-advertised");
         }
-        Update::Announce(Route { prefix, next_hop, as_path, med, communities, .. }) => {
+        Update::Announce(Route { prefix, origin, next_hop, as_path, med, communities, .. }) => {
             let communities = if communities.is_empty() { None } else { Some(tracing::field::display(communities)) };
             tracing::info!(
                 %peer,

@@ -7,6 +7,7 @@ use super::*;
 fn route(prefix: &str, next_hop: &str, as_path: &[u32]) -> Route {
     Route {
         prefix: prefix.parse().unwrap(),
+        origin: Origin::Igp,
         next_hop: next_hop.parse::<IpAddr>().unwrap().into(),
         as_path: as_path.to_vec(),
         med: None,

@@ -11,6 +11,7 @@ fn route(prefix: &str, med: Option<u32>) -> Update {
     let next_hop: std::net::IpAddr = if prefix.contains(':') { "2001:db8::1" } else { "192.0.2.1" }.parse().unwrap();
     Update::Announce(Route {
         prefix: prefix.parse().unwrap(),
+        origin: Origin::Igp,
         next_hop: next_hop.into(),
         as_path: vec![65001],
         med,
@@ -154,4 +155,14 @@ proptest! {
     fn a_single_update_is_unchanged(update in updates(), session in sessions()) {
         prop_assert_eq!(packed([update.clone()], &session), encode(&Outgoing::Update(update), &session));
     }
+}
+
+#[test]
+fn routes_of_different_origins_do_not_share_a_message() {
+    let mut packer = Packer::new(&EBGP);
+    for (prefix, origin) in [("10.0.0.1/32", Origin::Igp), ("10.0.0.2/32", Origin::Egp), ("10.0.0.3/32", Origin::Egp)] {
+        let Update::Announce(route) = route(prefix, None) else { panic!("not an advertisement") };
+        packer.push(Update::Announce(Route { origin, ..route }));
+    }
+    assert_eq!(packer.messages(), 2);
 }

@@ -27,7 +27,15 @@ pub(super) fn routes() -> impl Strategy<Value = Route> {
             IpNetwork::V4(_) => NextHop::V4(Ipv4Addr::from_bits(0xc000_0000 | u32::from(host))),
             IpNetwork::V6(_) => NextHop::V6 { global: global(host), link_local: None },
         };
-        Route { prefix, next_hop, as_path, med, local_pref: Some(local_pref), communities: Communities::default() }
+        Route {
+            prefix,
+            origin: Origin::Igp,
+            next_hop,
+            as_path,
+            med,
+            local_pref: Some(local_pref),
+            communities: Communities::default(),
+        }
     })
 }
 
