@@ -1,4 +1,6 @@
 //! The open connections of one client, in HTTP/2 or HTTP/1.1.
+//!
+//! hyper-util pools only those in HTTP/1.1, because it would queue HTTP/2 requests behind watches (see `multiplex`).
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -2,6 +2,8 @@
 //!
 //! The parser accepts YAML 1.2, which includes JSON. Limits on size, depth and alias expansion reject malicious input
 //! before it consumes resources.
+//!
+//! A serde deserializer is not used: it stops at the first error, and vipcast reports all, each with its position.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;

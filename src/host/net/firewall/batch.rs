@@ -1,4 +1,6 @@
 //! Encodes an nftables transaction on one table.
+//!
+//! The crates for this link the C library libnftnl, run the `nft` program, or are licensed under the GPL.
 
 use std::time::Duration;
 
