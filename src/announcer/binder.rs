@@ -6,89 +6,109 @@
 use std::future::Future;
 use std::net::IpAddr;
 
-use crate::base::message::Message;
-use crate::base::time::Until;
+use crate::base::observed::BindFailure;
+use crate::base::publish;
+use crate::base::time::{Instant, Until};
 use crate::host::net::{self, Addresses, Binding};
 
-/// One result per address, or an error that affects all of them. Each method defines what `true` means.
-pub type Outcomes<E> = Result<Vec<Result<bool, E>>, E>;
+/// One result per address, or a failure that affects all of them. Each method defines what `true` means.
+pub(crate) type Outcomes = Result<Vec<Result<bool, BindFailure>>, BindFailure>;
 
 /// Binds addresses. Implemented by [`Addresses`] and by test doubles.
-pub trait Binder: Send + Sync + 'static {
-    /// The error type.
-    type Error: Send;
-    /// The cause of an error, and its remedy.
-    fn message(error: &Self::Error) -> Message;
-    /// Whether every node would get the same error, so that a failover would not help.
-    fn is_everywhere(error: &Self::Error) -> bool;
+pub(crate) trait Binder: Send + Sync + 'static {
     /// Binds and verifies addresses. Each result is `true` if the address was added.
-    fn bind(&self, bindings: &[Binding]) -> impl Future<Output = Outcomes<Self::Error>> + Send;
+    fn bind(&self, bindings: &[Binding]) -> impl Future<Output = Outcomes> + Send;
     /// Like [`Self::bind`], but lets the addresses share one lifetime, which ends by `until`. Renewing the anchor
     /// address extends it.
-    fn bind_shared(&self, bindings: &[Binding], _until: Until) -> impl Future<Output = Outcomes<Self::Error>> + Send {
-        self.bind(bindings)
-    }
+    fn bind_shared(&self, bindings: &[Binding], until: Until) -> impl Future<Output = Outcomes> + Send;
     /// Whether a bound address has the shared lifetime.
-    fn is_shared(&self, _address: IpAddr) -> bool {
-        false
-    }
+    fn is_shared(&self, address: IpAddr) -> bool;
+    /// Passes renewals of the shared lifetime to the calls that are already running.
+    fn shared_deadline(&self) -> publish::Sender<Option<Instant>>;
     /// The maximum number of addresses in one call that may need a conflict probe.
-    fn max_probes(&self) -> usize {
-        usize::MAX
-    }
+    fn max_probes(&self) -> usize;
+    /// Probes for other hosts, and binds nothing. Each address has consecutive `bindings`, one per interface.
+    fn probe(&self, bindings: &[Binding]) -> impl Future<Output = Outcomes> + Send;
     /// Extends the lifetime of bound addresses. Results are as for [`Self::bind`].
-    fn renew(&self, bindings: &[Binding]) -> impl Future<Output = Outcomes<Self::Error>> + Send {
-        self.bind(bindings)
-    }
+    fn renew(&self, bindings: &[Binding]) -> impl Future<Output = Outcomes> + Send;
+    /// Gives bound addresses a lifetime until they are bound again. Each result is `false` if this process has not
+    /// bound the address.
+    fn limit_lifetimes(&self, bindings: &[Binding]) -> impl Future<Output = Outcomes> + Send;
     /// Reports for each address whether it is already bound, for example by a previous run.
-    fn left(&self, addresses: &[IpAddr]) -> impl Future<Output = Outcomes<Self::Error>> + Send {
-        std::future::ready(Ok(addresses.iter().map(|_| Ok(false)).collect()))
-    }
+    fn left(&self, addresses: &[IpAddr]) -> impl Future<Output = Outcomes> + Send;
     /// Unbinds addresses. Each result is `false` if the address was not bound.
-    fn unbind(&self, addresses: &[IpAddr]) -> impl Future<Output = Outcomes<Self::Error>> + Send;
+    fn unbind(&self, addresses: &[IpAddr]) -> impl Future<Output = Outcomes> + Send;
 }
 
 impl Binder for Addresses {
-    type Error = net::Error;
-
-    fn message(error: &Self::Error) -> Message {
-        error.message()
+    async fn bind(&self, bindings: &[Binding]) -> Outcomes {
+        let reopened = self.reopened().map_err(bind_failure)?;
+        outcomes(reopened.bind(bindings).await)
     }
 
-    fn is_everywhere(error: &Self::Error) -> bool {
-        // Both are address conflicts: with another host, or with another vipcast on this one.
-        matches!(error, net::Error::Taken(..) | net::Error::Anothers(_))
-    }
-
-    async fn bind(&self, bindings: &[Binding]) -> Outcomes<Self::Error> {
-        self.reopened()?.bind(bindings).await
-    }
-
-    async fn bind_shared(&self, bindings: &[Binding], until: Until) -> Outcomes<Self::Error> {
-        self.reopened()?.bind_shared(bindings, until).await
+    async fn bind_shared(&self, bindings: &[Binding], until: Until) -> Outcomes {
+        let reopened = self.reopened().map_err(bind_failure)?;
+        outcomes(reopened.bind_shared(bindings, until).await)
     }
 
     fn is_shared(&self, address: IpAddr) -> bool {
         Self::is_shared(self, address)
     }
 
+    fn shared_deadline(&self) -> publish::Sender<Option<Instant>> {
+        Self::shared_deadline(self)
+    }
+
     fn max_probes(&self) -> usize {
         Self::max_probes(self)
     }
 
-    async fn renew(&self, bindings: &[Binding]) -> Outcomes<Self::Error> {
-        Self::renew(self, bindings).await
+    async fn probe(&self, bindings: &[Binding]) -> Outcomes {
+        outcomes(Self::probe(self, bindings).await)
     }
 
-    async fn left(&self, addresses: &[IpAddr]) -> Outcomes<Self::Error> {
+    async fn renew(&self, bindings: &[Binding]) -> Outcomes {
+        outcomes(Self::renew(self, bindings).await)
+    }
+
+    async fn limit_lifetimes(&self, bindings: &[Binding]) -> Outcomes {
+        outcomes(Self::limit_lifetimes(self, bindings).await)
+    }
+
+    async fn left(&self, addresses: &[IpAddr]) -> Outcomes {
         let candidates = addresses.iter().copied().collect();
-        let leftovers = self.leftovers_among(&candidates).await?;
+        let leftovers = self.leftovers_among(&candidates).await.map_err(bind_failure)?;
         Ok(addresses.iter().map(|address| Ok(leftovers.contains(address))).collect())
     }
 
-    async fn unbind(&self, addresses: &[IpAddr]) -> Outcomes<Self::Error> {
+    async fn unbind(&self, addresses: &[IpAddr]) -> Outcomes {
         // The socket that is already open serves a process that has run out of file descriptors.
         let reopened = self.reopened().ok();
-        Self::unbind(reopened.as_ref().unwrap_or(self), addresses).await
+        outcomes(Self::unbind(reopened.as_ref().unwrap_or(self), addresses).await)
+    }
+}
+
+fn outcomes(results: Result<Vec<Result<bool, net::Error>>, net::Error>) -> Outcomes {
+    let results = results.map_err(bind_failure)?;
+    Ok(results.into_iter().map(|result| result.map_err(bind_failure)).collect())
+}
+
+fn bind_failure(error: net::Error) -> BindFailure {
+    // Both are address conflicts: with another host, or with another vipcast on this one. A failover would not help.
+    let is_everywhere = matches!(error, net::Error::Taken(..) | net::Error::Anothers(_));
+    if is_everywhere { BindFailure::everywhere(error.message()) } else { BindFailure::local(error.message()) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_kernel_error_keeps_its_remedy_and_a_foreign_text_gets_none() {
+        let conflict = bind_failure(net::Error::Anothers([192, 0, 2, 1].into()));
+        let cause = "bind 192.0.2.1: address already in use by another vipcast on this node";
+        assert_eq!(conflict, BindFailure::everywhere((cause, "choose another VIP")));
+        let foreign = bind_failure(std::io::Error::other("a; b").into());
+        assert_eq!(foreign, BindFailure::local("open a netlink socket: a; b"));
     }
 }

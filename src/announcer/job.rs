@@ -11,43 +11,33 @@ use super::binder::{Binder, Outcomes};
 use super::operation::{FinishedJob, JobError, Operation, Request};
 use crate::base::observed::BindFailure;
 use crate::base::vip::Vip;
-use crate::host::net::Addresses;
 
 /// The timeout for kernel requests. They take milliseconds unless another program holds the RTNL lock.
 pub(super) const KERNEL_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// One result per address, or a failure that affects all of them.
-type JobResult = Result<Vec<Result<bool, BindFailure>>, BindFailure>;
 
 /// One operation on a batch of VIPs that is running in a background task.
 #[derive(Debug)]
 pub(super) struct Job {
     operation: Operation,
     vips: Vec<Vip>,
-    task: JoinHandle<JobResult>,
+    task: JoinHandle<Outcomes>,
 }
 
 impl Job {
-    pub(super) fn start<B: Binder>(binder: &Arc<B>, kernel: Option<Arc<Addresses>>, request: Request) -> Self {
+    pub(super) fn start(binder: &Arc<impl Binder>, request: Request) -> Self {
         let Request { operation, vips, bindings } = request;
         let binder = binder.clone();
         let addresses: Vec<IpAddr> = vips.iter().map(|vip| vip.address()).collect();
         let task = tokio::spawn(async move {
             match operation {
-                Operation::Bind => await_kernel::<B>(binder.bind(&bindings)).await,
-                Operation::Share(until) => await_kernel::<B>(binder.bind_shared(&bindings, until)).await,
-                Operation::Renew => await_kernel::<B>(binder.renew(&bindings)).await,
-                Operation::Probe => match kernel {
-                    Some(kernel) => await_kernel::<Addresses>(kernel.probe(&bindings)).await,
-                    None => Err(BindFailure::local("probe for other hosts: the binder cannot send packets")),
-                },
-                Operation::Retain => match kernel {
-                    Some(kernel) => await_kernel::<Addresses>(kernel.limit_lifetimes(&bindings)).await,
-                    None => Err(BindFailure::local("set a lifetime: the binder has none")),
-                },
-                Operation::Unbind => await_kernel::<B>(binder.unbind(&addresses)).await,
+                Operation::Bind => await_kernel(binder.bind(&bindings)).await,
+                Operation::Share(until) => await_kernel(binder.bind_shared(&bindings, until)).await,
+                Operation::Renew => await_kernel(binder.renew(&bindings)).await,
+                Operation::Probe => await_kernel(binder.probe(&bindings)).await,
+                Operation::Retain => await_kernel(binder.limit_lifetimes(&bindings)).await,
+                Operation::Unbind => await_kernel(binder.unbind(&addresses)).await,
                 // `left` reports which addresses a previous run left bound.
-                Operation::Check => await_kernel::<B>(binder.left(&addresses)).await,
+                Operation::Check => await_kernel(binder.left(&addresses)).await,
             }
         });
         Self { operation, vips, task }
@@ -74,18 +64,9 @@ impl Job {
     }
 }
 
-/// Awaits a request of the binder with [`KERNEL_TIMEOUT`], and converts its errors.
-async fn await_kernel<B: Binder>(request: impl Future<Output = Outcomes<B::Error>>) -> JobResult {
-    match with_timeout(KERNEL_TIMEOUT, request).await {
-        Ok(Ok(outcomes)) => Ok(outcomes.into_iter().map(|outcome| outcome.map_err(bind_failure::<B>)).collect()),
-        Ok(Err(error)) => Err(bind_failure::<B>(error)),
-        Err(timeout) => Err(BindFailure::timeout(timeout.to_string())),
-    }
-}
-
-fn bind_failure<B: Binder>(error: B::Error) -> BindFailure {
-    let text = B::message(&error);
-    if B::is_everywhere(&error) { BindFailure::everywhere(text) } else { BindFailure::local(text) }
+/// Awaits a request of the binder with [`KERNEL_TIMEOUT`].
+async fn await_kernel(request: impl Future<Output = Outcomes>) -> Outcomes {
+    with_timeout(KERNEL_TIMEOUT, request).await.map_err(|timeout| BindFailure::timeout(timeout.to_string()))?
 }
 
 /// The kernel did not answer in time. The text follows "failed to ".
@@ -101,16 +82,6 @@ pub(super) async fn with_timeout<T>(limit: Duration, request: impl Future<Output
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::host::net;
-
-    #[test]
-    fn a_kernel_error_keeps_its_remedy_and_a_foreign_text_gets_none() {
-        let conflict = bind_failure::<Addresses>(net::Error::Anothers([192, 0, 2, 1].into()));
-        let cause = "bind 192.0.2.1: address already in use by another vipcast on this node";
-        assert_eq!(conflict, BindFailure::everywhere((cause, "choose another VIP")));
-        let foreign = bind_failure::<Addresses>(std::io::Error::other("a; b").into());
-        assert_eq!(foreign, BindFailure::local("open a netlink socket: a; b"));
-    }
 
     #[tokio::test]
     async fn an_unanswered_request_times_out() {

@@ -22,7 +22,6 @@ use crate::base::observed::{AnnouncerState, BackendStatus};
 use crate::base::publish;
 use crate::base::time::Instant;
 use crate::base::vip::{Facts, Vip};
-use crate::host::net::Addresses;
 
 /// How long a shutdown waits for withdrawals before it unbinds the VIPs regardless. The process then exits, which
 /// closes its sessions.
@@ -34,8 +33,6 @@ pub(crate) struct Announcer<B, M, R> {
     reconciler: Reconciler,
     /// Performs the kernel requests.
     binder: Arc<B>,
-    /// Performs the requests for which [`Binder`] has no method: probes and retention.
-    kernel: Option<Arc<Addresses>>,
     facts: publish::Receiver<Facts>,
     /// All enabled backends, combined into one.
     backend: M,
@@ -52,26 +49,10 @@ pub(crate) struct Announcer<B, M, R> {
     withdraw_by: Option<Instant>,
 }
 
-impl<M: Backend, R: Stream<Item = Option<IpAddr>> + Unpin> Announcer<Addresses, M, R> {
-    /// `leftover` holds the VIPs that a previous run left bound. The policy must agree with how `addresses` lets them
-    /// expire.
-    pub(crate) fn with_policy(
-        addresses: Addresses,
-        leftover: BTreeSet<Vip>,
-        policy: BindPolicy,
-        facts: publish::Receiver<Facts>,
-        backend: M,
-        removals: R,
-    ) -> (Self, publish::Receiver<AnnouncerState>) {
-        let shared_deadline = addresses.shared_deadline();
-        let (announcer, state) = Self::build(addresses, leftover, policy, facts, backend, removals);
-        let kernel = Some(announcer.binder.clone());
-        (Self { kernel, shared_deadline, ..announcer }, state)
-    }
-}
-
 impl<B: Binder, M: Backend, R: Stream<Item = Option<IpAddr>> + Unpin> Announcer<B, M, R> {
-    pub(super) fn build(
+    /// `leftover` holds the VIPs that a previous run left bound. The policy must agree with how `binder` lets them
+    /// expire.
+    pub(crate) fn new(
         binder: B,
         leftover: BTreeSet<Vip>,
         policy: BindPolicy,
@@ -82,18 +63,18 @@ impl<B: Binder, M: Backend, R: Stream<Item = Option<IpAddr>> + Unpin> Announcer<
         let reconciler = Reconciler::new(now(), policy, leftover);
         let (state, state_rx) = publish::channel(reconciler.state().clone());
 
+        let shared_deadline = binder.shared_deadline();
         let binder = Arc::new(binder);
         let announcer = Self {
             reconciler,
             binder,
-            kernel: None,
             facts,
             backend,
             removals,
             state,
             job: None,
             anchor_job: None,
-            shared_deadline: publish::Sender::default(),
+            shared_deadline,
             withdraw_by: None,
         };
         (announcer, state_rx)
@@ -160,10 +141,10 @@ impl<B: Binder, M: Backend, R: Stream<Item = Option<IpAddr>> + Unpin> Announcer<
         // The VIPs of a new job may have an earlier deadline, which must apply before the job adds them.
         self.shared_deadline.set(self.reconciler.shared_deadline());
         if let Some(request) = anchor_request {
-            self.anchor_job = Some(Job::start(&self.binder, None, request));
+            self.anchor_job = Some(Job::start(&self.binder, request));
         }
         if let Some(request) = request {
-            self.job = Some(Job::start(&self.binder, self.kernel.clone(), request));
+            self.job = Some(Job::start(&self.binder, request));
         }
         let withdraw_by = if is_withdrawal_overdue { None } else { self.withdraw_by };
         [self.reconciler.deadline(reconciled_at), withdraw_by].into_iter().flatten().min()

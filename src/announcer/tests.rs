@@ -26,7 +26,7 @@ use crate::base::clock::now;
 use crate::base::keyed::Map;
 use crate::base::observed::{AnnouncerState, BackendStatus, BindFailure};
 use crate::base::publish;
-use crate::base::time::Until;
+use crate::base::time::{Instant, Until};
 use crate::base::vip::{Claim, Facts, Grant, Leftovers, Nodes, ObjectName, Owner, Preference, Tenure, Vip, by_address};
 use crate::host::namespace::expect_idle;
 use crate::host::net::Binding;
@@ -67,28 +67,18 @@ impl FakeKernel {
 }
 
 impl Binder for FakeKernel {
-    type Error = &'static str;
-
-    fn message(error: &Self::Error) -> crate::base::message::Message {
-        (*error).into()
-    }
-
-    fn is_everywhere(_: &Self::Error) -> bool {
-        false
-    }
-
-    async fn bind(&self, bindings: &[Binding]) -> Outcomes<Self::Error> {
+    async fn bind(&self, bindings: &[Binding]) -> Outcomes {
         let bind = |binding: &Binding| {
             self.record(format!("bind {}{}", binding.address, if binding.gives_way { " if it is free" } else { "" }));
             self.shared.lock().unwrap().remove(&binding.address);
-            if self.refuse { Err("refused") } else { Ok(true) }
+            if self.refuse { Err(BindFailure::local("refused")) } else { Ok(true) }
         };
         let outcomes = bindings.iter().map(bind).collect();
         self.answers.subscribe().wait_for(|answers| *answers).await.unwrap();
         Ok(outcomes)
     }
 
-    async fn bind_shared(&self, bindings: &[Binding], _: Until) -> Outcomes<Self::Error> {
+    async fn bind_shared(&self, bindings: &[Binding], _: Until) -> Outcomes {
         self.record(format!("share {}", bindings.len()));
         if self.sharing == Sharing::Supported {
             self.shared.lock().unwrap().extend(bindings.iter().map(|binding| binding.address));
@@ -100,17 +90,33 @@ impl Binder for FakeKernel {
         self.shared.lock().unwrap().contains(&address)
     }
 
-    async fn renew(&self, bindings: &[Binding]) -> Outcomes<Self::Error> {
+    fn shared_deadline(&self) -> publish::Sender<Option<Instant>> {
+        publish::Sender::default()
+    }
+
+    fn max_probes(&self) -> usize {
+        usize::MAX
+    }
+
+    async fn probe(&self, _: &[Binding]) -> Outcomes {
+        Err(BindFailure::local("probe for other hosts: the binder cannot send packets"))
+    }
+
+    async fn limit_lifetimes(&self, _: &[Binding]) -> Outcomes {
+        Err(BindFailure::local("set a lifetime: the binder has none"))
+    }
+
+    async fn renew(&self, bindings: &[Binding]) -> Outcomes {
         self.record(format!("renew {}", bindings.len()));
         Ok(bindings.iter().map(|_| Ok(false)).collect())
     }
 
-    async fn left(&self, addresses: &[IpAddr]) -> Outcomes<Self::Error> {
-        let left = self.left.lock().unwrap().pop().unwrap_or(Ok(false))?;
+    async fn left(&self, addresses: &[IpAddr]) -> Outcomes {
+        let left = self.left.lock().unwrap().pop().unwrap_or(Ok(false)).map_err(BindFailure::local)?;
         Ok(addresses.iter().map(|_| Ok(left)).collect())
     }
 
-    async fn unbind(&self, addresses: &[IpAddr]) -> Outcomes<Self::Error> {
+    async fn unbind(&self, addresses: &[IpAddr]) -> Outcomes {
         let unbind = |address: &IpAddr| {
             self.record(format!("unbind {address}"));
             self.shared.lock().unwrap().remove(address);
@@ -182,8 +188,7 @@ fn start_with(first: Facts, leftover: BTreeSet<Vip>, refuse: bool, sharing: Shar
     let (status, status_rx) = publish::channel(BackendStatus::default());
     let (directives, routes) = publish::channel(Directives::default());
     let backend = FakeBackend { routes: directives, status: status_rx };
-    let (announcer, state) =
-        Announcer::build(kernel.clone(), leftover, kernel.policy(), facts_rx, backend, removals_rx);
+    let (announcer, state) = Announcer::new(kernel.clone(), leftover, kernel.policy(), facts_rx, backend, removals_rx);
     tokio::spawn(announcer.run());
     Harness { kernel, facts, status, routes, state, removals }
 }
@@ -542,7 +547,7 @@ async fn a_job_that_fails_as_a_whole_may_have_taken_effect() {
     let kernel = start(Facts::default(), BTreeSet::new(), false).kernel;
     kernel.left.lock().unwrap().push(Err("no answer"));
     let request = Request { operation: Operation::Check, vips: vec![vip()], bindings: Vec::new() };
-    let job = Job::finished(&mut Some(Job::start(&Arc::new(kernel), None, request))).await;
+    let job = Job::finished(&mut Some(Job::start(&Arc::new(kernel), request))).await;
     assert_eq!(job.outcomes, [Err(JobError::Unknown(BindFailure::local("no answer")))]);
 }
 
@@ -579,7 +584,7 @@ async fn a_flood_of_notifications_does_not_hold_back_the_job_that_has_just_start
     let removals = futures::stream::repeat(None).take(20).chain(end);
     let (_facts, facts) = publish::channel(holder(Duration::from_secs(60)));
     let policy = kernel.policy();
-    let (announcer, _state) = Announcer::build(kernel, BTreeSet::new(), policy, facts, None::<FakeBackend>, removals);
+    let (announcer, _state) = Announcer::new(kernel, BTreeSet::new(), policy, facts, None::<FakeBackend>, removals);
     tokio::spawn(announcer.run());
     assert_ne!(within_deadline("the last notification", calls_at_end).await.unwrap(), [""; 0]);
 }

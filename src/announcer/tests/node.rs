@@ -143,7 +143,7 @@ impl Node {
         let shared_deadline = addresses.shared_deadline().subscribe();
         let policy = backends::bind_policy(&config);
         let (announcer, state) =
-            Announcer::with_policy(addresses, BTreeSet::new(), policy, facts_rx, backend, removals().unwrap());
+            Announcer::new(addresses, BTreeSet::new(), policy, facts_rx, backend, removals().unwrap());
         tasks.spawn("announcer", announcer.run());
         Self { facts, state, routes, host_addresses, shared_deadline, _speaker: (speaker, handle), _tasks: tasks }
     }

@@ -76,7 +76,7 @@ pub(super) async fn start_announcer(
     let Backends { backend, routes, moves: elastic_ips, provider } =
         backends::all(tasks, config, &addresses, &handle, links.clone(), facts.clone())?;
     let policy = backends::bind_policy(config);
-    let (announcer, state) = Announcer::with_policy(addresses, leftover, policy, facts.clone(), backend, removals()?);
+    let (announcer, state) = Announcer::new(addresses, leftover, policy, facts.clone(), backend, removals()?);
     let speaker = restart::enable(tasks, speaker, config, &facts, &state, &routes);
 
     tasks.spawn("announcer", announcer.run());
