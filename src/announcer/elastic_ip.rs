@@ -21,6 +21,7 @@ use self::assignment::{Assignee, AssignmentHistory, AssignmentStep, DesiredAssig
 use self::health::{Holding, Holdings, POLL_INTERVAL, ProviderHealth};
 use crate::announcer::backend::{Backend, Directives};
 use crate::base::clock::{Timer, now, sleep_until};
+use crate::base::message::Message;
 use crate::base::observed::BackendStatus;
 use crate::base::provider::ProviderStatuses;
 use crate::base::publish;
@@ -78,7 +79,7 @@ pub struct ElasticIpStatus {
     /// The term in which the assignment was observed. It is valid for that term only.
     pub seen_in: Option<u64>,
     /// The last error.
-    pub failure: Option<String>,
+    pub(crate) failure: Option<Message>,
 }
 
 impl ElasticIpStatus {
@@ -140,7 +141,7 @@ pub(crate) trait ElasticIpApi: Send + 'static {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ApiFailure {
     /// The operation and cause; follows "failed to ".
-    pub(crate) text: String,
+    pub(crate) text: Message,
     /// When to try again.
     pub(crate) retry_delay: Duration,
     /// Whether the provider requested the delay. Otherwise a leadership change ends it early.
@@ -314,10 +315,10 @@ impl<C: ElasticIpApi> ElasticIpSync<C> {
                     self.retry_after = now() + retry_delay;
                 }
                 for vip in vips {
-                    self.record_failure(vip, &text);
+                    self.record_failure(vip, text.clone());
                 }
                 let holdings = self.holdings();
-                self.health.record_failed_round(now(), &text, &holdings);
+                self.health.record_failed_round(now(), text, &holdings);
                 let lacks_address = holdings.values().any(|holding| *holding == Holding::Unconfirmed);
                 if lacks_address { retry_delay.min(MAX_LEADER_DELAY) } else { retry_delay }
             }
@@ -330,14 +331,14 @@ impl<C: ElasticIpApi> ElasticIpSync<C> {
         self.state.update(|state| *state.entry(vip).or_default() = status);
     }
 
-    fn record_failure(&self, vip: Vip, text: &str) {
-        self.state.update(|state| state.entry(vip).or_default().failure = Some(text.to_owned()));
+    fn record_failure(&self, vip: Vip, text: Message) {
+        self.state.update(|state| state.entry(vip).or_default().failure = Some(text));
     }
 
     /// Logs the current errors, rate-limited.
     fn log_failures(&mut self) {
         let failures: BTreeSet<String> =
-            self.state.get().values().filter_map(|status| status.failure.clone()).collect();
+            self.state.get().values().filter_map(|status| status.failure.as_ref()).map(Message::to_string).collect();
         let text = Vec::from_iter(failures).join("; ");
         if text.is_empty() {
             // The first failure after a recovery is logged at once.
@@ -375,7 +376,7 @@ impl<C: ElasticIpApi> ElasticIpSync<C> {
                 Ok(assignee) => assignee,
                 Err(error) => {
                     let text = error.to_string();
-                    self.record_failure(vip, &text);
+                    self.record_failure(vip, Message::plain(&text));
                     lookup_errors.insert(vip, text);
                     continue;
                 }
@@ -386,8 +387,8 @@ impl<C: ElasticIpApi> ElasticIpSync<C> {
                 Ok(Some(recheck)) => pause = pause.min(recheck),
                 // One address's failure must not delay the others.
                 Err(RoundError::Failed(ApiFailure { text, retry_delay, is_delay_requested: false })) => {
-                    self.record_failure(vip, &text);
-                    self.health.record_refusal(vip, &text);
+                    self.record_failure(vip, text.clone());
+                    self.health.record_refusal(vip, text);
                     pause = pause.min(retry_delay);
                 }
                 Err(error) => return Err(error),

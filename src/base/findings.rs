@@ -31,6 +31,33 @@ pub(crate) struct Finding {
     /// The code of a finding of the same node that explains this one, if that finding exists.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) caused_by: Option<Code>,
+    /// Only the node itself knows it.
+    #[serde(skip)]
+    pub(crate) auth_failure: Option<AuthFailure>,
+}
+
+/// Which credentials an error shows to be wrong. It is set where the error arises, and travels beside the text. The
+/// process exits if they come from a file that has been replaced.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) enum AuthFailure {
+    /// No trusted CA has signed the server's certificate.
+    UnknownCa,
+    /// A server has sent a TLS alert about the client's certificate.
+    CertificateAlert,
+    /// A server has sent any other TLS alert, which may concern that certificate too.
+    OtherAlert,
+    /// An API server has answered with 401 or 403.
+    ApiAccount,
+    /// A server has denied a health check, also with the kubeconfig's credentials.
+    HealthCheck,
+    /// etcd has denied access to the user of the client certificate.
+    EtcdUser,
+    /// A BGP peer has ignored both signed and unsigned SYNs.
+    BgpPassword,
+    /// Equinix Metal's API has answered with 401.
+    MetalToken,
+    /// A hook's server has answered with 401 or 403.
+    HookHeaders,
 }
 
 /// How much a finding matters. The more severe value sorts first.
@@ -84,7 +111,16 @@ impl Finding {
         cause: impl Into<String>,
         remedy: impl Into<String>,
     ) -> Self {
-        Self { severity, object, code, cause: cause.into(), remedy: remedy.into(), command: None, caused_by: None }
+        Self {
+            severity,
+            object,
+            code,
+            cause: cause.into(),
+            remedy: remedy.into(),
+            command: None,
+            caused_by: None,
+            auth_failure: None,
+        }
     }
 
     pub(crate) fn error(code: Code, object: Object, cause: impl Into<String>, remedy: impl Into<String>) -> Self {

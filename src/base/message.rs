@@ -2,23 +2,32 @@
 
 use std::fmt;
 
-use super::findings::{Code, Finding, Object, Severity};
+use super::findings::{AuthFailure, Code, Finding, Object, Severity};
 
 /// What is wrong, before the object and the severity are known. Nothing parses its texts.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct Message {
     pub(crate) cause: String,
     pub(crate) remedy: Option<String>,
+    pub(crate) auth_failure: Option<AuthFailure>,
 }
 
 impl Message {
     pub(crate) fn new(cause: impl Into<String>, remedy: impl Into<String>) -> Self {
-        Self { cause: cause.into(), remedy: Some(remedy.into()) }
+        Self::plain(cause).with_remedy(Some(remedy.into()))
     }
 
     /// A cause without a remedy of its own.
     pub(crate) fn plain(cause: impl Into<String>) -> Self {
-        Self { cause: cause.into(), remedy: None }
+        Self { cause: cause.into(), remedy: None, auth_failure: None }
+    }
+
+    pub(crate) fn with_remedy(self, remedy: Option<String>) -> Self {
+        Self { remedy, ..self }
+    }
+
+    pub(crate) fn with_auth_failure(self, auth_failure: Option<AuthFailure>) -> Self {
+        Self { auth_failure, ..self }
     }
 
     /// Puts `prefix` directly before the cause.
@@ -28,7 +37,7 @@ impl Message {
 
     pub(crate) fn into_finding(self, severity: Severity, code: Code, object: Object, default_remedy: &str) -> Finding {
         let remedy = self.remedy.unwrap_or_else(|| default_remedy.to_owned());
-        Finding::new(severity, code, object, self.cause, remedy)
+        Finding { auth_failure: self.auth_failure, ..Finding::new(severity, code, object, self.cause, remedy) }
     }
 }
 

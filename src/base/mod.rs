@@ -24,8 +24,6 @@ pub(crate) mod peer;
 pub(crate) mod provider;
 #[cfg(feature = "daemon")]
 pub(crate) mod publish;
-#[cfg_attr(not(feature = "daemon"), allow(dead_code, reason = "only the daemon has clients"))]
-pub(crate) mod rejections;
 #[cfg(feature = "daemon")]
 pub(crate) mod sandbox;
 #[cfg(feature = "daemon")]

@@ -1,6 +1,9 @@
 //! Whether a provider's API lets this node attract traffic. The Elastic IP backend reports it, and the node's health
 //! follows it.
 
+use super::findings::AuthFailure;
+use super::message::Message;
+
 /// Whether this node can use the API.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) enum ProviderAccess {
@@ -10,7 +13,7 @@ pub(crate) enum ProviderAccess {
     /// The first request is still in progress.
     Pending,
     /// It cannot. The text follows "failed to ".
-    Unavailable(String),
+    Unavailable(Message),
 }
 
 /// The progress of the assignments of the control plane's addresses.
@@ -22,9 +25,18 @@ pub(crate) enum AssignmentProgress {
     /// It has none, or waits for one.
     Incomplete,
     /// The provider keeps refusing some of them. The text follows "failed to ".
-    SomeRefused(String),
+    SomeRefused(Message),
     /// The provider keeps refusing, and the node has no address.
-    AllRefused(String),
+    AllRefused(Message),
+}
+
+impl AssignmentProgress {
+    pub(crate) const fn auth_failure(&self) -> Option<AuthFailure> {
+        match self {
+            Self::Complete | Self::Incomplete => None,
+            Self::SomeRefused(reason) | Self::AllRefused(reason) => reason.auth_failure,
+        }
+    }
 }
 
 /// The state of the provider. The default applies without one.

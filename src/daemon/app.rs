@@ -170,7 +170,7 @@ async fn wait_for_providers(
         return Ok((config, reported));
     }
     tasks.spawn("configuration providers", providers);
-    let (wait_reason, wait_reason_rx) = publish::channel(String::new());
+    let (wait_reason, wait_reason_rx) = publish::channel(startup::WaitReason::default());
     let (link_watch, links) = LinkWatch::new().await?;
     let addresses = NodeAddresses::new(&config, links, vips);
     let endpoints = serve_endpoints(&config, addresses, Arc::new(WaitingNode::new(&config, wait_reason_rx)));

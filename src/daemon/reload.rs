@@ -32,6 +32,8 @@ use crate::protocols::bgp::SpeakerHandle;
 use crate::settings::{Config, ConfigErrors};
 use file::WatchedFile;
 pub(crate) use loader::ConfigLoader;
+#[cfg(test)]
+pub(crate) use status::Rejection;
 pub(crate) use status::{ReloadEvent, ReloadStatus};
 
 /// The interval between reads of the configuration file.

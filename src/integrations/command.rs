@@ -192,7 +192,7 @@ mod tests {
     #[tokio::test]
     async fn the_command_gets_literal_arguments_and_variables() {
         let failure = shell("printenv VIPCAST_\"NODE\"; echo \"$1\" >&2; exit 3", "{{node}}; x");
-        let expected = Failure { reason: "exit status: 3".to_owned(), output: "n $1\nn $1; x".to_owned() };
+        let expected = Failure { reason: "exit status: 3".into(), output: "n $1\nn $1; x".to_owned() };
         assert_eq!(failure.await, Err(expected));
         // More output than a pipe holds must not block the command.
         assert_eq!(shell("head -c 300000 /dev/zero", "").await, Ok(()));
@@ -254,7 +254,7 @@ mod tests {
         ];
         for (path, remedy) in cases {
             let failure = run(&Program::parse(path).unwrap(), &[], None).await.unwrap_err();
-            assert!(failure.reason.contains(path) && failure.reason.ends_with(remedy), "{failure:?}");
+            assert!(failure.reason.cause.contains(path) && failure.reason.cause.ends_with(remedy), "{failure:?}");
         }
         std::fs::remove_file(&script).unwrap();
     }

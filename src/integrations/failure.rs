@@ -2,6 +2,8 @@
 
 use std::cmp::Reverse;
 
+use crate::base::message::Message;
+
 /// The number of bytes of a command's output or of a response that are captured.
 pub(crate) const MAX_OUTPUT: usize = 2048;
 /// The number of characters of that output that are logged, after secrets have been redacted.
@@ -13,18 +15,18 @@ const MIN_SECRET_LENGTH: usize = 8;
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Failure {
     /// Contains no secret and no output, because it appears in the unauthenticated status.
-    pub(crate) reason: String,
+    pub(crate) reason: Message,
     /// What the command or the server wrote, without the secrets that vipcast passed to it.
     pub(crate) output: String,
 }
 
 impl Failure {
     pub(crate) fn new(reason: impl ToString) -> Self {
-        Self { reason: reason.to_string(), output: String::new() }
+        Self { reason: reason.to_string().into(), output: String::new() }
     }
 
     /// Keeps the start of `output`, with each of the `secrets` replaced by `***`.
-    pub(crate) fn with_output(reason: String, output: &[u8], secrets: &[String]) -> Self {
+    pub(crate) fn with_output(reason: impl Into<Message>, output: &[u8], secrets: &[String]) -> Self {
         let mut secrets: Vec<&String> = secrets.iter().filter(|secret| !secret.is_empty()).collect();
         // One secret may contain another, so the longest are replaced first.
         secrets.sort_by_key(|secret| Reverse(secret.len()));
@@ -32,7 +34,7 @@ impl Failure {
         for secret in secrets {
             text = text.replace(secret, "***");
         }
-        Self { reason, output: text.chars().take(MAX_LOGGED_CHARS).collect() }
+        Self { reason: reason.into(), output: text.chars().take(MAX_LOGGED_CHARS).collect() }
     }
 }
 

@@ -124,7 +124,7 @@ where
 {
     let task = tokio::spawn(request);
     async move {
-        let result = task.await.unwrap_or_else(|error| Err(CallError::Unavailable(error.to_string())));
+        let result = task.await.unwrap_or_else(|error| Err(CallError::unavailable(error.to_string())));
         (server, result)
     }
 }

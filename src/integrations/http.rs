@@ -17,7 +17,7 @@ pub(super) mod url;
 pub(crate) use client::Client;
 pub(super) use client::ClientOptions;
 pub(crate) use connector::Vips;
-pub(crate) use error::{RequestError, SetupError};
+pub(crate) use error::{RequestError, SetupError, tls_failure};
 pub(super) use error::{error_chain, is_certificate_error, is_connect_error};
 pub(super) use multiplex::{ConnectionFull, ConnectionId, StreamGuard};
 pub(super) use pool::Usage;

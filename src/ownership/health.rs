@@ -59,7 +59,8 @@ pub(crate) fn condition(
         HealthState::Bad => {
             let is_refused = health.last_error.as_ref().is_some_and(|error| error.is_refused);
             let cause = if is_refused { HealthCause::CheckRefused } else { HealthCause::CheckFailed };
-            faulty(NodeHealth::Unhealthy, cause, error.unwrap_or_default())
+            let auth_failure = health.last_error.as_ref().and_then(|error| error.auth_failure);
+            Condition { auth_failure, ..faulty(NodeHealth::Unhealthy, cause, error.unwrap_or_default()) }
         }
         // Without a configured health check, the other inputs decide as if it had passed.
         HealthState::Off | HealthState::Good if drained => faultless(NodeHealth::Drained, "drained by the operator"),
@@ -107,12 +108,20 @@ mod tests {
     /// A health check in this state that has once failed with [`CHECK_ERROR`].
     fn health(state: HealthState) -> Health {
         let at = Instant::from_boot(Duration::from_secs(1));
-        let last_error = Some(Failure { at, text: CHECK_ERROR.to_owned(), is_refused: false });
+        let last_error = Some(Failure { at, text: CHECK_ERROR.to_owned(), is_refused: false, auth_failure: None });
         Health { state, was_good: true, last_error }
     }
 
     fn disconnected() -> Connectivity {
         Connectivity::Disconnected("no session".to_owned())
+    }
+
+    #[test]
+    fn a_failed_check_passes_its_auth_failure_on() {
+        let auth_failure = Some(crate::base::findings::AuthFailure::HealthCheck);
+        let mut health = health(HealthState::Bad);
+        health.last_error.as_mut().unwrap().auth_failure = auth_failure;
+        assert_eq!(condition(&health, ServingStatus::Healthy, disconnected(), IN_SERVICE).auth_failure, auth_failure);
     }
 
     #[test]

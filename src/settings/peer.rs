@@ -71,7 +71,7 @@ impl From<FieldError> for Message {
             FieldError::MissingAs => Self::new("AS number is missing", "expected host:AS, AS 1 to 4294967295"),
             FieldError::AsNumber { value, reason } => as_number_error(&value, reason),
             FieldError::Multihop { value, hint } => {
-                Self { cause: format!("multihop {value} is not true or false"), remedy: hint.map(str::to_owned) }
+                Self::plain(format!("multihop {value} is not true or false")).with_remedy(hint.map(str::to_owned))
             }
             FieldError::Port { value, hint: None } => {
                 Self::new(format!("port {value} is invalid"), "expected 1 to 65535")

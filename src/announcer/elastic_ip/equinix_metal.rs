@@ -54,11 +54,16 @@ impl Equinix {
                 self.failures.remove(&request);
                 Ok(value)
             }
-            Err(MetalError { text, retry, .. }) => {
+            Err(error) => {
+                let retry = error.retry;
                 let failures = self.failures.entry(request).or_default();
                 *failures = failures.saturating_add(1);
                 let is_delay_requested = matches!(retry, Retry::After(_));
-                Err(ApiFailure { text, retry_delay: retry_delay(retry, *failures), is_delay_requested })
+                Err(ApiFailure {
+                    text: error.message(),
+                    retry_delay: retry_delay(retry, *failures),
+                    is_delay_requested,
+                })
             }
         }
     }

@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use crate::base::message::Message;
 use crate::base::provider::{AssignmentProgress, ProviderAccess, ProviderStatus, ProviderStatuses};
 use crate::base::time::Instant;
 use crate::base::vip::Vip;
@@ -37,19 +38,19 @@ enum Access {
     Failing {
         /// When a leader reports the failure. Other nodes do so at once.
         report_at: Instant,
-        reason: String,
+        reason: Message,
     },
 }
 
 impl Access {
-    fn record_failure(&mut self, now: Instant, reason: &str, holdings: &Holdings) {
+    fn record_failure(&mut self, now: Instant, reason: Message, holdings: &Holdings) {
         let report_at = match self {
             Self::Failing { report_at, .. } => *report_at,
             Self::Working if !holdings.is_empty() => now + LEADER_GRACE,
             // No node is healthy before its first success, so a failure at startup needs no grace.
             Self::Working | Self::Untested => now,
         };
-        *self = Self::Failing { report_at, reason: reason.to_owned() };
+        *self = Self::Failing { report_at, reason };
     }
 
     fn status(&self, now: Instant, holdings: &Holdings) -> ProviderAccess {
@@ -78,10 +79,10 @@ fn has_confirmed(holdings: &Holdings) -> bool {
 }
 
 /// Consecutive failures to move one address to this device.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 struct Refusals {
     count: u32,
-    last_reason: String,
+    last_reason: Message,
 }
 
 /// The failed requests that concern this node's health.
@@ -109,9 +110,10 @@ impl ProviderHealth {
     }
 
     /// Records a round that has failed as a whole.
-    pub(super) fn record_failed_round(&mut self, now: Instant, reason: &str, holdings: &Holdings) {
+    pub(super) fn record_failed_round(&mut self, now: Instant, reason: impl Into<Message>, holdings: &Holdings) {
+        let reason = reason.into();
         let (control_plane, services) = self.split(holdings);
-        self.control_plane.record_failure(now, reason, &control_plane);
+        self.control_plane.record_failure(now, reason.clone(), &control_plane);
         self.services.record_failure(now, reason, &services);
     }
 
@@ -122,17 +124,16 @@ impl ProviderHealth {
         match errors.first() {
             Some(reason) if errors.len() == self.control_plane_vips.len() => {
                 let (control_plane, _) = self.split(holdings);
-                self.control_plane.record_failure(now, reason, &control_plane);
+                self.control_plane.record_failure(now, Message::plain(*reason), &control_plane);
             }
             Some(_) | None => self.control_plane = Access::Working,
         }
     }
 
     /// Records a failure to move an address to this device.
-    pub(super) fn record_refusal(&mut self, vip: Vip, reason: &str) {
-        let refusals = self.refusals.entry(vip).or_default();
-        refusals.count = refusals.count.saturating_add(1);
-        reason.clone_into(&mut refusals.last_reason);
+    pub(super) fn record_refusal(&mut self, vip: Vip, reason: impl Into<Message>) {
+        let earlier = self.refusals.get(&vip).map_or(0, |refusals| refusals.count);
+        self.refusals.insert(vip, Refusals { count: earlier.saturating_add(1), last_reason: reason.into() });
     }
 
     /// Forgets the refusals of the addresses that this node has got, or no longer needs.
@@ -207,7 +208,7 @@ mod tests {
     }
 
     fn down() -> ProviderAccess {
-        ProviderAccess::Unavailable("down".to_owned())
+        ProviderAccess::Unavailable("down".into())
     }
 
     #[test]
@@ -272,8 +273,8 @@ mod tests {
             health.record_refusal(vip(FIRST), "no");
             health.record_refusal(vip(SERVICE), "no");
         }
-        assert_eq!(progress(&health, &none), AssignmentProgress::AllRefused("no".to_owned()));
-        assert_eq!(progress(&health, &one), AssignmentProgress::SomeRefused("no".to_owned()));
+        assert_eq!(progress(&health, &none), AssignmentProgress::AllRefused("no".into()));
+        assert_eq!(progress(&health, &one), AssignmentProgress::SomeRefused("no".into()));
         assert_eq!(health.statuses(at(1), &none).services, ProviderStatus::default());
 
         health.forget_settled(&both);

@@ -86,7 +86,7 @@ impl ElasticIpApi for FakeApi {
         if self.with(|provider| provider.refused == Some(address)) {
             let text = "assign: no".to_owned();
             let retry_delay = Duration::from_millis(50);
-            return Err(ApiFailure { text, retry_delay, is_delay_requested: false });
+            return Err(ApiFailure { text: text.into(), retry_delay, is_delay_requested: false });
         }
         self.assign_to(address, OWN);
         if let Some(directives) = self.with(|provider| provider.removes.take()) {
@@ -233,11 +233,11 @@ async fn a_failure_is_published_until_the_next_success() {
     let api = FakeApi::default();
     let retry_delay = Duration::from_millis(50);
     api.with(|provider| {
-        provider.failure = Some(ApiFailure { text: "list: no".to_owned(), retry_delay, is_delay_requested: true })
+        provider.failure = Some(ApiFailure { text: "list: no".into(), retry_delay, is_delay_requested: true })
     });
     let mut harness = Harness::start(holder(60_000), api.clone());
-    harness.wait(|status| status.failure.as_deref() == Some("list: no")).await;
-    harness.wait_provider(|status| status.access == ProviderAccess::Unavailable("list: no".to_owned())).await;
+    harness.wait(|status| status.failure == Some("list: no".into())).await;
+    harness.wait_provider(|status| status.access == ProviderAccess::Unavailable("list: no".into())).await;
     api.with(|provider| provider.failure = None);
     harness.wait(|status| *status == ElasticIpStatus::assigned(Some(7))).await;
     assert_eq!(api.changes(), ["attach"]);
@@ -263,10 +263,10 @@ async fn a_failure_of_one_address_does_not_affect_the_others() {
     api.with(|provider| provider.refused = Some(vip().address()));
     let mut harness = Harness::start(Some(Directive::KeepLeftover), api.clone());
     harness.hold_both();
-    harness.wait(|status| status.failure.as_deref() == Some("assign: no")).await;
+    harness.wait(|status| status.failure == Some("assign: no".into())).await;
     let is_moved = |moves: &ElasticIpStatuses| moves.get(&second()).is_some_and(|status| status.here == Some(true));
     tokio::time::timeout(DEADLINE, harness.moves.wait_for(is_moved)).await.unwrap().unwrap();
-    harness.wait_provider(|status| status.assignments == AssignmentProgress::AllRefused("assign: no".to_owned())).await;
+    harness.wait_provider(|status| status.assignments == AssignmentProgress::AllRefused("assign: no".into())).await;
     // The failed address is retried.
     api.with(|provider| provider.refused = None);
     harness.wait(|status| status.here == Some(true) && status.failure.is_none()).await;
@@ -288,7 +288,7 @@ async fn a_new_leader_shortens_the_backoff_but_not_a_delay_that_the_provider_req
     const HOUR: Duration = Duration::from_secs(3600);
     for is_delay_requested in [false, true] {
         let api = FakeApi::default();
-        let failure = ApiFailure { text: "list: no".to_owned(), retry_delay: HOUR, is_delay_requested };
+        let failure = ApiFailure { text: "list: no".into(), retry_delay: HOUR, is_delay_requested };
         api.with(|provider| provider.failure = Some(failure));
         let (mut sync, mut backend, _) = ElasticIpSync::new(api.clone(), &[vip()]);
         let started_at = now();
@@ -307,8 +307,8 @@ async fn an_address_that_the_provider_does_not_know_makes_the_node_unable_to_ser
     api.with(|provider| provider.is_empty = true);
     let mut harness = Harness::start(Some(Directive::KeepLeftover), api);
     let text = "find the Elastic IP 192.0.2.1: unknown";
-    harness.wait(|status| status.failure.as_deref() == Some(text)).await;
-    harness.wait_provider(|status| status.access == ProviderAccess::Unavailable(text.to_owned())).await;
+    harness.wait(|status| status.failure == Some(text.into())).await;
+    harness.wait_provider(|status| status.access == ProviderAccess::Unavailable(text.into())).await;
 }
 
 #[tokio::test]

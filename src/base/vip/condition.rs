@@ -1,5 +1,7 @@
 //! The health of a node.
 
+use crate::base::findings::AuthFailure;
+
 /// The node's health, which decides whether it may advertise VIPs or hold a lease.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum NodeHealth {
@@ -63,6 +65,8 @@ pub(crate) struct Condition {
     pub(crate) reason: String,
     /// What `reason` describes. It is not stored, so only the node itself knows it.
     pub(crate) cause: Option<HealthCause>,
+    /// The credentials that `reason` shows to be wrong. It is not stored either.
+    pub(crate) auth_failure: Option<AuthFailure>,
     /// The number of established BGP sessions.
     pub(crate) established_sessions: usize,
     pub(crate) impairment: Option<HealthImpairment>,

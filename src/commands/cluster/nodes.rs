@@ -207,7 +207,7 @@ fn start_attempt<T>(
         if result.as_ref().is_err_and(NodeError::is_refused) {
             is_refused.store(true, Ordering::Relaxed);
         }
-        result.map_err(|error| CallError::Unavailable(error.to_string()))
+        result.map_err(|error| CallError::unavailable(error.to_string()))
     }
 }
 

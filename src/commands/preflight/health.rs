@@ -28,8 +28,8 @@ pub(super) async fn run_check(config: &Config, running: Option<&NodeStatus>) -> 
     let mut checker = Checker::new(health, config, vips(config));
     let limit = if health.compares_servers { SHARED_SILENCE_LIMIT } else { health.timeout };
     let result = tokio::time::timeout(limit, checker.run()).await;
-    let result = result.unwrap_or_else(|_| CheckResult::Failed(format!("timed out after {limit:?}")));
-    let describe = |reason: &str| format!("{target}: {reason}");
+    let result = result.unwrap_or_else(|_| CheckResult::Failed(format!("timed out after {limit:?}").into()));
+    let describe = |reason: &dyn std::fmt::Display| format!("{target}: {reason}");
     let check = match result {
         CheckResult::Good => check_vip_port(config, target, running).await,
         // The probe itself is misconfigured, which no change in the server can fix.

@@ -12,7 +12,7 @@ pub(super) fn run_checks(config: &Config, links: &Links) -> Vec<Check> {
         return Vec::new();
     }
     let Some(error) = Firewall::find_refusal() else { return Vec::new() };
-    let Message { cause, remedy } = error.message().prefixed("vipcast would fail to ");
+    let Message { cause, remedy, .. } = error.message().prefixed("vipcast would fail to ");
     let check = |(name, verdict)| Check { remedy: remedy.clone(), ..Check::new(name, verdict, &cause) };
     features.into_iter().map(check).collect()
 }

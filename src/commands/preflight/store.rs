@@ -158,7 +158,7 @@ fn failed_dry_run(config: &LeaseConfig, error: &CallError) -> Check {
 async fn with_timeout<T>(limit: Duration, request: impl Future<Output = kube::Result<T>>) -> Result<T, CallError> {
     match timeout(limit, request).await {
         Ok(response) => Ok(response?),
-        Err(_) => Err(CallError::Unavailable(format!("timed out after {limit:?}"))),
+        Err(_) => Err(CallError::unavailable(format!("timed out after {limit:?}"))),
     }
 }
 

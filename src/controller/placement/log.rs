@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
+use crate::base::message::Message;
 use crate::ownership::placement::agent::{Agent, Command, PlacementMode};
 use crate::ownership::placement::membership::RequestFailure;
 use crate::ownership::placement::plan::{Phase, Plan};
@@ -101,17 +102,17 @@ fn log_denial(agent: &Agent, reason: &str) {
 }
 
 /// Why placement does not work on this node, for the status.
-pub(super) fn problem(agent: &Agent) -> Option<String> {
+pub(super) fn problem(agent: &Agent) -> Option<Message> {
     // Without a strategy no address is placed, so a failure is no problem of placement.
     agent.settings().strategy?;
     if agent.membership().is_taken() {
         let text = "another process with this node's name holds its member Lease; set a unique --nodeName";
-        return Some(text.to_owned());
+        return Some(text.into());
     }
-    match agent.failure() {
-        Some(RequestFailure::Denied(reason) | RequestFailure::Unavailable(reason)) => {
-            Some(format!("Service placement: {reason}"))
-        }
-        Some(RequestFailure::Conflict) | None => None,
-    }
+    let reason = match agent.failure()? {
+        RequestFailure::Denied(reason) => Message::plain(reason),
+        RequestFailure::Unavailable(reason) => Message::plain(reason),
+        RequestFailure::Conflict => return None,
+    };
+    Some(reason.prefixed("Service placement: "))
 }

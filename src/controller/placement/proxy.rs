@@ -271,7 +271,7 @@ async fn check_kube_proxy(prober: &mut HttpProber) -> CheckResult {
     match tokio::time::timeout(INTERVAL, prober.check()).await {
         Ok(Ok(())) => CheckResult::Passed,
         Ok(Err(ProbeError::Refused(reason))) => CheckResult::Unreachable(reason),
-        Ok(Err(ProbeError::Failed(reason) | ProbeError::Fault(reason))) => CheckResult::Error(reason),
+        Ok(Err(ProbeError::Failed(reason) | ProbeError::Fault(reason))) => CheckResult::Error(reason.to_string()),
         Err(_) => CheckResult::Unreachable("timed out".to_owned()),
     }
 }

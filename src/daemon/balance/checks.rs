@@ -130,7 +130,7 @@ impl Checker {
             return CheckResult::Good;
         }
         self.backend.mark_probe_pending();
-        CheckResult::Failed(reason)
+        CheckResult::Failed(reason.into())
     }
 
     async fn accepts_connections(&self) -> bool {
@@ -162,7 +162,7 @@ impl Checker {
 
 fn classify(response: Result<StatusCode, ProbeError>) -> CheckResult {
     match response {
-        Ok(status) if status.is_server_error() => CheckResult::Failed(status.to_string()),
+        Ok(status) if status.is_server_error() => CheckResult::Failed(status.to_string().into()),
         // The probe sends no credentials, so a healthy backend may respond with 401 or 403.
         Ok(_) => CheckResult::Good,
         Err(ProbeError::Refused(reason)) => CheckResult::Refused(reason),

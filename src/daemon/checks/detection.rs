@@ -62,7 +62,7 @@ impl DetectionCheck {
         // The interval is zero unless the configuration asks for heartbeats. A node without sessions has its own finding.
         let is_expected = !evidence.interval.is_zero() && snapshot.condition.health == NodeHealth::Healthy;
         let problem = if is_expected && !evidence.is_off_lan { evidence.problem.clone() } else { None };
-        let Message { cause, remedy } = self.problem.sample(now, problem).pop_first()?;
+        let Message { cause, remedy, .. } = self.problem.sample(now, problem).pop_first()?;
         let remedy = remedy.as_deref().unwrap_or("give the node a routable address");
         let cause = format!("are not available, so a failover waits for the lease to expire: {cause}");
         let remedy = format!("{remedy}, or set --heartbeatInterval 0");

@@ -36,7 +36,10 @@ pub(super) fn check_health(config: &Config, snapshot: &Snapshot, peers: &[Findin
 
     let object = Kind::Node.named(node);
     let text = format!("is {state}: {reason}");
-    let error = |text: String, remedy: &str| Finding::error(NODE_UNHEALTHY, object.clone(), text, remedy);
+    let error = |text: String, remedy: &str| Finding {
+        auth_failure: condition.auth_failure,
+        ..Finding::error(NODE_UNHEALTHY, object.clone(), text, remedy)
+    };
     // A server that has passed the default check is an API server.
     let is_default_check =
         config.health.as_ref().is_some_and(|health| matches!(health.target, HealthTarget::Own { .. }));
@@ -205,7 +208,7 @@ mod tests {
     #[test]
     fn a_worker_is_judged_by_its_health_for_services() {
         let check = |was_good, for_services| {
-            let refused = Failure { at: NOW, text: "refused".to_owned(), is_refused: true };
+            let refused = Failure { at: NOW, text: "refused".to_owned(), is_refused: true, auth_failure: None };
             let mut snapshot = unhealthy(HealthCause::CheckRefused);
             snapshot.health = Health { was_good, last_error: Some(refused), ..Health::UNKNOWN };
             snapshot.for_services.health = for_services;

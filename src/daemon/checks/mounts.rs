@@ -8,6 +8,7 @@ mod exit;
 mod files;
 mod table;
 
+use std::fmt::Display;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -23,8 +24,10 @@ use super::Checks;
 use super::permissions::REQUEST_TIMEOUT;
 use crate::base::clock::now;
 use crate::base::findings::{Code, Finding, Kind, Publisher};
+use crate::base::message::Message;
 use crate::base::publish;
 use crate::daemon::reload::ConfigLoader;
+use crate::daemon::reload::startup::WaitReason;
 use crate::integrations::kube::{CallError, Endpoint, Endpoints, locate};
 use crate::settings::{Config, LeaseConfig, LeaseStoreKind};
 
@@ -64,12 +67,14 @@ impl MountedFiles {
     }
 
     /// Returns once the reason for which the start waits is the rejection of a replaced file.
-    pub(crate) async fn rejection_at_start(&self, wait_reason: publish::Receiver<String>) -> io::Error {
+    pub(crate) async fn rejection_at_start(&self, wait_reason: publish::Receiver<WaitReason>) -> io::Error {
         loop {
             let replaced = self.next_replaced().await;
             let reason = wait_reason.get();
-            if let Some(file) = replaced.into_iter().find(|file| file.purpose.is_rejection(&reason)) {
-                return exit_error(&file.path, &reason);
+            for file in replaced {
+                if reason.auth_failures().any(|failure| file.purpose.is_rejection(failure)) {
+                    return exit_error(&file.path, &*reason);
+                }
             }
         }
     }
@@ -108,7 +113,7 @@ impl MountedFiles {
 }
 
 /// The container cannot tell a removal from a replacement.
-fn exit_error(path: &Path, reason: &str) -> io::Error {
+fn exit_error(path: &Path, reason: impl Display) -> io::Error {
     io::Error::other(format!(
         "{} has been replaced on the node, and the previous file does not work ({reason}); exiting so that a new \
          container mounts the current one. If the file was only removed, the container runtime creates a directory \
@@ -136,11 +141,11 @@ impl MountedFile {
     }
 
     /// The error that shows that the content does not work.
-    async fn rejection(&self, checks: &Checks, api: Option<&Endpoints>) -> Option<String> {
+    async fn rejection(&self, checks: &Checks, api: Option<&Endpoints>) -> Option<Message> {
         if self.purpose != Purpose::Api {
             let findings = checks.sources.findings.get();
             let finding = findings.iter().find(|finding| self.purpose.is_rejected_in(finding))?;
-            return Some(finding.cause.clone());
+            return Some(Message::plain(&finding.cause).with_auth_failure(finding.auth_failure));
         }
         let endpoints = api?.list();
         if endpoints.is_empty() {
@@ -151,10 +156,10 @@ impl MountedFile {
 }
 
 /// The kubelet creates an empty file for a hostPath of the type `FileOrCreate`.
-async fn unreadable_kubeconfig(path: &Path) -> Option<String> {
+async fn unreadable_kubeconfig(path: &Path) -> Option<Message> {
     let path = path.to_owned();
     let is_unreadable = spawn_blocking(move || locate(&path).is_none()).await.ok()?;
-    is_unreadable.then(|| "it is not a valid kubeconfig".to_owned())
+    is_unreadable.then(|| "it is not a valid kubeconfig".into())
 }
 
 /// A Lease in Kubernetes without which this process cannot work.
@@ -164,7 +169,7 @@ fn own_lease(config: &Config) -> Option<&LeaseConfig> {
 }
 
 /// An API server's rejection of the credentials, unless another server accepts them. A denial counts only for `lease`.
-async fn api_rejection(endpoints: &[Endpoint], lease: Option<&LeaseConfig>) -> Option<String> {
+async fn api_rejection(endpoints: &[Endpoint], lease: Option<&LeaseConfig>) -> Option<Message> {
     let path = match lease {
         Some(lease) => format!("/apis/coordination.k8s.io/v1/namespaces/{}/leases/{}", lease.namespace, lease.name),
         None => "/version".to_owned(),
@@ -177,7 +182,8 @@ async fn api_rejection(endpoints: &[Endpoint], lease: Option<&LeaseConfig>) -> O
             Ok(_) | Err(CallError::Rejected(_)) => return None,
             Err(CallError::Forbidden(_)) if lease.is_none() => return None,
             Err(CallError::Forbidden(error) | CallError::Unavailable(error)) => {
-                rejection = rejection.or(Purpose::Api.is_rejection(&error).then_some(error));
+                let is_rejection = error.message.auth_failure.is_some_and(|failure| Purpose::Api.is_rejection(failure));
+                rejection = rejection.or(is_rejection.then_some(error.message));
             }
         }
     }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use super::health::{NODE_UNHEALTHY, check_health};
 use crate::base::findings::{Code, Finding, Kind, Severity};
+use crate::base::message::Message;
 use crate::base::observed::BindCause;
 use crate::base::time::Instant;
 use crate::base::vip::Nodes;
@@ -83,9 +84,10 @@ fn check_configuration(reload: &ReloadStatus) -> Vec<Finding> {
     let object = Kind::Setting.named("configuration");
     if let Some(rejection) = &reload.rejected {
         for error in &rejection.errors {
-            let finding = if rejection.provider_errors.contains(error) {
+            let from_provider = rejection.provider_errors.iter().find(|message| message.to_string() == *error);
+            let finding = if let Some(message) = from_provider {
                 let remedy = "repair that source before the next restart; its last valid data still applies";
-                Finding::error(PROVIDER_FAILING, object.clone(), error.clone(), remedy)
+                message.clone().into_finding(Severity::Error, PROVIDER_FAILING, object.clone(), remedy)
             } else {
                 let remedy = "correct it before the next restart; the previous configuration still applies";
                 Finding::error(CONFIG_REJECTED, object.clone(), format!("reload failed: {error}"), remedy)
@@ -179,10 +181,11 @@ fn check_addresses(snapshot: &Snapshot) -> Vec<Finding> {
     for (vip, status) in snapshot.elastic_ips.iter().flatten() {
         let Some(failure) = &status.failure else { continue };
         let remedy = "check the API token, the project and the reservation";
-        findings.push(Finding::error(
+        let message = failure.clone().prefixed("failed to ");
+        findings.push(message.into_finding(
+            Severity::Error,
             ELASTIC_IP_FAILED,
             Kind::Address.named(vip.address()),
-            format!("failed to {failure}"),
             remedy,
         ));
     }
@@ -193,8 +196,8 @@ fn check_leases(config: &Config, snapshot: &Snapshot, now: Instant) -> Vec<Findi
     let node = &config.node_name;
     let services_lease = config.services.as_ref().and_then(|services| services.lease.as_ref());
     let mut findings = Vec::new();
-    for problem in snapshot.quorum_problem.iter().chain(&snapshot.placements.problem) {
-        findings.push(Finding::error(LEASE_FAILING, Kind::Node.named(node), problem, CHECK_STORE));
+    for problem in snapshot.quorum_problem.iter().map(Message::plain).chain(snapshot.placements.problem.clone()) {
+        findings.push(problem.into_finding(Severity::Error, LEASE_FAILING, Kind::Node.named(node), CHECK_STORE));
     }
 
     for (lease, election) in &snapshot.elections.all {
@@ -205,13 +208,7 @@ fn check_leases(config: &Config, snapshot: &Snapshot, now: Instant) -> Vec<Findi
 
         if let Some(failure) = &election.failure {
             let severity = if lacks_holder { Severity::Error } else { Severity::Warning };
-            findings.push(Finding::new(
-                severity,
-                LEASE_FAILING,
-                Kind::Lease.named(lease),
-                failure.cause(),
-                CHECK_STORE,
-            ));
+            findings.push(failure.cause().into_finding(severity, LEASE_FAILING, Kind::Lease.named(lease), CHECK_STORE));
         } else if lacks_holder {
             let remedy = "make one node healthy; `vipcast status --cluster` shows why none is";
             findings.push(Finding::error(LEASE_VACANT, Kind::Lease.named(lease), "has no known holder", remedy));
@@ -338,17 +335,19 @@ fn check_balancers(snapshot: &Snapshot) -> Vec<Finding> {
 
 pub(super) fn check_hooks(progress: &Progress) -> impl Iterator<Item = Finding> {
     progress.failing.values().map(|hook| {
-        let cause = format!("the {} hook failed: {}", hook.event.name(), hook.reason);
+        let cause = hook.reason.clone().prefixed(format!("the {} hook failed: ", hook.event.name()));
         let remedy = "repair the hook; `vipcast log debug` shows its output";
-        Finding::error(HOOK_FAILING, Kind::Address.named(hook.vip.address()), cause, remedy)
+        cause.into_finding(Severity::Error, HOOK_FAILING, Kind::Address.named(hook.vip.address()), remedy)
     })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::base::findings::AuthFailure;
     use crate::base::observed::BindFailure;
-    use crate::base::vip::{ObjectName, Vip};
+    use crate::base::vip::{Condition, NodeHealth, ObjectName, Vip};
+    use crate::daemon::reload::Rejection;
     use crate::ownership::election::groups::ElectionState;
     use crate::ownership::paxos::voting::{Greeting, VotingState};
     use crate::protocols::bgp::fsm::StateName;
@@ -445,6 +444,25 @@ mod tests {
             ["send: a; b", "check that the interface works, and that no other host has the address"],
         ];
         assert_eq!(findings.collect::<Vec<_>>(), expected);
+    }
+
+    #[test]
+    fn a_finding_has_the_auth_failure_of_its_error() {
+        let auth_failure = Some(AuthFailure::UnknownCa);
+        let error = Message::plain("untrusted").with_auth_failure(auth_failure);
+        let mut snapshot = Snapshot::empty(NOW);
+        let errors = vec![error.to_string()];
+        snapshot.reload.rejected = Some(Rejection { since: NOW, errors, provider_errors: vec![error.clone()] });
+        snapshot.condition = Condition { health: NodeHealth::Unhealthy, auth_failure, ..Condition::default() };
+        snapshot.peers = peers([PeerStatus { last_error: Some(error.clone()), ..down() }]);
+        let vip = Vip::new([192, 0, 2, 1].into());
+        snapshot.elastic_ips.get_or_insert_default().entry(vip).or_default().failure = Some(error.clone());
+        std::sync::Arc::make_mut(&mut snapshot.placements).problem = Some(error);
+
+        let findings = check_all(&crate::settings::tests::config(&[], &[]), &snapshot, NOW);
+        let blaming = findings.into_iter().filter(|finding| finding.auth_failure == auth_failure);
+        let expected = [PROVIDER_FAILING, LEASE_FAILING, NODE_UNHEALTHY, PEER_UNREACHABLE, ELASTIC_IP_FAILED];
+        assert_eq!(codes(blaming), expected.map(|code| (Severity::Error, code)));
     }
 
     #[test]

@@ -5,6 +5,7 @@ use crate::base::publish;
 use crate::base::time::Instant;
 use crate::daemon::checks::state::starting;
 use crate::daemon::control::{CommandError, Controllable};
+use crate::daemon::reload::startup::WaitReason;
 use crate::daemon::status::document::{
     Configuration, HealthReport, Mode, NodeStatus, Since, VERSION, Vip, health_state,
 };
@@ -20,11 +21,11 @@ pub(crate) struct WaitingNode {
     mode: Mode,
     vips: Vec<String>,
     /// Why the configuration is not complete, such as a missing Node annotation.
-    wait_reason: publish::Receiver<String>,
+    wait_reason: publish::Receiver<WaitReason>,
 }
 
 impl WaitingNode {
-    pub(crate) fn new(config: &Config, wait_reason: publish::Receiver<String>) -> Self {
+    pub(crate) fn new(config: &Config, wait_reason: publish::Receiver<WaitReason>) -> Self {
         Self {
             node: config.node_name.clone(),
             started: now(),
@@ -57,7 +58,7 @@ impl Controllable for WaitingNode {
             started: since.clone(),
             mode: self.mode,
             configuration: Configuration { since: since.clone(), ..Configuration::default() },
-            findings: vec![starting(&self.node, &self.wait_reason.get())],
+            findings: vec![starting(&self.node, &self.wait_reason.get().to_string())],
             vips: vips.collect(),
             health: HealthReport { state: health_state::WAITING.to_owned(), since, reason, last_error: None },
             ..NodeStatus::default()

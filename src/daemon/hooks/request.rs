@@ -4,16 +4,17 @@ use std::path::{Path, PathBuf};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use http::Request;
 use http::header::{AUTHORIZATION, CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue};
+use http::{Request, StatusCode};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
 
 use super::schedule::Call;
 use crate::base::files;
-use crate::base::rejections::hook_status;
+use crate::base::findings::AuthFailure;
+use crate::base::message::Message;
 use crate::integrations::failure::{Failure, MAX_OUTPUT, secret_parts};
-use crate::integrations::http::{Client, percent_decode};
+use crate::integrations::http::{Client, RequestError, percent_decode};
 use crate::settings::hooks::{Hooks, HttpCall};
 
 /// The size limit of `--hookHeadersFile`.
@@ -98,14 +99,24 @@ pub(super) async fn send(hooks: &Hooks, http: &HttpCall, call: &Call, node: &str
     let request = build_request(http, headers, call, node)
         .map_err(|error| Failure::new(format!("failed to build the request: {error}")))?;
     let secrets = secrets_to_redact(http, request.headers());
-    let reply = client.send(request, MAX_OUTPUT).await.map_err(Failure::new)?;
+    let reply = client.send(request, MAX_OUTPUT).await.map_err(|error| request_failure(&error))?;
     match reply.status {
         status if status.is_success() => Ok(()),
         status if status.is_redirection() => {
             Err(Failure::new(format!("HTTP {status}; use the URL that it redirects to")))
         }
-        status => Err(Failure::with_output(hook_status(status), &reply.body, &secrets)),
+        status => Err(Failure::with_output(status_message(status), &reply.body, &secrets)),
     }
+}
+
+fn request_failure(error: &RequestError) -> Failure {
+    let reason = Message::plain(error.to_string()).with_auth_failure(error.auth_failure());
+    Failure { reason, output: String::new() }
+}
+
+fn status_message(status: StatusCode) -> Message {
+    let is_denied = matches!(status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN);
+    Message::plain(format!("HTTP {status}")).with_auth_failure(is_denied.then_some(AuthFailure::HookHeaders))
 }
 
 fn build_request(http: &HttpCall, mut headers: HeaderMap, call: &Call, node: &str) -> http::Result<Request<Vec<u8>>> {
@@ -261,7 +272,22 @@ mod tests {
         assert_eq!(attempt("201 Created").await, Ok(()));
         let moved = "HTTP 302 Found; use the URL that it redirects to".to_owned();
         assert_eq!(attempt("302 Found").await, Err(Failure::new(moved)));
-        let denied = Failure { reason: "HTTP 403 Forbidden".to_owned(), output: "*** ***".to_owned() };
+        let reason = Message::plain("HTTP 403 Forbidden").with_auth_failure(Some(AuthFailure::HookHeaders));
+        let denied = Failure { reason, output: "*** ***".to_owned() };
         assert_eq!(attempt("403 hunter2").await, Err(denied));
+    }
+
+    #[test]
+    fn hook_headers_are_blamed_only_for_401_and_403() {
+        let denied = Some(AuthFailure::HookHeaders);
+        for (code, expected) in [(401, denied), (403, denied), (404, None), (500, None)] {
+            assert_eq!(status_message(StatusCode::from_u16(code).unwrap()).auth_failure, expected, "{code}");
+        }
+    }
+
+    #[test]
+    fn an_untrusted_certificate_blames_the_ca() {
+        let error = RequestError::Send("invalid peer certificate: UnknownIssuer".into());
+        assert_eq!(request_failure(&error).reason.auth_failure, Some(AuthFailure::UnknownCa));
     }
 }

@@ -129,7 +129,7 @@ impl Runner {
         match &result {
             Ok(()) => tracing::info!(hook, vip, seconds, event = "hook_succeeded", "hook succeeded"),
             Err(Failure { reason, output }) => {
-                tracing::warn!(hook, vip, reason, event = "hook_failed", "hook failed");
+                tracing::warn!(hook, vip, reason = reason.to_string(), event = "hook_failed", "hook failed");
                 tracing::debug!(hook, vip, output, event = "hook_output", "output of the failed hook");
             }
         }

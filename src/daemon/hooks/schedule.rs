@@ -9,6 +9,7 @@ use std::ops::Bound;
 use std::time::Duration;
 
 use crate::base::keyed::Map;
+use crate::base::message::Message;
 use crate::base::time::Instant;
 use crate::base::vip::Vip;
 use crate::settings::hooks::{Hook, Hooks, Placeholder};
@@ -69,7 +70,7 @@ impl Outcome {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum AttemptResult {
     Success,
-    Failure(String),
+    Failure(Message),
     Cancelled,
 }
 
@@ -128,7 +129,7 @@ pub(crate) struct HookFailure {
     pub(crate) vip: Vip,
     pub(crate) event: Event,
     pub(crate) attempts: u32,
-    pub(crate) reason: String,
+    pub(crate) reason: Message,
     pub(crate) will_retry: bool,
 }
 
@@ -150,7 +151,7 @@ struct OwnershipChange {
     /// The number of failed attempts for this change.
     failures: u32,
     /// Why the last attempt failed, if it did.
-    reason: Option<String>,
+    reason: Option<Message>,
 }
 
 impl OwnershipChange {

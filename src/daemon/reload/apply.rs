@@ -11,6 +11,7 @@ use super::report::describe_changes;
 use super::{Reloader, Trigger};
 use crate::announcer::backends;
 use crate::announcer::bgp::speaker;
+use crate::base::message::Message;
 use crate::base::vip::Vip;
 use crate::daemon::telemetry;
 use crate::host::net;
@@ -23,7 +24,7 @@ const NEEDS_RESTART: (&str, &str) = ("cannot change while vipcast runs", "restar
 
 impl Reloader {
     /// Applies a valid configuration. If there are `provider_errors`, it has the last valid provider data.
-    pub(super) async fn apply(&mut self, cause: Trigger, checked: Checked, provider_errors: Vec<String>) {
+    pub(super) async fn apply(&mut self, cause: Trigger, checked: Checked, provider_errors: Vec<Message>) {
         let Checked { config, mut warnings, .. } = checked;
         let (next, needs_restart) = self.running.apply_reload(config);
 

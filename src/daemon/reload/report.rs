@@ -6,6 +6,7 @@ use super::apply::vips_not_in;
 use super::status::{Rejection, ReloadStatus};
 use super::{Reloader, Trigger};
 use crate::base::clock::now;
+use crate::base::message::Message;
 use crate::base::vip::Vip;
 use crate::protocols::bgp::Changes;
 use crate::settings::{Config, Diagnostic};
@@ -17,8 +18,8 @@ impl Reloader {
     }
 
     /// Reports the errors of the providers and those in the settings, if they are new.
-    pub(super) fn report_errors(&self, cause: Trigger, provider_errors: Vec<String>, setting_errors: Vec<String>) {
-        let errors = [provider_errors.clone(), setting_errors].concat();
+    pub(super) fn report_errors(&self, cause: Trigger, provider_errors: Vec<Message>, setting_errors: Vec<String>) {
+        let errors: Vec<String> = provider_errors.iter().map(Message::to_string).chain(setting_errors).collect();
         let mut status = self.status();
         let is_repeated = status.rejected.as_ref().is_some_and(|rejection| rejection.errors == errors);
         if is_repeated {
@@ -58,7 +59,7 @@ impl Reloader {
         cause: Trigger,
         differences: &[String],
         needs_restart: Vec<String>,
-        provider_errors: &[String],
+        provider_errors: &[Message],
     ) {
         let mut status = self.status();
         let has_recovered = provider_errors.is_empty() && status.rejected.is_some();

@@ -1,8 +1,11 @@
 //! Waits at start-up until the providers (Node annotations, Equinix Metal, DNS, DHCP) complete the configuration.
 
+use std::fmt;
 use std::time::Duration;
 
 use crate::base::clock::{now, sleep_until};
+use crate::base::findings::AuthFailure;
+use crate::base::message::Message;
 use crate::base::publish;
 use crate::base::time::Instant;
 use crate::daemon::reload::ConfigLoader;
@@ -22,7 +25,7 @@ const WARN_AFTER: Duration = Duration::from_secs(2);
 pub(crate) async fn wait_for_config(
     loader: &ConfigLoader,
     reported: &mut publish::Receiver<Reported>,
-    wait_reason: &publish::Sender<String>,
+    wait_reason: &publish::Sender<WaitReason>,
 ) -> Config {
     let mut log_throttle = WaitLogThrottle::default();
     let warn_from = now() + WARN_AFTER;
@@ -36,10 +39,9 @@ pub(crate) async fn wait_for_config(
                 }
                 return config;
             }
-            Err(incomplete) => {
-                let reason = incomplete.to_string();
+            Err(reason) => {
                 if now() >= warn_from {
-                    log_waiting(&mut log_throttle, &reason);
+                    log_waiting(&mut log_throttle, &reason.to_string());
                 }
                 wait_reason.send(reason);
             }
@@ -59,18 +61,25 @@ fn log_waiting(throttle: &mut WaitLogThrottle, reason: &str) {
     }
 }
 
-/// Why the configuration cannot be used yet.
-#[derive(Debug, thiserror::Error)]
-enum Incomplete {
-    #[error("no response from the configuration provider yet")]
-    NoResponse,
-    /// Provider errors and validation errors.
-    #[error("{}", .0.join("; "))]
-    Errors(Vec<String>),
+/// Why the configuration cannot be used yet: provider errors and validation errors.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct WaitReason(Vec<Message>);
+
+impl WaitReason {
+    pub(crate) fn auth_failures(&self) -> impl Iterator<Item = AuthFailure> {
+        self.0.iter().filter_map(|error| error.auth_failure)
+    }
+}
+
+impl fmt::Display for WaitReason {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let errors: Vec<String> = self.0.iter().map(Message::to_string).collect();
+        f.write_str(&errors.join("; "))
+    }
 }
 
 /// Builds the configuration from the provider data so far, and checks that nothing is missing. Blocks.
-fn try_load(loader: &ConfigLoader, reported: &Reported) -> Result<Checked, Incomplete> {
+fn try_load(loader: &ConfigLoader, reported: &Reported) -> Result<Checked, WaitReason> {
     let mut errors = reported.errors();
     match loader.load(&reported.learned) {
         // The VIPs are given as host names, and none has resolved to a usable address yet.
@@ -78,12 +87,12 @@ fn try_load(loader: &ConfigLoader, reported: &Reported) -> Result<Checked, Incom
         Ok(checked) if checked.config.is_complete(&reported.learned) => return Ok(checked),
         // The configuration is valid so far, but some provider has not supplied its data.
         Ok(_) => {}
-        Err(ConfigErrors(invalid)) => errors.extend(invalid.iter().map(ToString::to_string)),
+        Err(ConfigErrors(invalid)) => errors.extend(invalid.iter().map(|error| Message::plain(error.to_string()))),
     }
     if errors.is_empty() {
-        return Err(Incomplete::NoResponse);
+        errors.push("no response from the configuration provider yet".into());
     }
-    Err(Incomplete::Errors(errors))
+    Err(WaitReason(errors))
 }
 
 /// Rate-limits the message about the wait. Unlike `LogThrottle`, it repeats an unchanged one as a reminder.

@@ -1,5 +1,6 @@
 //! What `vipcast status` shows about reloads.
 
+use crate::base::message::Message;
 use crate::base::time::Instant;
 use crate::settings::Diagnostic;
 
@@ -31,7 +32,7 @@ pub(crate) struct Rejection {
     pub(crate) since: Instant,
     pub(crate) errors: Vec<String>,
     /// Those of the errors that a provider has reported, such as a name server. The settings may be correct.
-    pub(crate) provider_errors: Vec<String>,
+    pub(crate) provider_errors: Vec<Message>,
 }
 
 impl ReloadStatus {

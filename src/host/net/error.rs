@@ -71,10 +71,8 @@ impl Error {
 
     pub(crate) fn message(&self) -> Message {
         match self {
-            Self::Socket(error) => Message {
-                cause: format!("open a netlink socket: {error}"),
-                remedy: error.raw_os_error().and_then(descriptor_remedy),
-            },
+            Self::Socket(error) => Message::plain(format!("open a netlink socket: {error}"))
+                .with_remedy(error.raw_os_error().and_then(descriptor_remedy)),
             Self::Kernel { what, object, source } => describe_reply(source).prefixed(format!("{what} {object}: ")),
             Self::Silent(limit) => format!("list network interfaces: timed out after {} s", limit.as_secs()).into(),
             Self::NoInterface(name, all) => Message::new(
@@ -117,7 +115,7 @@ fn describe_reply(error: &rtnetlink::Error) -> Message {
             Message::new(format!("{error} (IPv6 may be disabled)"), "check net.ipv6.conf.<interface>.disable_ipv6")
         }
         EEXIST => Message::new(format!("{error} (created by another program)"), "remove it first"),
-        code => Message { cause: error.to_string(), remedy: descriptor_remedy(code.saturating_neg()) },
+        code => Message::plain(error.to_string()).with_remedy(descriptor_remedy(code.saturating_neg())),
     }
 }
 

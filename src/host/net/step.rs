@@ -33,7 +33,7 @@ impl StepError {
             }
             _ => None,
         };
-        Message { cause: format!("{}: {}", self.step, self.source), remedy }
+        Message::plain(format!("{}: {}", self.step, self.source)).with_remedy(remedy)
     }
 }
 

@@ -1,5 +1,6 @@
 //! The errors of the HTTP client.
 
+use crate::base::findings::AuthFailure;
 use std::error::Error;
 use std::sync::Arc;
 use std::{fmt, io};
@@ -72,6 +73,10 @@ impl RequestError {
         }
     }
 
+    pub(crate) fn auth_failure(&self) -> Option<AuthFailure> {
+        tls_failure(&self.details())
+    }
+
     /// Whether nothing listens at the server's port.
     pub(crate) fn is_connection_refused(&self) -> bool {
         self.io_errors().any(|error| error.kind() == io::ErrorKind::ConnectionRefused)
@@ -127,9 +132,54 @@ pub(crate) fn is_certificate_error(text: &str) -> bool {
     text.contains("peer certificate") || text.contains("UnknownIssuer")
 }
 
+/// What the error of a connection shows about the certificates. It takes the text because HTTP/2 keeps nothing else of
+/// rustls's error.
+pub(crate) fn tls_failure(text: &str) -> Option<AuthFailure> {
+    let has_any = |parts: &[&str]| parts.iter().any(|part| text.contains(part));
+    // The certificate is from a CA with another name, or from one with another key.
+    if has_any(&["UnknownIssuer", "BadSignature"]) {
+        return Some(AuthFailure::UnknownCa);
+    }
+    if has_any(&["alert: BadCertificate", "alert: CertificateExpired", "alert: UnknownCA"]) {
+        return Some(AuthFailure::CertificateAlert);
+    }
+    text.contains("fatal alert").then_some(AuthFailure::OtherAlert)
+}
+
 #[cfg(test)]
 mod tests {
+    use tokio_rustls::rustls::{self, AlertDescription, CertificateError};
+
     use super::*;
+
+    fn auth_failure(error: rustls::Error) -> Option<AuthFailure> {
+        RequestError::Send(io::Error::other(error).into()).auth_failure()
+    }
+
+    #[test]
+    fn a_ca_is_blamed_only_for_a_certificate_that_it_has_not_signed() {
+        for (error, expected) in [
+            (CertificateError::UnknownIssuer, Some(AuthFailure::UnknownCa)),
+            (CertificateError::BadSignature, Some(AuthFailure::UnknownCa)),
+            (CertificateError::Expired, None),
+            (CertificateError::NotValidForName, None),
+        ] {
+            assert_eq!(auth_failure(rustls::Error::InvalidCertificate(error.clone())), expected, "{error:?}");
+        }
+    }
+
+    #[test]
+    fn an_alert_about_the_client_certificate_differs_from_others() {
+        for (alert, expected) in [
+            (AlertDescription::BadCertificate, AuthFailure::CertificateAlert),
+            (AlertDescription::CertificateExpired, AuthFailure::CertificateAlert),
+            (AlertDescription::UnknownCA, AuthFailure::CertificateAlert),
+            // etcd cannot read its own certificate while a tool replaces it.
+            (AlertDescription::InternalError, AuthFailure::OtherAlert),
+        ] {
+            assert_eq!(auth_failure(rustls::Error::AlertReceived(alert)), Some(expected), "{alert:?}");
+        }
+    }
 
     #[test]
     fn a_message_does_not_name_the_layers_of_the_client() {

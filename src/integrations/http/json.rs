@@ -12,6 +12,7 @@ use super::tls::{self, Trust};
 use super::url::BaseUrl;
 use super::{Client, ClientOptions, RequestError, auth, is_certificate_error, response};
 use crate::base::clock::{now, timeout_at};
+use crate::base::message::Message;
 
 /// The largest response body that is read.
 const MAX_BODY_BYTES: usize = 8 * 1024 * 1024;
@@ -21,23 +22,23 @@ const MAX_BODY_BYTES: usize = 8 * 1024 * 1024;
 pub enum JsonError {
     /// The server's certificate has an unknown issuer or the wrong name.
     #[error("{0}")]
-    Certificate(String),
+    Certificate(Message),
     /// The additional CA file is unreadable or invalid.
     #[error("{0}")]
     Authority(String),
     /// The connection failed or timed out.
     #[error("{0}")]
-    Failed(String),
+    Failed(Message),
 }
 
 impl JsonError {
     fn failed(reason: impl ToString) -> Self {
-        Self::Failed(reason.to_string())
+        Self::Failed(reason.to_string().into())
     }
 
     fn from_request(error: &RequestError) -> Self {
-        let text = error.details();
-        if is_certificate_error(&text) { Self::Certificate(text) } else { Self::Failed(text) }
+        let message = Message::plain(error.details()).with_auth_failure(error.auth_failure());
+        if is_certificate_error(&message.cause) { Self::Certificate(message) } else { Self::Failed(message) }
     }
 }
 
@@ -102,7 +103,7 @@ impl JsonClient {
         let deadline = now() + timeout;
         match timeout_at(deadline, self.send(request)).await {
             Some(response) => response,
-            None => Err(JsonError::Failed(format!("timed out after {timeout:?}"))),
+            None => Err(JsonError::failed(format!("timed out after {timeout:?}"))),
         }
     }
 
@@ -115,7 +116,7 @@ impl JsonClient {
             .header(ACCEPT, "application/json")
             .header(CONTENT_TYPE, "application/json")
             .body(body.unwrap_or_default().as_bytes().to_vec())
-            .map_err(|error| JsonError::Failed(format!("{path}: {error}")))?;
+            .map_err(|error| JsonError::failed(format!("{path}: {error}")))?;
 
         let response = self.client.send(request, MAX_BODY_BYTES).await;
         let response = response.map_err(|error| JsonError::from_request(&error))?;

@@ -24,7 +24,7 @@ impl BackendProber {
     /// Creates a probe for `url`, whose host name never resolves to one of `vips`.
     pub(crate) fn new(url: &str, vips: Vips) -> Result<Self, ProbeError> {
         let options = ClientOptions::new(origin(url)?, Trust::Insecure);
-        let client = Client::avoiding(options, vips).map_err(|error| ProbeError::Fault(error.to_string()))?;
+        let client = Client::avoiding(options, vips).map_err(|error| ProbeError::Fault(error.to_string().into()))?;
         Ok(Self { client, url: url.to_owned() })
     }
 

@@ -1,6 +1,4 @@
 //! Classifies API errors into rejected requests and server failures, which cause a failover.
-//!
-//! [`classify`] also yields the kind of a failure, as a [`Fault`].
 
 use std::time::Duration;
 
@@ -9,8 +7,9 @@ use kube::core::Status;
 use super::policy::Fault;
 use super::startup::NOT_READY_REASON;
 use super::{rbac, throttle};
-use crate::base::rejections::{API_FORBIDDEN, API_UNAUTHORIZED};
-use crate::integrations::http::{error_chain, is_certificate_error, is_connect_error};
+use crate::base::findings::AuthFailure;
+use crate::base::message::Message;
+use crate::integrations::http::{error_chain, is_certificate_error, is_connect_error, tls_failure};
 
 /// Why an API call failed.
 #[derive(Clone, Debug, thiserror::Error, PartialEq, Eq)]
@@ -20,11 +19,20 @@ pub enum CallError {
     Rejected(Rejection),
     /// The server failed or did not respond. The next call uses the next server.
     #[error("{0}")]
-    Unavailable(String),
+    Unavailable(ServerFailure),
     /// Permission denied (403) by a server that has finished starting. This also fails over, because the servers'
     /// authorizers may differ.
     #[error("{0}")]
-    Forbidden(String),
+    Forbidden(ServerFailure),
+}
+
+/// Why a server has not served a request.
+#[derive(Clone, Debug, thiserror::Error, PartialEq, Eq)]
+#[error("{message}")]
+pub struct ServerFailure {
+    /// What the failure shows about the server. The retry policy acts on it.
+    pub(crate) fault: Fault,
+    pub(crate) message: Message,
 }
 
 /// Why the API rejected a request.
@@ -59,34 +67,52 @@ pub enum Rejection {
 }
 
 impl CallError {
+    /// A failure that shows nothing in particular about the server.
+    pub(crate) fn unavailable(message: impl Into<Message>) -> Self {
+        Self::Unavailable(ServerFailure { fault: Fault::Other, message: message.into() })
+    }
+
+    pub(crate) fn forbidden(message: impl Into<Message>) -> Self {
+        Self::Forbidden(ServerFailure { fault: Fault::Account, message: message.into() })
+    }
+
     /// The call took longer than `limit`.
     pub(crate) fn timeout(limit: Duration) -> Self {
-        Self::Unavailable(format!("timed out after {limit:?}"))
+        Self::unavailable(format!("timed out after {limit:?}"))
+    }
+
+    pub(crate) fn message(&self) -> Message {
+        match self {
+            Self::Rejected(rejection) => rejection.to_string().into(),
+            Self::Unavailable(failure) | Self::Forbidden(failure) => failure.message.clone(),
+        }
     }
 }
 
-/// The error for the caller, and what it shows about the server unless it is a [`CallError::Rejected`].
-pub(super) fn classify(error: kube::Error) -> (CallError, Fault) {
-    let fault = match (&error, throttle::requested_delay(&error)) {
-        (_, Some(delay)) => Fault::Throttled(delay),
-        (kube::Error::Api(status), None) => match (status.code, status.reason.as_str()) {
-            (401 | 403, _) => Fault::Account,
-            (429, _) => Fault::Throttled(Duration::ZERO),
-            (503, NOT_READY_REASON) => Fault::Starting,
-            (_, _) => Fault::Other,
-        },
-        (error, None) if is_connect_error(error) => Fault::Unreachable,
-        (_, None) => Fault::Other,
-    };
-    (error.into(), fault)
+impl ServerFailure {
+    fn of_status(status: &Status, text: String) -> Self {
+        let is_about_account = matches!(status.code, 401 | 403);
+        let fault = match (throttle::requested_delay(status), status.code, status.reason.as_str()) {
+            (Some(delay), _, _) => Fault::Throttled(delay),
+            (None, _, _) if is_about_account => Fault::Account,
+            (None, 429, _) => Fault::Throttled(Duration::ZERO),
+            (None, 503, NOT_READY_REASON) => Fault::Starting,
+            (None, _, _) => Fault::Other,
+        };
+        let auth_failure = is_about_account.then_some(AuthFailure::ApiAccount);
+        Self { fault, message: Message::plain(text).with_auth_failure(auth_failure) }
+    }
 }
 
 impl From<kube::Error> for CallError {
     fn from(error: kube::Error) -> Self {
-        match error {
-            kube::Error::Api(status) => status_error(&status),
-            other => Self::Unavailable(add_certificate_remedy(&error_chain(&other))),
+        if let kube::Error::Api(status) = &error {
+            return status_error(status);
         }
+        let fault = if is_connect_error(&error) { Fault::Unreachable } else { Fault::Other };
+        let text = error_chain(&error);
+        let message = Message::plain(add_certificate_remedy(&text)).with_auth_failure(tls_failure(&text));
+        Self::Unavailable(ServerFailure { fault, message })
     }
 }
 
@@ -98,14 +124,17 @@ pub(super) fn status_error(status: &Status) -> CallError {
         (404, "NotFound") => Rejection::NotFound(status.message.clone()),
         (410, _) => Rejection::Expired,
         // The client itself creates this status in place of a 401 or 403 from a server that is starting.
-        (503, NOT_READY_REASON) => return CallError::Unavailable(status.message.clone()),
+        (503, NOT_READY_REASON) => {
+            return CallError::Unavailable(ServerFailure::of_status(status, status.message.clone()));
+        }
         (401, _) => {
-            let summary = format!("{API_UNAUTHORIZED}; renew the token or client certificate (kubeadm certs renew)");
-            return server_failure(status, &summary);
+            let summary = "authentication failed; renew the token or client certificate (kubeadm certs renew)";
+            return server_failure(status, summary);
         }
         (403, _) if !is_namespace_terminating(status) => {
             let remedy = rbac::remedy(&status.message).map(|rule| format!("; {rule}")).unwrap_or_default();
-            return CallError::Forbidden(format!("{API_FORBIDDEN} {}: {}){remedy}", status.reason, status.message));
+            let text = format!("not permitted (403 {}: {}){remedy}", status.reason, status.message);
+            return CallError::Forbidden(ServerFailure::of_status(status, text));
         }
         // These concern the server rather than the request, so another server may succeed.
         (404 | 408 | 429, _) => return server_failure(status, "the API server is unavailable or overloaded"),
@@ -123,7 +152,8 @@ fn is_namespace_terminating(status: &Status) -> bool {
 }
 
 fn server_failure(status: &Status, summary: &str) -> CallError {
-    CallError::Unavailable(format!("{summary} ({} {}: {})", status.code, status.reason, status.message))
+    let text = format!("{summary} ({} {}: {})", status.code, status.reason, status.message);
+    CallError::Unavailable(ServerFailure::of_status(status, text))
 }
 
 /// Appends the remedy to the message of a certificate error, and leaves any other message as it is.

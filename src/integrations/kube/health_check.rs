@@ -18,7 +18,8 @@ use super::credentials::{self, CredentialsError};
 use super::local::{self, SERVER_NAME};
 use super::startup;
 use crate::base::clock;
-use crate::base::rejections::HEALTH_CHECK_DENIED;
+use crate::base::findings::AuthFailure;
+use crate::base::message::Message;
 use crate::base::time::Instant;
 use crate::integrations::http::response::{MAX_TEXT_BYTES, Response};
 use crate::integrations::http::tls::{TlsError, Trust};
@@ -111,10 +112,11 @@ impl HttpProber {
         // A restarted API server rejects valid requests until it has loaded its RBAC rules.
         let was_down_recently = self.refused_at.is_some_and(|at| clock::now() < at + startup::RESTART_GRACE);
         if was_down_recently {
-            return Err(ProbeError::Failed(format!("{} (the server has just started)", response.status)));
+            return Err(ProbeError::Failed(format!("{} (the server has just started)", response.status).into()));
         }
-        let hint = format!("allow anonymous access to this path, or {HEALTH_CHECK_DENIED}");
-        Err(ProbeError::Failed(format!("{} ({hint})", response.status)))
+        let hint = "allow anonymous access to this path, or grant it to the kubeconfig's user";
+        let message = Message::plain(format!("{} ({hint})", response.status));
+        Err(ProbeError::Failed(message.with_auth_failure(Some(AuthFailure::HealthCheck))))
     }
 
     /// Reloads the files. Returns whether they changed, in which case the client is rebuilt.
@@ -124,7 +126,7 @@ impl HttpProber {
         let loading = self.loading.get_or_insert_with(|| tokio::spawn(load(target)));
         let settings = loading.await;
         self.loading = None;
-        let settings = settings.map_err(|error| ProbeError::Failed(error.to_string()))??;
+        let settings = settings.map_err(|error| ProbeError::Failed(error.to_string().into()))??;
         self.reload_at = clock::now() + RELOAD_INTERVAL;
         if self.session.as_ref().is_some_and(|session| session.settings.fingerprint == settings.fingerprint) {
             return Ok(false);
@@ -161,13 +163,13 @@ pub(crate) struct ProbeTarget {
 pub enum ProbeError {
     /// The status is not 200, or there is no response.
     #[error("{0}")]
-    Failed(String),
+    Failed(Message),
     /// The connection was refused.
     #[error("{0}")]
     Refused(String),
     /// The check is misconfigured, for example with the wrong CA.
     #[error("{0}")]
-    Fault(String),
+    Fault(Message),
 }
 
 impl ProbeError {
@@ -193,8 +195,8 @@ impl std::fmt::Debug for Session {
 /// Builds the client on a blocking thread.
 async fn build_client(options: ClientOptions, vips: Vips) -> Result<Client, ProbeError> {
     let task = tokio::task::spawn_blocking(move || Client::avoiding(options, vips));
-    let client = task.await.map_err(|error| ProbeError::Failed(error.to_string()))?;
-    client.map_err(|error| ProbeError::Fault(format!("failed to create the HTTP client: {error}")))
+    let client = task.await.map_err(|error| ProbeError::Failed(error.to_string().into()))?;
+    client.map_err(|error| ProbeError::Fault(format!("failed to create the HTTP client: {error}").into()))
 }
 
 /// The response to a probe, whatever its status.
@@ -215,11 +217,11 @@ impl ProbeResponse {
         match self.status {
             StatusCode::OK => Ok(()),
             status if status.is_redirection() => {
-                Err(ProbeError::Failed(format!("{status}: redirects are not followed; configure the final URL")))
+                Err(ProbeError::Failed(format!("{status}: redirects are not followed; configure the final URL").into()))
             }
             status => Err(ProbeError::Failed(match self.details {
-                Some(details) => format!("{status}: {details}"),
-                None => status.to_string(),
+                Some(details) => format!("{status}: {details}").into(),
+                None => status.to_string().into(),
             })),
         }
     }
@@ -227,12 +229,12 @@ impl ProbeResponse {
 
 /// The URL without its path.
 pub(crate) fn origin(url: &str) -> Result<BaseUrl, ProbeError> {
-    BaseUrl::server(url, "https").map(BaseUrl::origin).map_err(|error| ProbeError::Fault(error.to_string()))
+    BaseUrl::server(url, "https").map(BaseUrl::origin).map_err(|error| ProbeError::Fault(error.to_string().into()))
 }
 
 /// Requests the path of `url` from the client's server.
 pub(crate) async fn send(client: &Client, url: &str) -> Result<ProbeResponse, ProbeError> {
-    let request = build_request(url).map_err(|error| ProbeError::Fault(format!("{url}: {error}")))?;
+    let request = build_request(url).map_err(|error| ProbeError::Fault(format!("{url}: {error}").into()))?;
     let response = client.stream(request).await.map_err(|error| classify_error(&RequestError::Send(error)))?;
     let status = response.status();
 
@@ -264,18 +266,19 @@ fn classify_error(error: &RequestError) -> ProbeError {
     if error.is_connection_refused() {
         return ProbeError::Refused(text);
     }
+    let message = |text: String| Message::plain(text).with_auth_failure(error.auth_failure());
     if error.resolves_to_vip() {
-        return ProbeError::Fault(format!(
+        return ProbeError::Fault(message(format!(
             "{text}: --controlPlaneHealthCheckAddress (control_plane_health_check_address)"
-        ));
+        )));
     }
     if is_certificate_error(&text) {
-        return ProbeError::Fault(format!(
+        return ProbeError::Fault(message(format!(
             "{text} (configuration error: set --controlPlaneHealthCheckCAPath to the CA that signed the certificate, \
              and --controlPlaneHealthCheckServerName to a name in it)"
-        ));
+        )));
     }
-    ProbeError::Failed(text)
+    ProbeError::Failed(message(text))
 }
 
 /// Why the settings of a check are unusable.
@@ -314,8 +317,8 @@ async fn load(target: ProbeTarget) -> Result<ProbeSettings, ProbeError> {
     }
 
     let task = tokio::task::spawn_blocking(move || read_files(&target, url));
-    let settings = task.await.map_err(|error| ProbeError::Failed(error.to_string()))?;
-    settings.map_err(|error| ProbeError::Fault(error.to_string()))
+    let settings = task.await.map_err(|error| ProbeError::Failed(error.to_string().into()))?;
+    settings.map_err(|error| ProbeError::Fault(error.to_string().into()))
 }
 
 /// Reads the CA and the kubeconfig. Blocks.

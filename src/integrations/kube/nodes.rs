@@ -19,6 +19,7 @@ use super::Endpoints;
 use super::follow::{Fallback, ListError, Selector, Source, Updates, WatchUpdate, Watcher};
 use super::inventory::{HOSTNAME_LABEL, Inventory, NodeInfo};
 use super::partial::{metadata, resource};
+use crate::base::message::Message;
 use crate::base::publish;
 
 /// Time after which an unresponsive API server is given up.
@@ -100,11 +101,11 @@ pub(crate) struct LocalNode {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Lookup {
     /// No API server has replied yet, for this reason.
-    Pending(String),
+    Pending(Message),
     /// The last known state, which is kept during an API outage.
     Found(LocalNode),
     /// The Node is missing, ambiguous or forbidden; the text includes the remedy.
-    Failed(String),
+    Failed(Message),
 }
 
 /// What the subscribers need.
@@ -134,7 +135,7 @@ struct WatchTask {
 
 impl WatchTask {
     fn new(name: String) -> Self {
-        let local = publish::Sender::new(Lookup::Pending(format!("Node {name} has not been read yet")));
+        let local = publish::Sender::new(Lookup::Pending(format!("Node {name} has not been read yet").into()));
         Self { finder: LocalNodeFinder::new(name), local, all_nodes: AllNodes::default() }
     }
 
@@ -209,7 +210,8 @@ impl WatchTask {
 
     /// Publishes why the local Node could not be read.
     fn report_error(&self, error: &ListError) {
-        let reason = format!("failed to read the Node object {}: {error}", self.finder.node_name());
+        let (ListError::Denied(cause) | ListError::Transient(cause)) = error;
+        let reason = cause.message().prefixed(format!("failed to read the Node object {}: ", self.finder.node_name()));
         let is_pending = matches!(*self.local.get(), Lookup::Pending(_));
         match error {
             ListError::Denied(_) => {
@@ -361,7 +363,7 @@ impl LocalNodeFinder {
                 [] => format!("no Node is named {name} or has the label {HOSTNAME_LABEL}={name}"),
                 several => format!("several Nodes have the label {HOSTNAME_LABEL}={name}: {}", several.join(", ")),
             };
-            return Lookup::Failed(format!("{problem}; set --nodeName (vip_nodename) to the name of this Node"));
+            return Lookup::Failed(format!("{problem}; set --nodeName (vip_nodename) to the name of this Node").into());
         };
 
         if node.name != *resolved_name && node.name != *name {

@@ -12,7 +12,6 @@ use tokio::time::{sleep, timeout};
 
 use super::client::CONNECTION;
 use super::endpoints::RefreshTrigger;
-use super::fault::classify;
 use super::policy::{Call, Caller, Class, Connection, Fault, Operation, Retry, Step, Table};
 use super::servers::{Servers, log_failover};
 use super::staleness::Staleness;
@@ -142,9 +141,7 @@ impl Route {
         let needs_slot = self.caller.class() == Class::Background && operation == Operation::Object;
         let slot = if needs_slot {
             let slot = timeout(limit / 2, self.servers.acquire_slot()).await;
-            slot.map_err(|_| {
-                CallError::Unavailable("not sent, because the API is slow and other requests wait".to_owned())
-            })?
+            slot.map_err(|_| CallError::unavailable("not sent, because the API is slow and other requests wait"))?
         } else {
             None
         };
@@ -202,7 +199,7 @@ impl Route {
                 Step::Wait(at) => at,
                 Step::TimedOut(server, limit) => return Err(self.report_timeout(&server, limit)),
                 Step::GiveUp => {
-                    return Err(last_error.unwrap_or(CallError::Unavailable("no API endpoint is known yet".to_owned())));
+                    return Err(last_error.unwrap_or(CallError::unavailable("no API endpoint is known yet")));
                 }
             };
 
@@ -226,19 +223,19 @@ impl Route {
 
     /// Classifies the result of one attempt, and passes it to the policy.
     fn record_result<T>(&mut self, call: &mut Call, server: String, result: kube::Result<T>) -> Result<T, CallError> {
-        match result.map_err(classify) {
+        match result.map_err(CallError::from) {
             Ok(value) => {
                 self.record_answer(call, server);
                 Ok(value)
             }
-            Err((CallError::Rejected(rejection), _)) => {
+            Err(CallError::Rejected(rejection)) => {
                 self.record_answer(call, server);
                 Err(CallError::Rejected(qualify_conflict(rejection, call)))
             }
-            Err((error, fault)) => {
-                self.record_failure(call, &server, fault);
-                self.log_failure(&server, fault, &error.to_string());
-                Err(error)
+            Err(ref error @ (CallError::Unavailable(ref failure) | CallError::Forbidden(ref failure))) => {
+                self.record_failure(call, &server, failure.fault);
+                self.log_failure(&server, failure.fault, &failure.to_string());
+                Err(error.clone())
             }
         }
     }
@@ -253,9 +250,7 @@ impl Route {
         // Even a call that is going to fail waits, so that its caller does not retry in a busy loop.
         sleep(wait.min(limit)).await;
         if wait > limit / 2 {
-            return Err(CallError::Unavailable(
-                "throttled by the API server; waiting for Retry-After to pass".to_owned(),
-            ));
+            return Err(CallError::unavailable("throttled by the API server; waiting for Retry-After to pass"));
         }
         Ok(wait)
     }
@@ -351,9 +346,9 @@ impl Route {
 }
 
 fn read_outcome(result: kube::Result<()>) -> Result<(), Fault> {
-    match result.map_err(classify) {
-        Ok(()) | Err((CallError::Rejected(_), _)) => Ok(()),
-        Err((_, fault)) => Err(fault),
+    match result.map_err(CallError::from) {
+        Ok(()) | Err(CallError::Rejected(_)) => Ok(()),
+        Err(CallError::Unavailable(failure) | CallError::Forbidden(failure)) => Err(failure.fault),
     }
 }
 

@@ -31,8 +31,7 @@ pub(super) async fn fail_if_throttled(response: Response<Incoming>) -> Result<Re
 }
 
 /// The delay that an API error requests.
-pub(super) fn requested_delay(error: &kube::Error) -> Option<Duration> {
-    let kube::Error::Api(status) = error else { return None };
+pub(super) fn requested_delay(status: &Status) -> Option<Duration> {
     let seconds = status.details.as_ref()?.retry_after_seconds;
     if seconds == 0 {
         return None;

@@ -43,9 +43,10 @@ async fn maintain_lease(name: &str, mut dhcp_client: DhcpClient, family: IpAddr,
                     {
                         remove_family(addresses, family);
                     }
-                    errors.push(format!(
-                        "failed to obtain or renew the {family_name} DHCP lease for VIP name {name}: {error}"
-                    ));
+                    errors.push(
+                        format!("failed to obtain or renew the {family_name} DHCP lease for VIP name {name}: {error}")
+                            .into(),
+                    );
                 }
             }
             reported.set_errors(&format!("{family_name} by DHCP for {name}"), errors);

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use super::publisher::Publisher;
 use crate::base::clock::now;
+use crate::base::message::Message;
 use crate::base::time::Instant;
 use crate::protocols::dns;
 use crate::settings::{DnsMode, NamesConfig, is_valid_vip};
@@ -35,7 +36,7 @@ pub(super) async fn run(config: NamesConfig, publisher: Publisher) {
             by_name.iter_mut().map(|(name, addresses)| (name.clone(), addresses.prune_and_list(now()))).collect();
         publisher.change(|reported| {
             reported.learned.names = addresses;
-            reported.set_errors(SOURCE, errors);
+            reported.set_errors(SOURCE, errors.into_iter().map(Message::plain).collect());
         });
     })
     .await;

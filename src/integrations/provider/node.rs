@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use super::annotations;
 use super::publisher::{Publisher, Reported};
+use crate::base::message::Message;
 use crate::base::publish;
 use crate::integrations::kube::nodes::{Lookup, NodeWatch};
 use crate::integrations::kube::{EndpointSettings, EndpointUpdater, Endpoints};
@@ -77,6 +78,7 @@ impl NodeDependencies {
         reported.set_errors(NODE, Vec::new());
         if let Some(prefix) = &self.prefix {
             let provided = annotations::read(prefix, &node.name, &node.annotations);
+            let provided = provided.map_err(|errors| errors.into_iter().map(Message::plain).collect());
             reported.set_provided(ANNOTATIONS, provided);
         }
         if self.wants_labels {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use crate::base::message::Message;
 use crate::base::publish;
 use crate::settings::{Provided, RuntimeInputs};
 
@@ -11,17 +12,17 @@ pub struct Reported {
     /// The last valid settings from each provider.
     pub learned: RuntimeInputs,
     /// The current errors by provider.
-    errors: BTreeMap<String, Vec<String>>,
+    errors: BTreeMap<String, Vec<Message>>,
 }
 
 impl Reported {
     /// The current errors.
-    pub(crate) fn errors(&self) -> Vec<String> {
+    pub(crate) fn errors(&self) -> Vec<Message> {
         self.errors.values().flatten().cloned().collect()
     }
 
     /// Stores a provider's BGP settings, or its errors. After an error the last valid settings are kept.
-    pub(super) fn set_provided(&mut self, provider: &str, result: Result<Provided, Vec<String>>) {
+    pub(super) fn set_provided(&mut self, provider: &str, result: Result<Provided, Vec<Message>>) {
         match result {
             Ok(provided) => {
                 self.learned.provided = Some(provided);
@@ -32,7 +33,7 @@ impl Reported {
     }
 
     /// Replaces the errors of a provider.
-    pub(super) fn set_errors(&mut self, provider: &str, errors: Vec<String>) {
+    pub(super) fn set_errors(&mut self, provider: &str, errors: Vec<Message>) {
         self.errors.insert(provider.to_owned(), errors);
         self.errors.retain(|_, errors| !errors.is_empty());
     }
@@ -87,13 +88,17 @@ mod tests {
             let has_changed = receiver.has_changed().unwrap();
             let reported = receiver.get_and_update();
             let local_as = reported.learned.provided.as_ref().and_then(|provided| provided.local_as);
-            Observation { has_changed, local_as, errors: reported.errors().join("; ") }
+            Observation {
+                has_changed,
+                local_as,
+                errors: Vec::from_iter(reported.errors().iter().map(Message::to_string)).join("; "),
+            }
         };
         assert_eq!(apply(&|reported| reported.set_errors("x", vec![])), unchanged(None, ""));
         assert_eq!(apply(&|reported| reported.set_provided("x", Ok(provided(1)))), changed(Some(1), ""));
         assert_eq!(apply(&|reported| reported.set_provided("x", Ok(provided(1)))), unchanged(Some(1), ""));
 
-        let fail = |reported: &mut Reported| reported.set_provided("x", Err(vec!["bad".to_owned()]));
+        let fail = |reported: &mut Reported| reported.set_provided("x", Err(vec!["bad".into()]));
         assert_eq!(apply(&fail), changed(Some(1), "bad"));
         assert_eq!(apply(&fail), unchanged(Some(1), "bad"));
 

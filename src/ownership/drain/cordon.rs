@@ -32,8 +32,8 @@ async fn run(mut node: publish::Receiver<Lookup>, drains: publish::Sender<DrainS
         let lookup = node.get_and_update();
         match &*lookup {
             Lookup::Found(node) => set_cordoned(&drains, node.is_cordoned),
-            Lookup::Failed(reason) if throttle.should_log(now(), reason) => tracing::warn!(
-                reason,
+            Lookup::Failed(reason) if throttle.should_log(now(), &reason.to_string()) => tracing::warn!(
+                reason = reason.to_string(),
                 event = "cordon_watch_failed",
                 "cannot determine whether this node is cordoned; keeping the last known state"
             ),

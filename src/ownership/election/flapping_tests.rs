@@ -159,7 +159,7 @@ impl Cluster {
 
     fn random_outcome(&mut self) -> CheckResult {
         let fails = self.rng.next_u64().is_multiple_of(2);
-        if fails { CheckResult::Failed("500".to_owned()) } else { CheckResult::Good }
+        if fails { CheckResult::Failed("500".into()) } else { CheckResult::Good }
     }
 
     /// Publishes the node's health when it changes, and otherwise once per renewal period.

@@ -5,6 +5,7 @@ use std::fmt;
 
 use super::elector::{Attempt, Input, ReadFailed, WriteError};
 use super::record::Record;
+use crate::base::message::Message;
 use crate::base::time::Instant;
 use crate::integrations::kube::{CallError, Rejection};
 
@@ -43,7 +44,7 @@ impl Response {
     }
 }
 
-/// Classifies the error of a create or update request for the elector. `Answer` is a rejection by the store.
+/// Classifies the error of a create or update request for the elector.
 fn to_write_error(error: CallError, is_creation: bool) -> WriteError {
     match error {
         CallError::Rejected(Rejection::Conflict) => WriteError::Conflict,
@@ -52,7 +53,7 @@ fn to_write_error(error: CallError, is_creation: bool) -> WriteError {
         // For a creation, "not found" means that the namespace is missing.
         CallError::Rejected(Rejection::NotFound(_)) if !is_creation => WriteError::NotFound,
         CallError::Rejected(rejection) => WriteError::Failed(rejection.to_string()),
-        CallError::Unavailable(text) | CallError::Forbidden(text) => WriteError::Failed(text),
+        CallError::Unavailable(failure) | CallError::Forbidden(failure) => WriteError::Failed(failure.to_string()),
     }
 }
 
@@ -91,8 +92,8 @@ pub(crate) struct FailedCall {
 
 impl FailedCall {
     /// The failure without its age.
-    pub(crate) fn cause(&self) -> String {
-        format!("the last {} failed: {}", self.operation, self.error)
+    pub(crate) fn cause(&self) -> Message {
+        self.error.message().prefixed(format!("the last {} failed: ", self.operation))
     }
 
     /// The text for `vipcast status`.
@@ -160,7 +161,7 @@ mod tests {
             (Operation::Get, None, Some("last update failed 2 s ago: timed out")),
             (Operation::Create, None, None),
         ] {
-            let error = error.map(|text| CallError::Unavailable(text.to_owned()));
+            let error = error.map(|text| CallError::unavailable(text));
             Outcome { operation, error }.update_failure(at, &mut last);
             assert_eq!(last.as_ref().map(|last| last.describe(at + Duration::from_secs(2))).as_deref(), expected);
         }

@@ -80,5 +80,5 @@ pub(crate) fn conflict(lease: &Lease) -> CallError {
 
 /// The JSON document that etcd and the members store.
 fn to_json(lease: &Lease) -> Result<serde_json::Value, CallError> {
-    serde_json::to_value(lease).map_err(|error| CallError::Unavailable(format!("failed to encode the lease: {error}")))
+    serde_json::to_value(lease).map_err(|error| CallError::unavailable(format!("failed to encode the lease: {error}")))
 }

@@ -128,11 +128,11 @@ impl HealthCheck for TcpCheck {
     async fn run(&mut self) -> CheckResult {
         let address = &self.address;
         let Some((host, port)) = split_host_port(address) else {
-            return CheckResult::Fault(format!("{address:?} is not HOST:PORT"));
+            return CheckResult::Fault(format!("{address:?} is not HOST:PORT").into());
         };
         let mut targets = match dns::socket_addrs(host, port).await {
             Ok(targets) => targets,
-            Err(error) => return CheckResult::Failed(error.to_string()),
+            Err(error) => return CheckResult::Failed(error.to_string().into()),
         };
 
         let vips = self.vips.get();
@@ -141,7 +141,7 @@ impl HealthCheck for TcpCheck {
             return CheckResult::Fault(format!(
                 "{host} is the VIP, so the leader would answer for every node; set --controlPlaneHealthCheckAddress \
                  to this node's own server"
-            ));
+            ).into());
         }
 
         match TcpStream::connect(targets.as_slice()).await.and_then(|stream| reject_self_connection(&stream)) {
@@ -149,7 +149,7 @@ impl HealthCheck for TcpCheck {
             Err(error) if error.kind() == ErrorKind::ConnectionRefused => {
                 CheckResult::Refused(format!("connection to {address} refused"))
             }
-            Err(error) => CheckResult::Failed(format!("failed to connect to {address}: {error}")),
+            Err(error) => CheckResult::Failed(format!("failed to connect to {address}: {error}").into()),
         }
     }
 }
@@ -187,7 +187,7 @@ impl HealthCheck for CommandCheck {
             return CheckResult::Good;
         };
         tracing::debug!(output, event = "health_command_output", "output of the failed health check command");
-        CheckResult::Failed(format!("command failed: {reason}"))
+        CheckResult::Failed(format!("command failed: {reason}").into())
     }
 }
 
@@ -246,7 +246,10 @@ mod tests {
     async fn a_name_for_the_vip_is_a_configuration_error() {
         let (_socket, address) = bound_socket();
         let result = connect(format!("localhost:{}", address.port()), &[LOOPBACK, Ipv6Addr::LOCALHOST.into()]).await;
-        assert!(matches!(&result, CheckResult::Fault(text) if text.starts_with("localhost is the VIP")), "{result:?}");
+        assert!(
+            matches!(&result, CheckResult::Fault(text) if text.cause.starts_with("localhost is the VIP")),
+            "{result:?}"
+        );
     }
 
     fn shell(script: &str) -> CommandCheck {
@@ -260,8 +263,8 @@ mod tests {
             ("test $1 = n1 && test $VIPCAST_NODE = n1", CheckResult::Good),
             // A child that keeps the output open does not delay the result.
             ("sleep 600 &", CheckResult::Good),
-            ("echo hunter2; exit 2", CheckResult::Failed("command failed: exit status: 2".to_owned())),
-            ("kill -9 $$", CheckResult::Failed("command failed: signal: 9 (SIGKILL)".to_owned())),
+            ("echo hunter2; exit 2", CheckResult::Failed("command failed: exit status: 2".into())),
+            ("kill -9 $$", CheckResult::Failed("command failed: signal: 9 (SIGKILL)".into())),
         ] {
             assert_eq!(shell(script).run().await, expected, "{script}");
         }

@@ -3,6 +3,8 @@
 
 use std::time::Duration;
 
+use crate::base::findings::AuthFailure;
+use crate::base::message::Message;
 use crate::base::time::{CHECK_JITTER_PER_MILLE, Instant};
 
 /// The interval and thresholds of a health check.
@@ -28,11 +30,11 @@ pub enum CheckResult {
     /// The check passed.
     Good,
     /// An error status or a timeout, which may be transient.
-    Failed(String),
+    Failed(Message),
     /// The connection was refused, which counts immediately.
     Refused(String),
     /// A configuration error such as an unverifiable certificate, which counts immediately.
-    Fault(String),
+    Fault(Message),
 }
 
 /// The health state.
@@ -57,6 +59,17 @@ pub struct Failure {
     pub text: String,
     /// Whether the connection was refused.
     pub is_refused: bool,
+    pub(crate) auth_failure: Option<AuthFailure>,
+}
+
+impl Failure {
+    pub(super) fn new(at: Instant, message: &Message) -> Self {
+        Self { at, text: message.to_string(), is_refused: false, auth_failure: message.auth_failure }
+    }
+
+    pub(super) fn message(&self) -> Message {
+        Message::plain(&self.text).with_auth_failure(self.auth_failure)
+    }
 }
 
 /// The health state and the last failure.
@@ -132,8 +145,11 @@ impl Gate {
         }
         match outcome {
             CheckResult::Good => self.record_success(),
-            CheckResult::Failed(text) | CheckResult::Refused(text) | CheckResult::Fault(text) => {
-                self.record_failure(Failure { at: now, text, is_refused }, is_certain);
+            CheckResult::Refused(text) => {
+                self.record_failure(Failure { at: now, text, is_refused, auth_failure: None }, is_certain);
+            }
+            CheckResult::Failed(message) | CheckResult::Fault(message) => {
+                self.record_failure(Failure::new(now, &message), is_certain);
             }
         }
 
@@ -150,9 +166,9 @@ impl Gate {
 
     /// Makes the target unhealthy at once, although its check is still running.
     #[cfg(feature = "daemon")]
-    pub(super) fn record_silence(&mut self, now: Instant, text: String) {
+    pub(super) fn record_silence(&mut self, now: Instant, message: &Message) {
         let is_certain = true;
-        self.record_failure(Failure { at: now, text, is_refused: false }, is_certain);
+        self.record_failure(Failure::new(now, message), is_certain);
     }
 
     fn record_success(&mut self) {

@@ -128,7 +128,7 @@ fn watch_for_services(
     default_interface: &str,
 ) -> publish::Receiver<Condition> {
     // The initial list stands in for the health check, so the node's health is unknown until it arrives.
-    let pending = Failure { at: now(), text: "waiting for the initial list of Services".to_owned(), is_refused: false };
+    let pending = Failure::new(now(), &"waiting for the initial list of Services".into());
     let (sender, health) = publish::channel(Health { last_error: Some(pending), ..Health::UNKNOWN });
     tokio::spawn(async move {
         services_listed.await;

@@ -204,7 +204,7 @@ mod tests {
     async fn a_timeout_is_a_failure_and_states_are_published() {
         let policy = CheckPolicy { period: Duration::from_millis(20), fall: 2, rise: 2 };
         let hanging_check = None;
-        let failing_check = Some(CheckResult::Failed("500".to_owned()));
+        let failing_check = Some(CheckResult::Failed("500".into()));
         let script = Script([Some(CheckResult::Good), failing_check, hanging_check, Some(CheckResult::Good)].into());
         let (health_tx, mut health_rx) = publish::channel(Health::OFF);
         let subject = None;

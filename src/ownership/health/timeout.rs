@@ -150,11 +150,11 @@ impl TimedGate {
     /// Applies the deadline of `check`, if it has passed. Returns the result of a check that is to be cancelled.
     pub(crate) fn handle_timeout(&mut self, now: Instant, check: &mut PendingCheck) -> Option<CheckResult> {
         if let Some(verdict_at) = check.verdict_at.take_if(|at| now >= *at) {
-            let text = match (self.pass_by.take(), &self.health().last_error) {
-                (Some(_), Some(error)) => error.text.clone(),
-                (None, _) | (_, None) => format!("timed out after {:.1?}", verdict_at - check.started_at),
+            let message = match (self.pass_by.take(), &self.health().last_error) {
+                (Some(_), Some(error)) => error.message(),
+                (None, _) | (_, None) => format!("timed out after {:.1?}", verdict_at - check.started_at).into(),
             };
-            self.gate.record_silence(now, text);
+            self.gate.record_silence(now, &message);
             self.has_timed_out = true;
             self.cause = HealthCause::CheckUnanswered;
             check.compare_at = None;
@@ -162,7 +162,7 @@ impl TimedGate {
         if now < check.cancel_at {
             return None;
         }
-        Some(CheckResult::Failed(format!("timed out after {:?}", self.timeout.cancel_after())))
+        Some(CheckResult::Failed(format!("timed out after {:?}", self.timeout.cancel_after()).into()))
     }
 
     /// Records the result of `check`. `random` is a random number for jitter.

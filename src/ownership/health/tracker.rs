@@ -7,6 +7,7 @@ use std::time::Duration;
 use super::{
     ConnectivityTracker, Coverage, Health, HealthState, ServingTracker, Sessions, condition, faultless, faulty,
 };
+use crate::base::findings::AuthFailure;
 use crate::base::provider::{AssignmentProgress, ProviderAccess, ProviderStatus};
 use crate::base::time::{Instant, LogThrottle};
 use crate::base::vip::{Condition, HealthCause, HealthImpairment, NodeHealth};
@@ -66,8 +67,10 @@ impl Observation<'_> {
         match (self.coverage.clone()?, &self.provider.assignments) {
             // It is too early to report a success, which would end the penalty for an earlier failure.
             (Coverage::Complete, AssignmentProgress::Incomplete) => None,
-            (Coverage::Complete, AssignmentProgress::SomeRefused(reason)) => Some(Coverage::Partial(reason.clone())),
-            (Coverage::Complete, AssignmentProgress::AllRefused(reason)) => Some(Coverage::Failed(reason.clone())),
+            (Coverage::Complete, AssignmentProgress::SomeRefused(reason)) => {
+                Some(Coverage::Partial(reason.to_string()))
+            }
+            (Coverage::Complete, AssignmentProgress::AllRefused(reason)) => Some(Coverage::Failed(reason.to_string())),
             (Coverage::Complete, AssignmentProgress::Complete) => Some(Coverage::Complete),
             (other @ (Coverage::Idle | Coverage::Partial(_) | Coverage::Failed(_)), _) => Some(other),
         }
@@ -85,6 +88,8 @@ pub(crate) struct ConditionTracker {
     serving: ServingTracker,
     /// The cause of the last failure that `serving` has recorded.
     serving_cause: HealthCause,
+    /// The credentials that this failure shows to be wrong.
+    serving_auth_failure: Option<AuthFailure>,
     /// Rate-limits changes of the reason alone.
     reason_throttle: LogThrottle,
     /// The condition as last published. It lags while a change of the reason is rate-limited.
@@ -102,6 +107,7 @@ impl ConditionTracker {
             serving: ServingTracker::default(),
             reason_throttle: LogThrottle::default(),
             serving_cause: HealthCause::Addresses,
+            serving_auth_failure: None,
             published: Condition::default(),
             republish_at: None,
         }
@@ -124,6 +130,8 @@ impl ConditionTracker {
             if matches!(coverage, Coverage::Partial(_) | Coverage::Failed(_)) {
                 let is_all_bound = observation.coverage == Some(Coverage::Complete);
                 self.serving_cause = if is_all_bound { HealthCause::ElasticIp } else { HealthCause::Addresses };
+                self.serving_auth_failure =
+                    if is_all_bound { observation.provider.assignments.auth_failure() } else { None };
             }
             self.serving.update(now, coverage);
         }
@@ -138,6 +146,7 @@ impl ConditionTracker {
         let mut current = with_provider_access(without_provider, &observation.provider.access);
         if current.cause == Some(HealthCause::Addresses) {
             current.cause = Some(self.serving_cause);
+            current.auth_failure = self.serving_auth_failure;
         } else if current.cause == Some(HealthCause::CheckFailed) {
             current.cause = Some(observation.check_cause);
         }
@@ -193,7 +202,8 @@ fn with_provider_access(condition: Condition, access: &ProviderAccess) -> Condit
         ProviderAccess::Available => condition,
         ProviderAccess::Pending => faultless(NodeHealth::Starting, "waiting for the API of the Elastic IPs"),
         ProviderAccess::Unavailable(reason) => {
-            faulty(NodeHealth::Disconnected, HealthCause::ElasticIp, format!("failed to {reason}"))
+            let condition = faulty(NodeHealth::Disconnected, HealthCause::ElasticIp, format!("failed to {reason}"));
+            Condition { auth_failure: reason.auth_failure, ..condition }
         }
     }
 }
@@ -219,6 +229,7 @@ fn should_publish(throttle: &mut LogThrottle, now: Instant, before: &Condition, 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::base::message::Message;
 
     #[test]
     fn a_node_without_its_elastic_ip_yields_and_stays_penalized() {
@@ -245,14 +256,40 @@ mod tests {
         use ProviderAccess::{Available, Pending, Unavailable};
 
         assert_eq!(health_at(0, Pending, Incomplete, Coverage::Idle), NodeHealth::Starting);
-        assert_eq!(health_at(1, Unavailable(String::new()), Incomplete, Coverage::Idle), NodeHealth::Disconnected);
+        assert_eq!(health_at(1, Unavailable("".into()), Incomplete, Coverage::Idle), NodeHealth::Disconnected);
         assert_eq!(health_at(2, Available, Incomplete, Coverage::Complete), NodeHealth::Healthy);
-        assert_eq!(health_at(3, Available, AllRefused(String::new()), Coverage::Complete), NodeHealth::Healthy);
-        assert_eq!(health_at(5, Available, AllRefused(String::new()), Coverage::Complete), NodeHealth::Unhealthy);
+        assert_eq!(health_at(3, Available, AllRefused("".into()), Coverage::Complete), NodeHealth::Healthy);
+        assert_eq!(health_at(5, Available, AllRefused("".into()), Coverage::Complete), NodeHealth::Unhealthy);
         // The node hands over, and later leads again. Only an assignment ends its penalty.
         assert_eq!(health_at(6, Available, Incomplete, Coverage::Idle), NodeHealth::Disconnected);
         assert_eq!(health_at(7, Available, Incomplete, Coverage::Complete), NodeHealth::Disconnected);
         assert_eq!(health_at(8, Available, Complete, Coverage::Complete), NodeHealth::Healthy);
+    }
+
+    #[test]
+    fn the_condition_has_the_auth_failure_of_the_provider() {
+        let reason = Message::plain("").with_auth_failure(Some(AuthFailure::UnknownCa));
+        for provider in [
+            ProviderStatus { access: ProviderAccess::Unavailable(reason.clone()), ..ProviderStatus::default() },
+            ProviderStatus { assignments: AssignmentProgress::AllRefused(reason), ..ProviderStatus::default() },
+        ] {
+            let mut tracker = ConditionTracker::new(Instant::from_boot(Duration::ZERO), true);
+            for seconds in [0, 2] {
+                let observation = Observation {
+                    health: &Health::OFF,
+                    has_timed_out: false,
+                    check_cause: HealthCause::CheckFailed,
+                    path: &PathState::default(),
+                    provider: &provider,
+                    outage: None,
+                    is_drained: false,
+                    coverage: Some(Coverage::Complete),
+                    lacks_family: false,
+                };
+                tracker.update(Instant::from_boot(Duration::from_secs(seconds)), observation);
+            }
+            assert_eq!(tracker.condition().auth_failure, Some(AuthFailure::UnknownCa), "{provider:?}");
+        }
     }
 
     #[test]

@@ -344,7 +344,7 @@ impl Records {
     async fn put(&self, store: &mut dyn LeaseStore, lease: Lease) -> Result<Lease, CallError> {
         let is_new = lease.metadata.resource_version.is_none();
         store.put(lease, self.timeout).await.map_err(|error| match error {
-            CallError::Rejected(Rejection::NotFound(message)) if is_new => CallError::Forbidden(message),
+            CallError::Rejected(Rejection::NotFound(message)) if is_new => CallError::forbidden(message),
             error => error,
         })
     }
@@ -454,13 +454,13 @@ fn is_named(lease: &Lease, name: &ObjectName) -> bool {
 /// A Lease that was created, changed or deleted meanwhile is a conflict. Any other rejection is a denial.
 pub(crate) fn classify_error(error: CallError) -> RequestFailure {
     match error {
-        // `Doubled` is a conflict of a request that was sent twice, possibly with its own copy.
+        // `OutcomeUnknown` is a conflict of a request that was sent twice, possibly with its own copy.
         CallError::Rejected(
             Rejection::Conflict | Rejection::AlreadyExists | Rejection::OutcomeUnknown | Rejection::NotFound(_),
         ) => RequestFailure::Conflict,
         CallError::Rejected(_) | CallError::Forbidden(_) => RequestFailure::Denied(error.to_string()),
         // The server has failed or has not responded.
-        CallError::Unavailable(text) => RequestFailure::Unavailable(text),
+        CallError::Unavailable(failure) => RequestFailure::Unavailable(failure.to_string()),
     }
 }
 

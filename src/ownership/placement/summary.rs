@@ -4,6 +4,7 @@ use std::net::IpAddr;
 
 use super::plan::Node;
 use crate::base::keyed::Map;
+use crate::base::message::Message;
 use crate::base::vip::ObjectName;
 
 /// Where Services are served, for the status and for the tasks that write to Services.
@@ -24,5 +25,5 @@ pub(crate) struct Placements {
     /// Whether this node is drained.
     pub(crate) is_drained: bool,
     /// Why placement does not work on this node.
-    pub(crate) problem: Option<String>,
+    pub(crate) problem: Option<Message>,
 }

@@ -28,7 +28,7 @@ use std::fmt;
 
 use super::gtsm::tcp_ext_counters;
 use super::settings::PeerKey;
-use crate::base::rejections::PASSWORD_MISMATCH;
+use crate::base::findings::AuthFailure;
 
 /// The TcpExt counters of received segments that failed the TCP-MD5 check, for the whole network namespace.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -106,10 +106,7 @@ impl fmt::Display for Diagnosis {
                 "an unsigned SYN was refused: the port is closed, or a firewall rejects the connection"
             }
             (true, Some(ProbeResult::Silence)) => {
-                return write!(
-                    f,
-                    "no SYN was answered, signed or not: {PASSWORD_MISMATCH}, or the peer is down or filtered"
-                );
+                "no SYN was answered, signed or not: password mismatch, or the peer is down or filtered"
             }
             (true, None) => "no response: the peer has a different password or none, or is down or filtered",
             (false, _) => "no password is configured: the peer requires one, or is down or filtered",
@@ -118,6 +115,11 @@ impl fmt::Display for Diagnosis {
 }
 
 impl Diagnosis {
+    pub(crate) fn auth_failure(&self) -> Option<AuthFailure> {
+        let is_mismatch = self.has_password && self.unsigned == Some(ProbeResult::Silence);
+        is_mismatch.then_some(AuthFailure::BgpPassword)
+    }
+
     fn write_counters(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Counters { failure, not_found, unexpected } = self.counters;
         // Omit counters that cannot apply to this peer.

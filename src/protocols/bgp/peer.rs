@@ -53,7 +53,6 @@ use super::socket::Target;
 use super::watchdog::Watchdog;
 use super::{Mismatch, Obstacle, RouteSet};
 use crate::base::clock::{self, Timer};
-use crate::base::message::Message;
 use crate::base::publish;
 use crate::base::time::Instant;
 use crate::base::vip::PeerHost;
@@ -348,8 +347,7 @@ impl Peer {
     /// Updates conflict detection and password rotation, and then logs and publishes the transition.
     fn on_state_change(&mut self, now: Instant, side: Side, from: StateName, to: StateName, reason: &Reason) {
         let obstacle = Obstacle::of(from, reason, self.dial_failure, || self.dialer.target.is_out_of_reach());
-        let mut text: Message =
-            self.dialer.describe_reason(from, reason, self.settings.hops, &self.context.status).into();
+        let mut text = self.dialer.describe_reason(from, reason, self.settings.hops, &self.context.status);
         // The state machine has the reason of a blocked attempt only as text, in which the remedy is not separate.
         if obstacle == Some(Obstacle::OtherSpeaker)
             && let Some(blocked) = self.conflict.reason()
@@ -357,7 +355,7 @@ impl Peer {
             text = blocked.clone();
         }
         if let Some(hint) = self.conflict.track(now, to, self.fsm.state().name(), reason) {
-            text = hint.prefixed(format!("{text}; "));
+            text = hint.prefixed(format!("{text}; ")).with_auth_failure(text.auth_failure);
         }
         let local = self.links[self.fsm.furthest()].local();
         if to == StateName::Established

@@ -53,7 +53,7 @@ fn convert_section(node: &Node, layout: &Section, file: &Source, options: &mut F
         // An unknown key is only a warning, because a file that kube-vip accepts must keep working.
         let Some(key) = find_key(keys, &entry.key) else {
             let cause = "is not a kube-vip key and is ignored".to_owned();
-            options.warn(&file.key(entry), Message { cause, remedy: suggestion(keys, &entry.key) });
+            options.warn(&file.key(entry), Message::plain(cause).with_remedy(suggestion(keys, &entry.key)));
             continue;
         };
         if let Some(line) = first_lines.get(key.name) {

@@ -17,12 +17,12 @@ impl ApiError {
         match self {
             Self::Conflict => CallError::Rejected(Rejection::Conflict),
             Self::UncertainConflict => CallError::Rejected(Rejection::OutcomeUnknown),
-            Self::Forbidden => CallError::Forbidden("forbidden".to_owned()),
+            Self::Forbidden => CallError::forbidden("forbidden"),
             Self::Rejected => {
                 let message = "denied by an admission webhook".to_owned();
                 CallError::Rejected(Rejection::Other { code: 400, reason: "BadRequest".to_owned(), message })
             }
-            Self::Unavailable => CallError::Unavailable("unavailable".to_owned()),
+            Self::Unavailable => CallError::unavailable("unavailable"),
         }
     }
 }

@@ -191,7 +191,7 @@ impl HealthMonitor {
         check.wait = Wait::Over(match answer {
             Answer::Ready => CheckResult::Good,
             Answer::Refused => CheckResult::Refused("refused".to_owned()),
-            Answer::Unready | Answer::Reset | Answer::Lease(_) => CheckResult::Failed("failed".to_owned()),
+            Answer::Unready | Answer::Reset | Answer::Lease(_) => CheckResult::Failed("failed".into()),
         });
         self.deadline = Some(now);
     }
@@ -252,8 +252,8 @@ fn readyz(context: &Context<'_>, waited: Duration) -> Option<CheckResult> {
     match state {
         ApiState::Available => Some(CheckResult::Good),
         ApiState::Refusing => Some(CheckResult::Refused("refused".to_owned())),
-        ApiState::Starting { .. } => Some(CheckResult::Failed("starting".to_owned())),
-        ApiState::Unreachable if waited >= ETCD_CHECK_TIME => Some(CheckResult::Failed("etcd failed".to_owned())),
+        ApiState::Starting { .. } => Some(CheckResult::Failed("starting".into())),
+        ApiState::Unreachable if waited >= ETCD_CHECK_TIME => Some(CheckResult::Failed("etcd failed".into())),
         ApiState::Unreachable | ApiState::Stalled => None,
     }
 }

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use super::files::Purpose;
+use crate::base::message::Message;
 use crate::base::observed::AnnouncerState;
 use crate::base::time::Instant;
 use crate::base::vip::{Facts, Grant};
@@ -21,7 +22,7 @@ const PASSWORD_DELAY: Duration = Duration::from_secs(60);
 pub(super) struct Rejection {
     pub(super) path: PathBuf,
     pub(super) purpose: Purpose,
-    pub(super) reason: String,
+    pub(super) reason: Message,
 }
 
 /// Measures for how long each file has been rejected.
@@ -42,7 +43,7 @@ impl RejectionTimers {
         let passwords = self.passwords.sample(now, paths);
         rejections.retain(|Rejection { path, purpose, reason }| {
             let lasting = if *purpose == Purpose::BgpPassword { &passwords } else { &credentials };
-            lasting.contains(path) || purpose.is_conclusive(reason)
+            lasting.contains(path) || purpose.is_conclusive(reason.auth_failure)
         });
         rejections
     }
@@ -96,14 +97,16 @@ impl Serving {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::base::findings::AuthFailure;
     use crate::base::observed::Recipient;
     use crate::base::time::Until;
     use crate::base::vip::{Claim, Nodes, Preference, Tenure, Vip};
     use crate::settings::tests::config;
 
     /// The first of these seconds at which a rejection counts. It is observed every 2 s, except at `gap`.
-    fn proven_at(purpose: Purpose, reason: &str, gap: Option<u64>) -> Option<u64> {
-        let rejection = Rejection { path: "/file".into(), purpose, reason: reason.to_owned() };
+    fn proven_at(purpose: Purpose, failure: AuthFailure, gap: Option<u64>) -> Option<u64> {
+        let reason = Message::plain("").with_auth_failure(Some(failure));
+        let rejection = Rejection { path: "/file".into(), purpose, reason };
         let mut timers = RejectionTimers::new();
         (0..100).step_by(2).find(|second| {
             let rejections = if gap == Some(*second) { Vec::new() } else { vec![rejection.clone()] };
@@ -113,10 +116,10 @@ mod tests {
 
     #[test]
     fn a_rejection_counts_only_once_it_has_lasted() {
-        assert_eq!(proven_at(Purpose::Api, "", None), Some(8));
-        assert_eq!(proven_at(Purpose::Api, "", Some(6)), Some(16));
-        assert_eq!(proven_at(Purpose::BgpPassword, "", None), Some(60));
-        assert_eq!(proven_at(Purpose::EtcdIdentity, "received fatal alert: CertificateExpired", None), Some(0));
+        assert_eq!(proven_at(Purpose::Api, AuthFailure::ApiAccount, None), Some(8));
+        assert_eq!(proven_at(Purpose::Api, AuthFailure::ApiAccount, Some(6)), Some(16));
+        assert_eq!(proven_at(Purpose::BgpPassword, AuthFailure::BgpPassword, None), Some(60));
+        assert_eq!(proven_at(Purpose::EtcdIdentity, AuthFailure::CertificateAlert, None), Some(0));
     }
 
     #[test]

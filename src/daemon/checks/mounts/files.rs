@@ -2,11 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::base::findings::{Code, Finding, Severity};
-use crate::base::rejections::{
-    API_FORBIDDEN, API_UNAUTHORIZED, ETCD_USER_DENIED, HEALTH_CHECK_DENIED, METAL_TOKEN_REJECTED, PASSWORD_MISMATCH,
-    hook_status,
-};
+use crate::base::findings::{AuthFailure, Code, Finding, Severity};
 use crate::daemon::checks::health::NODE_UNHEALTHY;
 use crate::daemon::checks::state::{
     ELASTIC_IP_FAILED, HOOK_FAILING, LEASE_FAILING, PEER_UNREACHABLE, PROVIDER_FAILING, SESSION_DOWN,
@@ -35,33 +31,28 @@ pub(super) enum Purpose {
     Other,
 }
 
-/// The errors of rustls for a certificate from a CA with another name, and from one with another key.
-const UNTRUSTED: [&str; 2] = ["UnknownIssuer", "BadSignature"];
-/// The error of rustls for any TLS alert from a server.
-const ANY_ALERT: &str = "fatal alert";
-/// The TLS alerts by which a server refuses a client's certificate.
-const CERTIFICATE_ALERTS: [&str; 3] = ["alert: BadCertificate", "alert: CertificateExpired", "alert: UnknownCA"];
-
 impl Purpose {
-    /// Whether this error is a rejection of the file's content. Errors are published only as text.
-    pub(super) fn is_rejection(self, error: &str) -> bool {
-        let has_any = |parts: &[&str]| parts.iter().any(|part| error.contains(part));
-        match self {
-            Self::Api => has_any(&UNTRUSTED) || has_any(&[API_UNAUTHORIZED, API_FORBIDDEN]),
-            Self::HealthCa | Self::EtcdCa | Self::MetalCa | Self::HookCa => has_any(&UNTRUSTED),
-            Self::HealthIdentity => has_any(&[HEALTH_CHECK_DENIED]),
-            Self::EtcdIdentity => has_any(&[ANY_ALERT, ETCD_USER_DENIED]),
-            Self::BgpPassword => has_any(&[PASSWORD_MISMATCH]),
-            Self::MetalToken => has_any(&[METAL_TOKEN_REJECTED]),
-            Self::HookHeaders => has_any(&[&hook_status(401), &hook_status(403)]),
-            Self::Other => false,
+    /// Whether this failure is a rejection of the file's content.
+    pub(super) const fn is_rejection(self, failure: AuthFailure) -> bool {
+        match failure {
+            AuthFailure::UnknownCa => {
+                matches!(self, Self::Api | Self::HealthCa | Self::EtcdCa | Self::MetalCa | Self::HookCa)
+            }
+            AuthFailure::ApiAccount => matches!(self, Self::Api),
+            AuthFailure::HealthCheck => matches!(self, Self::HealthIdentity),
+            AuthFailure::CertificateAlert | AuthFailure::OtherAlert | AuthFailure::EtcdUser => {
+                matches!(self, Self::EtcdIdentity)
+            }
+            AuthFailure::BgpPassword => matches!(self, Self::BgpPassword),
+            AuthFailure::MetalToken => matches!(self, Self::MetalToken),
+            AuthFailure::HookHeaders => matches!(self, Self::HookHeaders),
         }
     }
 
     /// Whether this rejection need not last. With TLS 1.3, only some requests see etcd's alert. The others find the
     /// connection closed.
-    pub(super) fn is_conclusive(self, rejection: &str) -> bool {
-        self == Self::EtcdIdentity && CERTIFICATE_ALERTS.iter().any(|alert| rejection.contains(alert))
+    pub(super) fn is_conclusive(self, failure: Option<AuthFailure>) -> bool {
+        self == Self::EtcdIdentity && failure == Some(AuthFailure::CertificateAlert)
     }
 
     /// Whether the finding reports such a rejection. With a mere warning, another server or session still works.
@@ -75,7 +66,8 @@ impl Purpose {
             // A finding has only the last error, so the API servers are probed instead.
             Self::Api | Self::Other => &[],
         };
-        finding.severity == Severity::Error && codes.contains(&finding.code) && self.is_rejection(&finding.message())
+        let is_rejection = finding.auth_failure.is_some_and(|failure| self.is_rejection(failure));
+        finding.severity == Severity::Error && codes.contains(&finding.code) && is_rejection
     }
 }
 
@@ -136,10 +128,9 @@ fn checks_api_server(health: &HealthConfig, api_port: u16) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use tokio_rustls::rustls::{AlertDescription, CertificateError, Error};
-
     use super::*;
     use crate::base::findings::Kind;
+    use crate::base::message::Message;
     use crate::protocols::bgp::md5::{Counters, Diagnosis, ProbeResult};
     use crate::settings::ConfigErrors;
     use crate::settings::tests::config;
@@ -166,49 +157,55 @@ mod tests {
     }
 
     #[test]
-    fn a_ca_is_blamed_only_for_a_certificate_that_it_has_not_signed() {
-        for (error, expected) in [
-            (CertificateError::UnknownIssuer, true),
-            (CertificateError::BadSignature, true),
-            (CertificateError::Expired, false),
-            (CertificateError::NotValidForName, false),
-        ] {
-            let text = Error::InvalidCertificate(error).to_string();
-            for purpose in [Purpose::Api, Purpose::HealthCa, Purpose::EtcdCa, Purpose::MetalCa, Purpose::HookCa] {
-                assert_eq!(purpose.is_rejection(&text), expected, "{purpose:?} {text}");
-            }
-        }
-    }
+    fn each_failure_blames_only_its_files() {
+        use Purpose::{
+            Api, BgpPassword, EtcdCa, EtcdIdentity, HealthCa, HealthIdentity, HookCa, HookHeaders, MetalCa, MetalToken,
+            Other,
+        };
 
-    #[test]
-    fn hook_headers_are_blamed_only_for_401_and_403() {
-        for (code, expected) in [(401, true), (403, true), (404, false), (500, false)] {
-            let text = hook_status(http::StatusCode::from_u16(code).unwrap());
-            assert_eq!(Purpose::HookHeaders.is_rejection(&text), expected, "{text}");
+        let all = [
+            Api,
+            HealthCa,
+            HealthIdentity,
+            EtcdCa,
+            EtcdIdentity,
+            BgpPassword,
+            MetalCa,
+            MetalToken,
+            HookCa,
+            HookHeaders,
+            Other,
+        ];
+        for (failure, expected) in [
+            (AuthFailure::UnknownCa, vec![Api, HealthCa, EtcdCa, MetalCa, HookCa]),
+            (AuthFailure::CertificateAlert, vec![EtcdIdentity]),
+            (AuthFailure::OtherAlert, vec![EtcdIdentity]),
+            (AuthFailure::ApiAccount, vec![Api]),
+            (AuthFailure::HealthCheck, vec![HealthIdentity]),
+            (AuthFailure::EtcdUser, vec![EtcdIdentity]),
+            (AuthFailure::BgpPassword, vec![BgpPassword]),
+            (AuthFailure::MetalToken, vec![MetalToken]),
+            (AuthFailure::HookHeaders, vec![HookHeaders]),
+        ] {
+            let blamed = all.into_iter().filter(|purpose| purpose.is_rejection(failure));
+            assert_eq!(Vec::from_iter(blamed), expected, "{failure:?}");
         }
     }
 
     #[test]
     fn only_an_alert_about_the_client_certificate_of_etcd_is_conclusive() {
-        let alert = |description| Error::AlertReceived(description).to_string();
-        for (rejection, expected) in [
-            (alert(AlertDescription::BadCertificate), true),
-            (alert(AlertDescription::CertificateExpired), true),
-            (alert(AlertDescription::UnknownCA), true),
-            // etcd cannot read its own certificate while a tool replaces it.
-            (alert(AlertDescription::InternalError), false),
-            (format!("permission denied; {ETCD_USER_DENIED}"), false),
-        ] {
-            assert!(Purpose::EtcdIdentity.is_rejection(&rejection), "{rejection}");
-            assert_eq!(Purpose::EtcdIdentity.is_conclusive(&rejection), expected, "{rejection}");
-        }
+        assert!(Purpose::EtcdIdentity.is_conclusive(Some(AuthFailure::CertificateAlert)));
+        assert!(!Purpose::EtcdIdentity.is_conclusive(Some(AuthFailure::OtherAlert)));
+        assert!(!Purpose::EtcdIdentity.is_conclusive(Some(AuthFailure::EtcdUser)));
+        assert!(!Purpose::Api.is_conclusive(Some(AuthFailure::CertificateAlert)));
     }
 
     #[test]
     fn a_password_is_not_blamed_for_a_closed_port_or_beside_a_working_session() {
         let is_rejected = |severity, unsigned| {
             let diagnosis = Diagnosis { has_password: true, counters: Counters::default(), unsigned, others: vec![] };
-            let finding = Finding::new(severity, SESSION_DOWN, Kind::Peer.named("a"), diagnosis.to_string(), "");
+            let message = Message::plain(diagnosis.to_string()).with_auth_failure(diagnosis.auth_failure());
+            let finding = message.into_finding(severity, SESSION_DOWN, Kind::Peer.named("a"), "");
             Purpose::BgpPassword.is_rejected_in(&finding)
         };
         assert!(is_rejected(Severity::Error, Some(ProbeResult::Silence)));

@@ -33,7 +33,7 @@ fn start(event: Event, term: u64) -> Action {
 }
 
 fn failed() -> AttemptResult {
-    AttemptResult::Failure("exit status: 1".to_owned())
+    AttemptResult::Failure("exit status: 1".into())
 }
 
 #[test]
@@ -66,7 +66,7 @@ fn retries_back_off_and_end() {
     }
     let retried = [0, 1, 3, 7, 15, 31, 61].map(|seconds| (seconds, None));
     assert_eq!(attempts, [&retried[..], &[(91, Some(Event::Gain))]].concat());
-    let reason = "exit status: 1".to_owned();
+    let reason = "exit status: 1".into();
     let failing = HookFailure { vip: vip(1), event: Event::Gain, attempts: 8, reason, will_retry: false };
     assert_eq!(schedule.progress().failing, [(vip(1), failing)].into());
 }

@@ -40,7 +40,7 @@ impl Hooks {
             address: hook.vip.address().to_string(),
             event: hook.event.name().to_owned(),
             attempts: hook.attempts,
-            reason: hook.reason.clone(),
+            reason: hook.reason.to_string(),
             will_retry: hook.will_retry,
         }));
         status

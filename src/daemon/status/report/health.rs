@@ -62,7 +62,7 @@ impl Report<'_> {
 
         // Lease failures do not change the state: they usually affect all nodes, and must not fail readiness probes.
         reasons.extend(self.snapshot.elections.problem(self.moment.now));
-        reasons.extend(self.snapshot.placements.problem.clone());
+        reasons.extend(self.snapshot.placements.problem.as_ref().map(ToString::to_string));
         reasons.extend(self.snapshot.balancers.iter().filter_map(Balancer::problem).map(|problem| problem.to_string()));
         reasons
     }

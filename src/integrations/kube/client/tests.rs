@@ -13,7 +13,7 @@ use crate::host::namespace::closed_port;
 use crate::integrations::http::error_chain;
 use crate::integrations::http::tls::Trust;
 use crate::integrations::http::url::BaseUrl;
-use crate::integrations::kube::fault::classify;
+use crate::integrations::kube::fault::ServerFailure;
 use crate::integrations::kube::policy::Fault;
 use crate::integrations::kube::{CallError, Endpoint, Endpoints, credentials};
 
@@ -198,7 +198,8 @@ async fn write_to(status: fn(usize, &str) -> &'static str) -> (Result<String, Ca
 #[tokio::test]
 async fn a_rejection_by_a_starting_server_is_a_server_failure() {
     let failed = |status| {
-        Err(CallError::Unavailable(format!("the API server is not ready and may be starting (it returned {status})")))
+        let message = format!("the API server is not ready and may be starting (it returned {status})").into();
+        Err(CallError::Unavailable(ServerFailure { fault: Fault::Starting, message }))
     };
     let requests = ["PUT /lease", "GET /readyz"].map(str::to_owned).to_vec();
     assert_eq!(write_to(|_, _| "403 Forbidden").await, (failed("403 Forbidden"), requests.clone()));
@@ -221,8 +222,8 @@ async fn a_rejection_by_a_ready_server_counts_at_once() {
     let server = Server::start(|_, head| if head.contains("Bearer") { "401 Unauthorized" } else { "200 OK" }).await;
     let dir = Dir::new("expired");
     let request = Request::get("/lease").body(Vec::new()).unwrap();
-    let (error, fault) = classify(client(&dir, &server.url, "token: old").request_text(request).await.unwrap_err());
-    assert_eq!(fault, Fault::Account, "{error}");
+    let error = CallError::from(client(&dir, &server.url, "token: old").request_text(request).await.unwrap_err());
+    assert!(matches!(error, CallError::Unavailable(ServerFailure { fault: Fault::Account, .. })), "{error:?}");
 }
 
 #[tokio::test]
@@ -230,8 +231,8 @@ async fn a_refused_connection_means_that_the_server_is_down() {
     let (_reservation, address) = closed_port();
     let client = anonymous(&format!("http://{address}"), Vec::new());
     let request = Request::get("/version").body(Vec::new()).unwrap();
-    let (error, fault) = classify(client.request_text(request).await.unwrap_err());
-    assert_eq!(fault, Fault::Unreachable, "{error}");
+    let error = CallError::from(client.request_text(request).await.unwrap_err());
+    assert!(matches!(error, CallError::Unavailable(ServerFailure { fault: Fault::Unreachable, .. })), "{error:?}");
 }
 
 #[tokio::test]

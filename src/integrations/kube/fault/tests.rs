@@ -28,18 +28,30 @@ fn a_terminating_namespace_is_no_missing_permission() {
 
 #[test]
 fn faults_are_failures_with_a_remedy() {
+    let renew = "authentication failed; renew the token or client certificate (kubeadm certs renew) (401 R: why)";
+    let overloaded = Fault::Throttled(Duration::ZERO);
     let cases = [
-        (401, "authentication failed; renew the token or client certificate (kubeadm certs renew) (401 R: why)"),
-        (404, "the API server is unavailable or overloaded (404 R: why)"),
-        (429, "the API server is unavailable or overloaded (429 R: why)"),
-        (500, "API server error (500 R: why)"),
-        (503, "API server error (503 R: why)"),
+        (401, Fault::Account, Some(AuthFailure::ApiAccount), renew),
+        (404, Fault::Other, None, "the API server is unavailable or overloaded (404 R: why)"),
+        (429, overloaded, None, "the API server is unavailable or overloaded (429 R: why)"),
+        (500, Fault::Other, None, "API server error (500 R: why)"),
+        (503, Fault::Other, None, "API server error (503 R: why)"),
     ];
-    for (code, text) in cases {
-        assert_eq!(classify(code, "R"), CallError::Unavailable(text.to_owned()));
+    for (code, fault, auth_failure, text) in cases {
+        let message = Message::plain(text).with_auth_failure(auth_failure);
+        assert_eq!(classify(code, "R"), CallError::Unavailable(ServerFailure { fault, message }));
     }
-    let denied = "not permitted (403 R: why)";
-    assert_eq!(classify(403, "R"), CallError::Forbidden(denied.to_owned()));
+    let denied = Message::plain("not permitted (403 R: why)").with_auth_failure(Some(AuthFailure::ApiAccount));
+    assert_eq!(classify(403, "R"), CallError::forbidden(denied));
+}
+
+#[test]
+fn only_a_failed_connection_blames_the_ca() {
+    let text = "invalid peer certificate: UnknownIssuer";
+    let error = CallError::from(kube::Error::Service(text.into()));
+    assert_eq!(error.message().auth_failure, Some(AuthFailure::UnknownCa));
+    // The server quotes an error of its own.
+    assert_eq!(status_error(&Status::failure(text, "R").with_code(500)).message().auth_failure, None);
 }
 
 #[test]

@@ -86,7 +86,7 @@ async fn check_response(status: &str, body: &str) -> Result<(), ProbeError> {
 }
 
 fn failed(text: &str) -> Result<(), ProbeError> {
-    Err(ProbeError::Failed(text.to_owned()))
+    Err(ProbeError::Failed(text.into()))
 }
 
 #[tokio::test]
@@ -161,7 +161,8 @@ async fn credentials_are_sent_only_to_a_server_that_requires_them() {
     assert_eq!(authenticated(&server), [false, true, true]);
     // Rejected credentials are reported, and the next check is anonymous again.
     server.responses.lock().unwrap()[1] = response("403 Forbidden", "x");
-    let expected = failed("403 Forbidden (allow anonymous access to this path, or grant it to the kubeconfig's user)");
+    let text = "403 Forbidden (allow anonymous access to this path, or grant it to the kubeconfig's user)";
+    let expected = Err(ProbeError::Failed(Message::plain(text).with_auth_failure(Some(AuthFailure::HealthCheck))));
     assert_eq!(prober.check().await, expected);
     server.responses.lock().unwrap()[0] = response("200 OK", "ok");
     assert_eq!(prober.check().await, Ok(()));
@@ -174,7 +175,7 @@ async fn a_missing_ca_is_reported_with_its_remedy() {
     let dir = tempdir("ca");
     let absent = dir.join("admin.conf");
     let text = |result: Result<(), ProbeError>| match result {
-        Err(ProbeError::Fault(text)) => text.replace(&dir.display().to_string(), "DIR"),
+        Err(ProbeError::Fault(text)) => text.to_string().replace(&dir.display().to_string(), "DIR"),
         other => panic!("{other:?}"),
     };
     let error = text(prober("https://127.0.0.1:1/readyz", Some(&absent)).check().await);
@@ -218,7 +219,7 @@ async fn a_name_that_resolves_to_a_vip_is_a_configuration_error() {
     prober.target.vips = crate::base::publish::constant(vips);
     let result = prober.check().await;
     assert!(
-        matches!(&result, Err(ProbeError::Fault(text)) if text.contains("resolves to the virtual IP")),
+        matches!(&result, Err(ProbeError::Fault(text)) if text.cause.contains("resolves to the virtual IP")),
         "{result:?}"
     );
 }

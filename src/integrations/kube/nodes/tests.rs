@@ -16,7 +16,7 @@ fn the_local_node_is_found_by_name_or_by_a_unique_hostname_label() {
     let mut finder = LocalNodeFinder::new("h1".to_owned());
     let mut after = |seen| match finder.identify(seen) {
         Lookup::Found(node) => node.name,
-        Lookup::Failed(reason) | Lookup::Pending(reason) => reason.split(';').next().unwrap().to_owned(),
+        Lookup::Failed(reason) | Lookup::Pending(reason) => reason.cause.split(';').next().unwrap().to_owned(),
     };
     let list = |items| WatchUpdate::Listed { version: String::new(), items };
     assert_eq!(after(list(vec![node("n0", "h0")])), "no Node is named h1 or has the label kubernetes.io/hostname=h1");

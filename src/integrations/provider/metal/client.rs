@@ -350,15 +350,17 @@ fn display_name(device: &Device) -> String {
 /// Adds the remedy to an error that only the operator can fix.
 fn request_error(operation: &str, error: &JsonError) -> MetalError {
     match error {
-        JsonError::Certificate(text) => MetalError::permanent(
-            operation,
-            &format!(
-                "{text} (behind a TLS proxy, set --metalCA to its CA certificate; otherwise check the host name in \
+        JsonError::Certificate(message) => {
+            let reason = format!(
+                "{message} (behind a TLS proxy, set --metalCA to its CA certificate; otherwise check the host name in \
                  --metalAPI)"
-            ),
-        ),
+            );
+            MetalError { auth_failure: message.auth_failure, ..MetalError::permanent(operation, &reason) }
+        }
         JsonError::Authority(text) => MetalError::permanent(operation, &format!("--metalCA (metal_ca) {text}")),
-        JsonError::Failed(text) => MetalError::transient(operation, text),
+        JsonError::Failed(message) => {
+            MetalError { auth_failure: message.auth_failure, ..MetalError::transient(operation, &message.to_string()) }
+        }
     }
 }
 

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use serde::Deserialize;
 
-use crate::base::rejections::METAL_TOKEN_REJECTED;
+use crate::base::findings::AuthFailure;
+use crate::base::message::Message;
 
 // The `http` crate is not available without the `daemon` feature.
 const UNAUTHORIZED: u16 = 401;
@@ -31,6 +32,7 @@ pub struct MetalError {
     pub is_missing: bool,
     /// Whether the error is specific to one resource, so that other requests may succeed.
     pub concerns_one_resource: bool,
+    pub(crate) auth_failure: Option<AuthFailure>,
 }
 
 /// When to try again.
@@ -60,6 +62,7 @@ impl MetalError {
             retry: Retry::Later,
             is_missing: false,
             concerns_one_resource: false,
+            auth_failure: None,
         }
     }
 
@@ -71,7 +74,12 @@ impl MetalError {
             retry: Retry::Soon,
             is_missing: false,
             concerns_one_resource: false,
+            auth_failure: None,
         }
+    }
+
+    pub(crate) fn message(&self) -> Message {
+        Message::plain(&self.text).with_auth_failure(self.auth_failure)
     }
 
     /// Marks the error as specific to one resource.
@@ -100,7 +108,7 @@ impl MetalError {
             UNAUTHORIZED => Self::permanent(
                 operation,
                 &format!(
-                    "{METAL_TOKEN_REJECTED} ({summary}); set a valid one with --metalKeyFile, --metalKey, \
+                    "the API rejected the token ({summary}); set a valid one with --metalKeyFile, --metalKey, \
                      --provider-config or PACKET_AUTH_TOKEN"
                 ),
             ),
@@ -124,14 +132,15 @@ impl MetalError {
 
         // A redirect, a rejected token and the rate limit affect every request.
         let affects_all_requests = matches!(status, 300..=399 | UNAUTHORIZED | TOO_MANY_REQUESTS);
-        Self { concerns_one_resource: !affects_all_requests, ..error }
+        let auth_failure = (status == UNAUTHORIZED).then_some(AuthFailure::MetalToken);
+        Self { concerns_one_resource: !affects_all_requests, auth_failure, ..error }
     }
 
     fn rate_limited(operation: &str, summary: &str, retry_after: Option<Duration>) -> Self {
         let delay = retry_after.unwrap_or(DEFAULT_RETRY_AFTER).min(MAX_RETRY_AFTER);
         let seconds = delay.as_secs();
         let text = format!("{operation}: API rate limit exceeded ({summary}); retrying in {seconds} s");
-        Self { text, retry: Retry::After(delay), is_missing: false, concerns_one_resource: false }
+        Self { text, retry: Retry::After(delay), is_missing: false, concerns_one_resource: false, auth_failure: None }
     }
 }
 
@@ -164,6 +173,13 @@ pub fn retry_delay(retry: Retry, failures: u32) -> Duration {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_401_blames_the_token() {
+        for (status, expected) in [(401, Some(AuthFailure::MetalToken)), (403, None), (429, None), (500, None)] {
+            assert_eq!(MetalError::from_status("list", status, None, b"", "").message().auth_failure, expected);
+        }
+    }
 
     #[test]
     fn each_status_has_a_remedy_and_a_retry_delay() {

@@ -30,7 +30,7 @@ impl MetalProvider {
 
     /// Polls forever. The last valid data stays in effect while the API fails.
     pub(in crate::integrations::provider) async fn run(mut self, publisher: Publisher) {
-        publisher.change(|reported| reported.set_errors(METAL, vec![format!("no response from {SOURCE} yet")]));
+        publisher.change(|reported| reported.set_errors(METAL, vec![format!("no response from {SOURCE} yet").into()]));
         let mut failures = 0;
         loop {
             let delay = match self.metal.neighbors().await {
@@ -41,7 +41,7 @@ impl MetalProvider {
                 }
                 Err(error) => {
                     failures += 1;
-                    let errors = vec![format!("failed to {error}")];
+                    let errors = vec![error.message().prefixed("failed to ")];
                     publisher.change(|reported| reported.set_provided(METAL, Err(errors)));
                     retry_delay(error.retry, failures)
                 }

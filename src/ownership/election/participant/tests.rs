@@ -172,8 +172,8 @@ fn a_new_lease_is_marked_as_unserved() {
 
 #[test]
 fn a_store_that_rejects_renewals_is_not_reported_as_failing() {
-    let unavailable = CallError::Unavailable("timed out".to_owned());
-    let denied = CallError::Forbidden("forbidden".to_owned());
+    let unavailable = CallError::unavailable("timed out");
+    let denied = CallError::forbidden("forbidden");
     for (error, expected) in [(unavailable, true), (denied, true), (rejected(), false)] {
         let mut node = Node::new();
         let stored = node.acquire();
@@ -188,7 +188,7 @@ fn a_rejection_is_returned_for_the_log_and_kept_for_the_status() {
     let stored = node.acquire();
     assert_eq!(node.write(Some(&stored), |_| Err(rejected())), Some(rejected().to_string()));
     let cause = node.participant.failure().map(FailedCall::cause);
-    assert_eq!(cause, Some(format!("the last update failed: {}", rejected())));
+    assert_eq!(cause, Some(format!("the last update failed: {}", rejected()).into()));
 }
 
 #[test]

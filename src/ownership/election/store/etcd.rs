@@ -133,7 +133,7 @@ async fn read(client: Client, key: String) -> Result<Option<Lease>, EtcdError> {
     let response = client.range(RangeRequest::single(&key)).await?;
     let lease = response.kvs.first().map(decode).transpose();
     lease.map_err(|error| {
-        CallError::Unavailable(format!("etcd key {key} is not a valid Lease ({error}); delete the key")).into()
+        CallError::unavailable(format!("etcd key {key} is not a valid Lease ({error}); delete the key")).into()
     })
 }
 
@@ -207,7 +207,7 @@ fn watch_updates(response: WatchResponse, select: &Selector) -> Vec<Result<Watch
         return vec![Err(CallError::Rejected(Rejection::Expired))];
     }
     if response.canceled {
-        return vec![Err(CallError::Unavailable(response.cancel_reason))];
+        return vec![Err(CallError::unavailable(response.cancel_reason))];
     }
     response.events.iter().filter_map(|event| watch_update(event, select)).map(Ok).collect()
 }

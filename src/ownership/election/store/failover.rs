@@ -97,8 +97,10 @@ impl<E: Clone + Display + Send + Sync + 'static> Failover<E> {
             return Err(error);
         };
         match result {
-            // `Denied` would start the kubeadm bootstrap rule, which binds the VIP without a lease.
-            Err(CallError::Unavailable(reason) | CallError::Forbidden(reason)) => Err(CallError::Unavailable(reason)),
+            // `Forbidden` would start the kubeadm bootstrap rule, which binds the VIP without a lease.
+            Err(CallError::Unavailable(failure) | CallError::Forbidden(failure)) => {
+                Err(CallError::Unavailable(failure))
+            }
             // A rejection of the request shows that the endpoint works.
             Ok(_) | Err(CallError::Rejected(_)) => {
                 self.mark_working(server.index);
@@ -273,7 +275,7 @@ mod tests {
     async fn respond(endpoint: &'static str) -> Result<&'static str, CallError> {
         match endpoint {
             "hangs" => std::future::pending().await,
-            "down" => Err(CallError::Unavailable("connection refused".to_owned())),
+            "down" => Err(CallError::unavailable("connection refused")),
             "conflicts" => Err(CallError::Rejected(Rejection::Conflict)),
             _ => Ok(endpoint),
         }
@@ -309,6 +311,6 @@ mod tests {
     async fn a_call_fails_with_the_cause_or_times_out() {
         assert_eq!(Failover::new(vec!["down", "down"]).call(TIMEOUT, respond).await, respond("down").await);
         let timed_out = Failover::new(vec!["hangs"]).call(Duration::from_millis(50), respond).await;
-        assert_eq!(timed_out, Err(CallError::Unavailable("timed out after 50ms".to_owned())));
+        assert_eq!(timed_out, Err(CallError::unavailable("timed out after 50ms")));
     }
 }

@@ -173,7 +173,7 @@ impl Watch {
 
 fn decode(Versioned { number: version, value }: Versioned<Value>) -> Result<Lease, CallError> {
     let mut lease: Lease = serde_json::from_value(value)
-        .map_err(|error| CallError::Unavailable(format!("the members store an invalid lease: {error}")))?;
+        .map_err(|error| CallError::unavailable(format!("the members store an invalid lease: {error}")))?;
     lease.metadata.resource_version = Some(version.to_string());
     Ok(lease)
 }
@@ -182,7 +182,7 @@ pub(crate) fn call_error(error: ProposalError) -> CallError {
     match error {
         ProposalError::Mismatch => CallError::Rejected(Rejection::Conflict),
         ProposalError::UncertainMismatch => CallError::Rejected(Rejection::OutcomeUnknown),
-        ProposalError::NoMajority { .. } | ProposalError::Contended => CallError::Unavailable(error.to_string()),
+        ProposalError::NoMajority { .. } | ProposalError::Contended => CallError::unavailable(error.to_string()),
     }
 }
 

@@ -9,7 +9,7 @@ fn at(millis: u64) -> Instant {
 }
 
 fn failed() -> CheckResult {
-    CheckResult::Failed("500".to_owned())
+    CheckResult::Failed("500".into())
 }
 
 fn refused() -> CheckResult {
@@ -17,7 +17,7 @@ fn refused() -> CheckResult {
 }
 
 fn fault() -> CheckResult {
-    CheckResult::Fault("certificate".to_owned())
+    CheckResult::Fault("certificate".into())
 }
 
 /// The verdict after each of these, one a second.
@@ -73,8 +73,9 @@ fn health_records_the_last_failure() {
     let mut gate = Gate::new(RULES, at(0));
     gate.record(at(0), at(5), Ok, 0);
     gate.record(at(1000), at(1007), failed(), 0);
-    let failure =
-        |millis, text: &str| Some(Failure { at: at(millis), text: text.to_owned(), is_refused: text == "refused" });
+    let failure = |millis, text: &str| {
+        Some(Failure { at: at(millis), text: text.to_owned(), is_refused: text == "refused", auth_failure: None })
+    };
     assert_eq!(gate.health(), &Health { state: Good, was_good: true, last_error: failure(1007, "500") });
     gate.record(at(2000), at(2009), refused(), 0);
     assert_eq!(gate.health(), &Health { state: Bad, was_good: true, last_error: failure(2009, "refused") });

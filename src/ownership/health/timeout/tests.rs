@@ -10,7 +10,7 @@ fn ms(millis: u64) -> Duration {
 }
 
 fn error() -> CheckResult {
-    CheckResult::Failed("500".to_owned())
+    CheckResult::Failed("500".into())
 }
 
 fn new_gate(timeout: Timeout) -> TimedGate {
@@ -117,9 +117,9 @@ fn a_negative_answer_differs_from_a_timeout_and_from_an_invalid_check() {
     let start = Instant::from_boot(Duration::ZERO);
     let policy = CheckPolicy { period: Duration::from_secs(1), fall: 1, rise: 1 };
     for (seconds, result, expected) in [
-        (2, CheckResult::Failed(String::new()), HealthCause::CheckFailed),
-        (3, CheckResult::Failed(String::new()), HealthCause::CheckUnanswered),
-        (0, CheckResult::Fault(String::new()), HealthCause::CheckInvalid),
+        (2, CheckResult::Failed("".into()), HealthCause::CheckFailed),
+        (3, CheckResult::Failed("".into()), HealthCause::CheckUnanswered),
+        (0, CheckResult::Fault("".into()), HealthCause::CheckInvalid),
     ] {
         let mut gate = TimedGate::new(policy, Timeout::Fixed(Duration::from_secs(3)), start);
         let check = gate.start(start);

@@ -14,6 +14,7 @@ use tokio::task::JoinSet;
 use super::link::connect_result;
 use super::status::StatusWriter;
 use crate::base::clock::{self, sleep_until};
+use crate::base::message::Message;
 use crate::base::time::Instant;
 use crate::host::sockopt;
 use crate::protocols::bgp::discovery::{Discovery, PendingLookup};
@@ -118,8 +119,9 @@ impl Dialer {
         reason: &Reason,
         hops: Hops,
         status: &StatusWriter,
-    ) -> String {
+    ) -> Message {
         let mut parts = vec![reason.to_string()];
+        let mut auth_failure = None;
 
         let ttl = self.ttl_diagnosis(from, reason, hops);
         // TTL drops already explain the failure, so do not suggest a missing password.
@@ -128,6 +130,7 @@ impl Dialer {
             && (md5.has_password || !has_ttl_drops)
         {
             parts.push(md5.to_string());
+            auth_failure = md5.auth_failure();
         }
 
         if let Some(ttl) = ttl {
@@ -145,7 +148,7 @@ impl Dialer {
             parts.push(hint.to_owned());
         }
 
-        parts.join("; ")
+        Message::plain(parts.join("; ")).with_auth_failure(auth_failure)
     }
 
     /// Collects TCP-MD5 diagnostics for an attempt that timed out.

@@ -20,7 +20,9 @@ use super::proto::{
     LeaseGrantRequest, LeaseKeepAliveRequest, LeaseKeepAliveResponse, RangeRequest, RangeResponse, TxnRequest,
     TxnResponse, WatchCreateRequest, WatchRequest, WatchResponse,
 };
-use crate::base::rejections::ETCD_USER_DENIED;
+use crate::base::findings::AuthFailure;
+use crate::base::message;
+use crate::integrations::http::tls_failure;
 use crate::integrations::kube::CallError;
 
 /// Why a request to etcd has failed.
@@ -46,7 +48,7 @@ pub(crate) enum EtcdError {
 impl From<EtcdError> for CallError {
     fn from(error: EtcdError) -> Self {
         match error {
-            EtcdError::HttpOnly | EtcdError::Http2(_) => Self::Unavailable(error.to_string()),
+            EtcdError::HttpOnly | EtcdError::Http2(_) => Self::unavailable(error.to_string()),
             EtcdError::Call(error) => error,
         }
     }
@@ -148,18 +150,20 @@ pub(super) fn call_error(status: Status) -> EtcdError {
     let message = status.message();
     // With authentication on, etcd reports an empty user name if the request carries no user.
     if status.code() == Code::PermissionDenied || message.contains("user name is empty") {
-        return CallError::Forbidden(format!(
-            "{message}; {ETCD_USER_DENIED} with access to the prefixes that `vipcast check` lists"
-        ))
-        .into();
+        let text = format!(
+            "{message}; the Common Name of --etcdCert must be an etcd user with access to the prefixes that \
+             `vipcast check` lists"
+        );
+        let denial = message::Message::plain(text).with_auth_failure(Some(AuthFailure::EtcdUser));
+        return CallError::forbidden(denial).into();
     }
     if status.code() == Code::Unimplemented {
-        return CallError::Unavailable(format!(
+        return CallError::unavailable(format!(
             "{message}; set --etcdEndpoints to etcd's --listen-client-urls, which serve gRPC"
         ))
         .into();
     }
-    CallError::Unavailable(message.to_owned()).into()
+    CallError::unavailable(message).into()
 }
 
 /// Reports the innermost cause of `error`, and the options to check for common misconfigurations.
@@ -183,7 +187,8 @@ pub(super) fn transport_error(error: &(dyn Error + 'static)) -> EtcdError {
     } else {
         ""
     };
-    CallError::Unavailable(format!("{cause}{remedy}")).into()
+    let message = message::Message::plain(format!("{cause}{remedy}"));
+    CallError::unavailable(message.with_auth_failure(tls_failure(&cause))).into()
 }
 
 #[cfg(test)]
@@ -191,9 +196,25 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_denial_or_an_alert_names_the_credentials() {
+        let broken = |text| Status::from_error(Box::new(std::io::Error::other(text)));
+        for (status, expected) in [
+            (Status::permission_denied("etcdserver: permission denied"), Some(AuthFailure::EtcdUser)),
+            (Status::invalid_argument("etcdserver: user name is empty"), Some(AuthFailure::EtcdUser)),
+            (broken("received fatal alert: UnknownCA"), Some(AuthFailure::CertificateAlert)),
+            (broken("invalid peer certificate: UnknownIssuer"), Some(AuthFailure::UnknownCa)),
+            (broken("connection reset"), None),
+            (Status::unavailable("etcdserver: no leader"), None),
+        ] {
+            let error = CallError::from(call_error(status));
+            assert_eq!(error.message().auth_failure, expected, "{error}");
+        }
+    }
+
+    #[test]
     fn a_cause_is_recognized_by_its_type_and_not_by_its_text() {
         assert_eq!(call_error(Status::from_error(Box::new(EtcdError::HttpOnly))), EtcdError::HttpOnly);
         let text = EtcdError::HttpOnly.to_string();
-        assert_eq!(call_error(Status::unavailable(text.clone())), EtcdError::Call(CallError::Unavailable(text)));
+        assert_eq!(call_error(Status::unavailable(text.clone())), EtcdError::Call(CallError::unavailable(text)));
     }
 }

@@ -117,7 +117,7 @@ impl Endpoint {
         let client = match tokio::time::timeout(timeout, self.connect()).await {
             Ok(Ok(client)) => client,
             Ok(Err(error)) => return Err(transport_error(&*error)),
-            Err(_) => return Err(CallError::Unavailable(format!("connection timed out after {timeout:?}")).into()),
+            Err(_) => return Err(CallError::unavailable(format!("connection timed out after {timeout:?}")).into()),
         };
         self.connection.send(Some(client.clone()));
         Ok(client)

@@ -63,7 +63,7 @@ async fn a_router_that_is_too_far_away_is_named_as_the_cause() {
         let (mut peer, _) = started(PeerHost::Address([198, 51, 100, 1].into()), 179, |peer| peer.hops = hops);
         let reason = Reason::Down("connect: no route to host".to_owned());
         let text = peer.dialer.describe_reason(StateName::Connect, &reason, hops, &peer.context.status);
-        assert_eq!(text.split_once("; ").map(|(_, hint)| hint), hint);
+        assert_eq!(text.cause.split_once("; ").map(|(_, hint)| hint), hint);
     }
 }
 

@@ -150,7 +150,9 @@ fn a_password_mismatch_times_out_with_a_diagnosis() {
     let config = SpeakerConfig { hold_time: Duration::from_secs(3), ..config(vec![peer.clone()]) };
     let running = Running::start_with(config, routes(Until::Forever));
     let status = running.wait(&peer, |status| status.last_error.is_some());
-    let error = status.last_error.unwrap().to_string();
+    let error = status.last_error.unwrap();
+    assert_eq!(error.auth_failure, Some(crate::base::findings::AuthFailure::BgpPassword));
+    let error = error.to_string();
     // On the loopback the SYN arrives in this network namespace, so the local counter sees it.
     let words: Vec<&str> = error.split(' ').filter(|word| word.parse::<u32>().is_err()).collect();
     assert_eq!(
