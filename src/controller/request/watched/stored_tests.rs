@@ -93,6 +93,11 @@ fn stored_services_are_read_whole() {
             None,
         ),
         (
+            include_str!("../../../../tests/golden/stored/6-service-node.json"),
+            ServiceRequest { marks: [Mark::OnNode(ip("10.77.0.12"))].into(), ..served(&["10.77.0.12"], None) },
+            None,
+        ),
+        (
             include_str!("../../../../tests/golden/stored/8-service-node.json"),
             ServiceRequest { marks: [Mark::OnNode(ip("10.77.0.12"))].into(), ..served(&["10.77.0.12"], None) },
             None,
@@ -128,6 +133,13 @@ fn stored_services_are_read_whole() {
 fn stored_services_of_ip_address_pools_are_read_whole() {
     let cases = [
         (include_str!("../../../../tests/golden/stored/4-service-metallb.json"), "10.77.0.200", None, None, false),
+        (
+            include_str!("../../../../tests/golden/stored/6-service-metallb.json"),
+            "10.77.0.200",
+            None,
+            Some([("zone".to_owned(), "a".to_owned())].into()),
+            false,
+        ),
         (
             include_str!("../../../../tests/golden/stored/8-service-metallb.json"),
             "10.77.0.200",

@@ -59,6 +59,27 @@ async fn stored_candidates_are_read_whole() {
             preferred,
         ),
         (
+            include_str!("../../../../tests/golden/stored/6-candidate.json"),
+            CandidateRecord {
+                health: NodeHealth::Starting,
+                reason: "waiting for the first BGP session".to_owned(),
+                established_sessions: 0,
+                ..healthy("n1/32cb8d8a89d98017.41ee687e7250.1ebec615273f", "212", 1799173174144759)
+            },
+            Priority::default(),
+        ),
+        (
+            include_str!("../../../../tests/golden/stored/7-candidate.json"),
+            CandidateRecord {
+                health: NodeHealth::Disconnected,
+                impairment: Some(HealthImpairment::Degraded),
+                reason: "no BGP session is established".to_owned(),
+                established_sessions: 0,
+                ..healthy("n1/c0b9e58b2e5c3837.40841d13d4a5.1ebec615273f", "646", 1799173230733824)
+            },
+            Priority::default(),
+        ),
+        (
             include_str!("../../../../tests/golden/stored/8-candidate.json"),
             CandidateRecord {
                 health: NodeHealth::Disconnected,

@@ -33,6 +33,7 @@ fn held(instance: &str, term: u64, prepend: Option<u8>, stale_seconds: u64) -> R
 }
 
 #[test]
+#[expect(clippy::too_many_lines, reason = "a table of samples")]
 fn stored_records_are_read_and_written_back_whole() {
     let cases = [
         (
@@ -61,6 +62,18 @@ fn stored_records_are_read_and_written_back_whole() {
         (
             include_str!("../../../../tests/golden/stored/5-election.json"),
             held("n3/2d4c0a341931006a.928b7371773e.1ebec615273f", 1799164496, Some(3), 605),
+        ),
+        (
+            include_str!("../../../../tests/golden/stored/6-election.json"),
+            held("n1/32cb8d8a89d98017.41ee687e7250.1ebec615273f", 1799173190, Some(3), 605),
+        ),
+        (
+            include_str!("../../../../tests/golden/stored/7-election.json"),
+            Reading {
+                offered_to: Some("n2/ea53cf7b00fb9632.2965b787fd91.1ebec615273f"),
+                has_degraded_offer: true,
+                ..held("n1/447798cbf66ee692.cbddd714137f.1ebec615273f", 1799173400, Some(3), 600)
+            },
         ),
         (
             include_str!("../../../../tests/golden/stored/8-election.json"),

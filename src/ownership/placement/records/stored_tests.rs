@@ -52,6 +52,17 @@ fn stored_members_are_read_whole() {
         ..Profile::default()
     };
     let planned = Profile { origin: Some(OriginSource::Plan), ..bgp.clone() };
+    let peering = Peering { router_ids: [Ipv4Addr::new(10, 77, 0, 1)].into(), ..peering };
+    let identified = Profile { peering: Some(peering), ..planned.clone() };
+    let only_agent = Profile {
+        impairments: [Impairment::NoProxy].into(),
+        reads_shards: true,
+        lacks_session: true,
+        has_only_agent: true,
+        ..arp.clone()
+    };
+    let ipv4_link =
+        Attachment { names: vec!["eth0".to_owned()], has_carrier: true, subnets: [(ip("10.77.0.0"), 24)].into() };
     let applied = |applied| Progress { applied, ..Progress::default() };
     let pending = Progress { is_withdrawn: true, pending: [ip("10.88.1.1")].into(), ..applied(2) };
     let cases = [
@@ -60,7 +71,7 @@ fn stored_members_are_read_whole() {
             member(
                 "n1/p19209e227e1094f2.10fecf8db806.d51c1d4ee827",
                 1799163050196,
-                Profile { impairments: [Impairment::Drained].into(), ..arp.clone() },
+                Profile { impairments: [Impairment::Drained].into(), ..arp },
                 applied(3),
             ),
         ),
@@ -70,36 +81,38 @@ fn stored_members_are_read_whole() {
         ),
         (
             include_str!("../../../../tests/golden/stored/5-member.json"),
-            member("n1/p80cb3c1c29522a65.ee2278475ff9.d51c1d4ee827", 1799164549910, planned.clone(), pending.clone()),
+            member("n1/p80cb3c1c29522a65.ee2278475ff9.d51c1d4ee827", 1799164549910, planned, pending.clone()),
+        ),
+        (
+            include_str!("../../../../tests/golden/stored/7-member.json"),
+            Report {
+                state: MemberState::Idle,
+                ..member(
+                    "n1/p2307f6374670b2ab.40841d13d4a5.d51c1d4ee827",
+                    1799173209155,
+                    identified.clone(),
+                    Progress { is_withdrawn: true, ..applied(12) },
+                )
+            },
+        ),
+        (
+            include_str!("../../../../tests/golden/stored/7-member-agent.json"),
+            member(
+                "n1/p970ba6f49eb9e6db.cbddd714137f.d51c1d4ee827",
+                1799173464057,
+                Profile { links: vec![ipv4_link], ..only_agent.clone() },
+                applied(0),
+            ),
         ),
         (
             include_str!("../../../../tests/golden/stored/8-member.json"),
-            member(
-                "n1/p9a45ab0438f7c3d3.cbddd714137f.d51c1d4ee827",
-                1799162901491,
-                Profile {
-                    peering: Some(Peering { router_ids: [Ipv4Addr::new(10, 77, 0, 1)].into(), ..peering }),
-                    ..planned
-                },
-                pending,
-            ),
+            member("n1/p9a45ab0438f7c3d3.cbddd714137f.d51c1d4ee827", 1799162901491, identified, pending),
         ),
         (
             include_str!("../../../../tests/golden/stored/8-member-agent.json"),
             Report {
                 state: MemberState::Idle,
-                ..member(
-                    "n1/p627bc610bdb8ceba.cbddd714137f.d51c1d4ee827",
-                    1799162989490,
-                    Profile {
-                        impairments: [Impairment::NoProxy].into(),
-                        reads_shards: true,
-                        lacks_session: true,
-                        has_only_agent: true,
-                        ..arp
-                    },
-                    applied(0),
-                )
+                ..member("n1/p627bc610bdb8ceba.cbddd714137f.d51c1d4ee827", 1799162989490, only_agent, applied(0))
             },
         ),
     ];
@@ -177,6 +190,22 @@ fn stored_plans_are_read_whole() {
                     entry("10.88.1.3", "n3", 1799164597, fence(0, Origin::Incomplete, None), Phase::Settled),
                 ],
             ),
+        ),
+        (
+            include_str!("../../../../tests/golden/stored/6-plan.json"),
+            Plan {
+                removed_term: Some(1799173182),
+                replaced_fences: [("n1".into(), fence(2, Origin::Igp, Some(5)))].into(),
+                ..plan(
+                    23,
+                    &[("n1", 1799173210385), ("n2", 1799173215231)],
+                    [
+                        entry("10.88.1.1", "n2", 1799173219, fence(2, Origin::Igp, Some(6)), Phase::Settled),
+                        entry("10.88.1.2", "n1", 1799173214, fence(4, Origin::Incomplete, Some(7)), Phase::Settled),
+                        entry("10.88.1.3", "n1", 1799173214, fence(3, Origin::Egp, Some(5)), Phase::Settled),
+                    ],
+                )
+            },
         ),
         (
             include_str!("../../../../tests/golden/stored/8-plan.json"),

@@ -7,6 +7,7 @@ use crate::ownership::election::lease::stored_tests::record;
 fn stored_notices_are_read_whole() {
     let samples = [
         include_str!("../../../../../tests/golden/stored/3-election.json"),
+        include_str!("../../../../../tests/golden/stored/7-election.json"),
         include_str!("../../../../../tests/golden/stored/8-election.json"),
     ];
     for record in samples.map(record) {

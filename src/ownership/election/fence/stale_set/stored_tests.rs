@@ -14,6 +14,8 @@ fn stale(node: &str, term: u64, attributes: FenceAttributes, seconds: u32) -> St
 
 #[test]
 fn stored_routes_are_read_whole() {
+    let egp = FenceAttributes { origin: Origin::Egp, ..fence(3, Some(7)) };
+    let incomplete = |med| FenceAttributes { origin: Origin::Incomplete, ..fence(4, Some(med)) };
     let cases = [
         (include_str!("../../../../../tests/golden/stored/3-election.json"), None),
         (
@@ -23,6 +25,24 @@ fn stored_routes_are_read_whole() {
                 bound_seconds: 600,
                 holder: Some(fence(3, None)),
                 stale: vec![stale("n1", 1799164488, fence(4, None), 605)],
+            }),
+        ),
+        (
+            include_str!("../../../../../tests/golden/stored/6-election.json"),
+            Some(StoredRoutes {
+                renew_time: 1799173191980369,
+                bound_seconds: 600,
+                holder: Some(egp),
+                stale: vec![stale("n3", 1799173174, incomplete(8), 605)],
+            }),
+        ),
+        (
+            include_str!("../../../../../tests/golden/stored/7-election.json"),
+            Some(StoredRoutes {
+                renew_time: 1799173422679454,
+                bound_seconds: 600,
+                holder: Some(incomplete(7)),
+                stale: vec![stale("n1", 1799173400, egp, 587)],
             }),
         ),
         (
