@@ -36,7 +36,7 @@ jobs:
     steps:
       - uses: actions/checkout@v4
         with:
-          # The upgrade scenarios build earlier releases.
+          # The upgrade scenarios build the latest release.
           fetch-depth: 0
       - uses: actions/setup-go@v5
         with:

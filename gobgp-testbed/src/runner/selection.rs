@@ -82,7 +82,6 @@ fn matches_filter(name: &str, filter: &str) -> bool {
 mod tests {
     use super::*;
     use crate::parts::readme::repository_file;
-    use crate::parts::release::Release;
     use crate::scenarios::AREAS;
 
     fn select(arguments: &[&str]) -> Result<Selection> {
@@ -136,8 +135,8 @@ mod tests {
     }
 
     #[test]
-    fn the_gate_builds_only_the_latest_release() {
-        assert_eq!(select(&[]).unwrap().prerequisites(), [Prerequisite::Release(Release::Latest)].into());
+    fn the_gate_builds_only_the_release() {
+        assert_eq!(select(&[]).unwrap().prerequisites(), [Prerequisite::Release].into());
         assert_eq!(select(&["--quick"]).unwrap().prerequisites(), BTreeSet::new());
     }
 

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use crate::parts::release::Release;
+use crate::parts::release;
 use crate::parts::router::Generation;
 
 /// When and how a scenario runs.
@@ -63,8 +63,8 @@ impl Tags {
         self.needs(Prerequisite::Metallb)
     }
 
-    pub(crate) const fn needs_release(self, release: Release) -> Self {
-        self.needs(Prerequisite::Release(release))
+    pub(crate) const fn needs_release(self) -> Self {
+        self.needs(Prerequisite::Release)
     }
 
     const fn needs(self, prerequisite: Prerequisite) -> Self {
@@ -141,7 +141,8 @@ pub(crate) enum Prerequisite {
     Machine,
     /// MetalLB's controller and speaker, with its CRDs and chart.
     Metallb,
-    Release(Release),
+    /// The release of vipcast that users run.
+    Release,
 }
 
 /// The word that `build_prerequisites` in `gobgp-testbed/tests.sh` reads.
@@ -152,7 +153,7 @@ impl fmt::Display for Prerequisite {
             Self::CurrentRouters => f.write_str("current-routers"),
             Self::Machine => f.write_str("machine"),
             Self::Metallb => f.write_str("metallb"),
-            Self::Release(release) => write!(f, "release-{}", release.commit()),
+            Self::Release => write!(f, "release-{}", release::COMMIT),
         }
     }
 }

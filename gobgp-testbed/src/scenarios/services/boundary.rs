@@ -12,7 +12,7 @@ use crate::json::Lookup as _;
 use crate::lab::{Net, VIP, management_address};
 use crate::parts::api::Api;
 use crate::parts::apiserver;
-use crate::parts::release::Release;
+use crate::parts::release;
 use crate::parts::router::{Router, RouterConfig, RouterKind};
 use crate::parts::service::{ADDRESSES, Service, ready_on};
 use crate::parts::vipcast::VipcastSpec;
@@ -70,7 +70,7 @@ fn upgrade_and_confine(cluster: &mut Cluster, api: &Api) -> Result<()> {
     register_node(api, "n1", management_address(1).into())?;
     let proxy = start_kube_proxy(cluster, 1)?;
     let spec = spec(cluster, 1, &[&bird])?.switch("bgpAttachIPToInterface").flag("servicesPool", POOL_NAME);
-    let released = cluster.site.vipcast(1, &spec.clone().program(Release::Latest.program()?))?;
+    let released = cluster.site.vipcast(1, &spec.clone().program(release::program()?))?;
     let web = create(api, "web", &[])?;
     let legacy = create(api, "legacy", &[(ADDRESSES, LEGACY_IP)])?;
     let tagged = create(api, "tagged", &[(ADDRESSES, TAGGED_IP), (OPTIONS, "community=65000:80")])?;

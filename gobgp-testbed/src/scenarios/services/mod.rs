@@ -28,7 +28,6 @@ mod unbound;
 mod vlan;
 
 use super::{Run, Scenario, Tags};
-use crate::parts::release::Release;
 
 pub(super) const SCENARIOS: &[Scenario] = &[
     Scenario {
@@ -119,7 +118,7 @@ pub(super) const SCENARIOS: &[Scenario] = &[
         name: "80-services-boundary",
         description: "after an upgrade, a range confines addresses, sharing, VLANs and route options until the \
              refusal's command is run; running Services keep their addresses, and check lists them",
-        tags: Tags::gate().needs_release(Release::Latest),
+        tags: Tags::gate().needs_release(),
         run: Run::Cluster(boundary::run),
     },
     Scenario {
@@ -197,29 +196,11 @@ pub(super) const SCENARIOS: &[Scenario] = &[
         run: Run::Cluster(loopback::run),
     },
     Scenario {
-        name: "80-services-shards",
-        description: "300 addresses keep one owner each while an upgrade from 79f0222 shards the plan, its Leases are \
-             deleted, and a rollback joins it again",
-        tags: Tags::full().needs_release(Release::Format3),
-        run: Run::Cluster(|cluster| shards::shards(cluster, Release::Format3)),
-    },
-    Scenario {
         name: "80-services-shards-latest",
-        description: "the same from the latest release, with a plan that stays sharded",
-        tags: Tags::full().needs_release(Release::Latest),
-        run: Run::Cluster(|cluster| shards::shards(cluster, Release::Latest)),
-    },
-    Scenario {
-        name: "80-services-shards-format6",
-        description: "the same from 9af4179",
-        tags: Tags::full().needs_release(Release::Format6),
-        run: Run::Cluster(|cluster| shards::shards(cluster, Release::Format6)),
-    },
-    Scenario {
-        name: "80-services-shards-format5",
-        description: "the same from 17bd208",
-        tags: Tags::full().needs_release(Release::Format5),
-        run: Run::Cluster(|cluster| shards::shards(cluster, Release::Format5)),
+        description: "300 addresses in a sharded plan keep one owner each during an upgrade from the latest release, \
+             the deletion of its Leases, and a rollback",
+        tags: Tags::full().needs_release(),
+        run: Run::Cluster(shards::shards),
     },
     Scenario {
         name: "80-services-pool",

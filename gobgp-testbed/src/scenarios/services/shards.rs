@@ -1,7 +1,6 @@
 //! A placement plan that is too large for one Lease: an upgrade, deleted Leases and the rollback.
 //!
 //! The plan says which node serves which address. A large one is *sharded*, which means split over several Leases.
-//! 79f0222 is the commit of a release that reads only a whole plan.
 
 use std::path::Path;
 use std::rc::Rc;
@@ -14,7 +13,7 @@ use crate::cluster::Cluster;
 use crate::events::event;
 use crate::parts::api::{Api, LEASES};
 use crate::parts::arp;
-use crate::parts::release::Release;
+use crate::parts::release;
 use crate::paths;
 use crate::process::Process;
 use crate::support::services::lan_spec;
@@ -27,10 +26,9 @@ const PLAN_LEASE: &str = "plndr-svcs-lock-placement.plan";
 /// The first of the Leases that hold the parts of a sharded plan.
 const SHARD_LEASE: &str = "plndr-svcs-lock-placement.shard-0";
 
-/// Two nodes are upgraded from `release`, and rolled back. Each address keeps one owner.
-pub(super) fn shards(cluster: &mut Cluster, release: Release) -> Result<()> {
-    let previous_release = release.program()?;
-    let mixed_form = if release == Release::Format3 { PlanForm::Whole } else { PlanForm::Sharded };
+/// Two nodes are upgraded from the latest release, and rolled back. Each address keeps one owner.
+pub(super) fn shards(cluster: &mut Cluster) -> Result<()> {
+    let previous_release = release::program()?;
     let api = cluster.api(1)?;
     for number in 0..SERVICE_COUNT {
         arp::service(&api, number)?;
@@ -42,11 +40,10 @@ pub(super) fn shards(cluster: &mut Cluster, release: Release) -> Result<()> {
     let mut n2 = start_node(cluster, 2, previous_release)?;
     wait_single_owners(cluster)?;
 
-    // The plan is sharded only once every node can read that form.
     restart_with(cluster, &mut n1, 1, &current_release)?;
-    wait_form(&api, mixed_form)?;
+    wait_sharded(&api)?;
     restart_with(cluster, &mut n2, 2, &current_release)?;
-    wait_form(&api, PlanForm::Sharded)?;
+    wait_sharded(&api)?;
 
     // The Services' leader writes deleted Leases again, and a new process reads the plan from them.
     for name in [SHARD_LEASE, PLAN_LEASE] {
@@ -55,11 +52,10 @@ pub(super) fn shards(cluster: &mut Cluster, release: Release) -> Result<()> {
         wait_lease(&api, name)?;
     }
     restart_with(cluster, &mut n1, 1, &current_release)?;
-    wait_form(&api, PlanForm::Sharded)?;
+    wait_sharded(&api)?;
 
-    // It is joined again as soon as one node cannot read shards.
     restart_with(cluster, &mut n1, 1, previous_release)?;
-    wait_form(&api, mixed_form)?;
+    wait_sharded(&api)?;
     restart_with(cluster, &mut n2, 2, previous_release)
 }
 
@@ -77,25 +73,16 @@ fn restart_with(cluster: &mut Cluster, vipcast: &mut Rc<Process>, number: u8, pr
     wait_single_owners(cluster)
 }
 
-/// How the plan is stored.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum PlanForm {
-    Whole,
-    Sharded,
-}
-
 fn wait_lease(api: &Api, name: &str) -> Result<()> {
     wait::until(name, TIMEOUT, || api.lease_at(&format!("{LEASES}/{name}"))?.context("there is no Lease").map(drop))
 }
 
-fn wait_form(api: &Api, form: PlanForm) -> Result<()> {
-    let is_sharded = form == PlanForm::Sharded;
-    let description = if is_sharded { "a sharded plan" } else { "a whole plan" };
-    wait::until(description, TIMEOUT, || {
+fn wait_sharded(api: &Api) -> Result<()> {
+    wait::until("a sharded plan", TIMEOUT, || {
         let lease = api.lease_at(&format!("{LEASES}/{PLAN_LEASE}"))?.context("there is no plan")?;
         let annotation = lease.annotation("vipcast.io/plan").context("there is no annotation")?;
         let plan: Value = serde_json::from_str(annotation)?;
-        ensure!(plan.get("sharded").is_some() == is_sharded, "the plan has the other form");
+        ensure!(plan.get("sharded").is_some(), "the plan is stored whole");
         Ok(())
     })
 }

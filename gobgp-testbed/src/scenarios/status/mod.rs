@@ -11,7 +11,6 @@ mod preflight;
 mod socket;
 
 use super::{Run, Scenario, Tags};
-use crate::parts::release::Release;
 
 pub(super) const SCENARIOS: &[Scenario] = &[
     Scenario {
@@ -168,7 +167,7 @@ pub(super) const SCENARIOS: &[Scenario] = &[
         name: "92-status-names",
         description: "the page and the status name Services only to loopback and to a viewer, through a restart, beside \
              the latest release, and without an election",
-        tags: Tags::gate().needs_release(Release::Latest),
+        tags: Tags::gate().needs_release(),
         run: Run::Cluster(exposure::names::hidden_names),
     },
     Scenario {

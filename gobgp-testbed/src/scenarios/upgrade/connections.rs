@@ -1,25 +1,22 @@
-//! Open connections beside a node that runs an earlier release.
+//! Open connections beside a node that runs the latest release.
 
 use anyhow::{Result, ensure};
 
 use crate::cluster::Cluster;
 use crate::expect::start_multipath_router;
 use crate::parts::kubeproxy::ProxyMode;
-use crate::parts::release::Release;
+use crate::parts::release;
 use crate::parts::router::RouterKind;
 use crate::support::connections::{DOWNTIME, Fixture, LAN_VIPS, arp_spec, expect_alive, expect_no_tunnel, keeping};
 use crate::wait::{self, TIMEOUT};
 
-pub(super) fn upgrade(cluster: &mut Cluster, release: Release) -> Result<()> {
-    let program = release.program()?;
+pub(super) fn upgrade(cluster: &mut Cluster) -> Result<()> {
+    let program = release::program()?;
     start_multipath_router(&mut cluster.site, RouterKind::Bird)?;
     let mut fixture = Fixture::new(cluster, &LAN_VIPS, ProxyMode::Nftables)?;
     let by_default =
         |cluster: &Cluster, number| arp_spec(cluster, number).map(|spec| spec.without("servicesKeepConnections"));
-    fixture.start(cluster, |cluster, number| {
-        let spec = by_default(cluster, number)?.program(program.clone());
-        Ok(if release == Release::Format5 { spec } else { keeping(spec) })
-    })?;
+    fixture.start(cluster, |cluster, number| Ok(keeping(by_default(cluster, number)?.program(program.clone()))))?;
     let on_n1 = fixture.open()?;
     fixture.roll_out(2)?;
     let on_n2 = fixture.open()?;

@@ -1,31 +1,34 @@
-//! A rolling upgrade from an earlier release in three racks, and its rollback. The nodes serve a control-plane VIP and
+//! A rolling upgrade from the latest release in three racks, and its rollback. The nodes serve a control-plane VIP and
 //! elected Services, and every lost ping counts.
 
 use std::path::Path;
+use std::time::Duration;
 
 use anyhow::{Context, Result};
 
-use super::heartbeats::wait_candidate;
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::fabric::{Layout, NodeAs};
 use crate::lab::node_numbers;
-use crate::parts::release::Release;
+use crate::parts::release;
 use crate::parts::vipcast::VipcastSpec;
+use crate::support::candidate_lease::{Health, expect_health};
 use crate::support::failover::racks::Racks;
 use crate::support::failover::setups;
-use crate::wait::TIMEOUT;
+use crate::wait::{self, TIMEOUT};
 use crate::{clock, paths};
 
 /// The value of `--bgpASPathFence`: each successor's path is this many ASes shorter.
 const FENCE_STEP: u8 = 3;
+/// How long the other nodes get to notice a new candidate.
+const NOTICE_TIME: Duration = Duration::from_secs(1);
 
 /// The fence that the operator has chosen.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Fence {
     /// The whole fabric prefers the successor's route before the old one is withdrawn.
     AsPath,
-    /// `bgp_fence=origin`, set before the upgrade as the manual says. Releases before format 6 ignore it.
+    /// `bgp_fence=origin`.
     Origin,
     /// No successor's route can displace one with the ORIGIN IGP. Its leaf then has no route from the
     /// withdrawal until the spine sends the other one.
@@ -52,18 +55,18 @@ impl Fence {
     }
 }
 
-/// Replaces the nodes one at a time, first with the current release and then with the earlier `release` again.
-pub(super) fn run(cluster: &mut Cluster, release: Release, fence: Fence) -> Result<()> {
-    run_on(cluster, Layout::THREE_RACKS, release, fence)
+/// Replaces the nodes one at a time, first with the current build and then with the latest release again.
+pub(super) fn run(cluster: &mut Cluster, fence: Fence) -> Result<()> {
+    run_on(cluster, Layout::THREE_RACKS, fence)
 }
 
-pub(super) fn with_ibgp(cluster: &mut Cluster, release: Release) -> Result<()> {
+pub(super) fn with_ibgp(cluster: &mut Cluster) -> Result<()> {
     let layout = Layout { node_as: NodeAs::PerRack, ..Layout::THREE_RACKS };
-    run_on(cluster, layout, release, Fence::Default)
+    run_on(cluster, layout, Fence::Default)
 }
 
-fn run_on(cluster: &mut Cluster, layout: Layout, release: Release, fence: Fence) -> Result<()> {
-    let old_release = release.program()?;
+fn run_on(cluster: &mut Cluster, layout: Layout, fence: Fence) -> Result<()> {
+    let old_release = release::program()?;
     let mut racks = Racks::start(cluster, layout, |spec| fence.configure(spec, &old_release))?;
     for router in racks.fabric.routers() {
         // On a busy machine, a router that waits for a CPU would lose pings. Real-time scheduling is best effort.
@@ -96,4 +99,13 @@ fn replace_node(cluster: &mut Cluster, racks: &mut Racks, node: u8, spec: Vipcas
     nodes.start(&mut cluster.site, node, spec)?;
     nodes.vipcast(node)?.wait_log(&event("placement_active"), TIMEOUT)?;
     wait_candidate(cluster, node)
+}
+
+/// Waits until a node is a healthy candidate, and the others have had time to notice.
+fn wait_candidate(cluster: &Cluster, number: u8) -> Result<()> {
+    let condition = format!("n{number} to be a healthy candidate");
+    // If the node turns unhealthy meanwhile, the notice time starts again.
+    wait::until(&condition, TIMEOUT, || {
+        wait::holds(&condition, NOTICE_TIME, || expect_health(&cluster.api(1)?, number, Health::Healthy).map(drop))
+    })
 }

@@ -1,17 +1,15 @@
-//! Upgrades from earlier releases, and migration from other programs.
+//! Upgrades from the latest release, and migration from other programs.
 
 mod connections;
 mod etcd_migration;
 mod fabric;
 mod footprint;
-mod heartbeats;
 mod migration;
 mod past_manifests;
 mod responder;
 mod services;
 
 use super::{Run, Scenario, Tags};
-use crate::parts::release::Release;
 
 pub(super) const SCENARIOS: &[Scenario] = &[
     Scenario {
@@ -79,125 +77,52 @@ pub(super) const SCENARIOS: &[Scenario] = &[
         run: Run::Cluster(migration::subnets::service),
     },
     Scenario {
-        name: "72-fast-upgrade",
-        description: "BGP: a rolling upgrade from baa83df and the rollback lose no traffic, and its \
-             leader is not preempted",
-        tags: Tags::full().one_per_cpu().needs_release(Release::Format2),
-        run: Run::Cluster(heartbeats::run),
-    },
-    Scenario {
         name: "75-fabric-upgrade",
-        description: "three racks with the AS-path fence: a rolling upgrade from 79f0222 and the rollback lose no ping \
-             to the VIP or to Services",
-        tags: Tags::full().one_per_cpu().needs_release(Release::Format3),
-        run: Run::Cluster(|cluster| fabric::run(cluster, Release::Format3, fabric::Fence::AsPath)),
-    },
-    Scenario {
-        name: "75-fabric-upgrade-defaults",
-        description: "as above, from 3aa90bb with the README's flags: each step loses at most two pings",
-        tags: Tags::full().one_per_cpu().needs_release(Release::Format4),
-        run: Run::Cluster(|cluster| fabric::run(cluster, Release::Format4, fabric::Fence::Default)),
+        description: "three racks with the AS-path fence: a rolling upgrade from the latest release and the rollback \
+             lose no ping to the VIP or to Services",
+        tags: Tags::full().one_per_cpu().needs_release(),
+        run: Run::Cluster(|cluster| fabric::run(cluster, fabric::Fence::AsPath)),
     },
     Scenario {
         name: "75-fabric-upgrade-latest",
-        description: "as above, from the latest release",
-        tags: Tags::gate().one_per_cpu().needs_release(Release::Latest),
-        run: Run::Cluster(|cluster| fabric::run(cluster, Release::Latest, fabric::Fence::Default)),
-    },
-    Scenario {
-        name: "75-fabric-upgrade-format7",
-        description: "as above, from fa448e2",
-        tags: Tags::full().one_per_cpu().needs_release(Release::Format7),
-        run: Run::Cluster(|cluster| fabric::run(cluster, Release::Format7, fabric::Fence::Default)),
-    },
-    Scenario {
-        name: "75-fabric-upgrade-format6",
-        description: "as above, from 9af4179",
-        tags: Tags::full().one_per_cpu().needs_release(Release::Format6),
-        run: Run::Cluster(|cluster| fabric::run(cluster, Release::Format6, fabric::Fence::Default)),
-    },
-    Scenario {
-        name: "75-fabric-upgrade-format5",
-        description: "as above, from 17bd208",
-        tags: Tags::full().one_per_cpu().needs_release(Release::Format5),
-        run: Run::Cluster(|cluster| fabric::run(cluster, Release::Format5, fabric::Fence::Default)),
+        description: "as above, with the README's flags: each step loses at most two pings",
+        tags: Tags::gate().one_per_cpu().needs_release(),
+        run: Run::Cluster(|cluster| fabric::run(cluster, fabric::Fence::Default)),
     },
     Scenario {
         name: "75-fabric-upgrade-origin",
-        description: "as above, from the latest release with bgp_fence=origin: no ping is lost",
-        tags: Tags::full().one_per_cpu().needs_release(Release::Latest),
-        run: Run::Cluster(|cluster| fabric::run(cluster, Release::Latest, fabric::Fence::Origin)),
-    },
-    Scenario {
-        name: "75-fabric-upgrade-format5-origin",
-        description: "as above, from 17bd208, which ignores that variable",
-        tags: Tags::full().one_per_cpu().needs_release(Release::Format5),
-        run: Run::Cluster(|cluster| fabric::run(cluster, Release::Format5, fabric::Fence::Origin)),
+        description: "as above, with bgp_fence=origin: no ping is lost",
+        tags: Tags::full().one_per_cpu().needs_release(),
+        run: Run::Cluster(|cluster| fabric::run(cluster, fabric::Fence::Origin)),
     },
     Scenario {
         name: "75-fabric-upgrade-ibgp",
-        description: "as above, from the latest release with the default fence and iBGP in each rack",
-        tags: Tags::full().one_per_cpu().needs_release(Release::Latest),
-        run: Run::Cluster(|cluster| fabric::with_ibgp(cluster, Release::Latest)),
-    },
-    Scenario {
-        name: "75-fabric-upgrade-format5-ibgp",
-        description: "as above, from 17bd208, whose LOCAL_PREF beats that of any successor",
-        tags: Tags::full().one_per_cpu().needs_release(Release::Format5),
-        run: Run::Cluster(|cluster| fabric::with_ibgp(cluster, Release::Format5)),
+        description: "as above, with the default fence and iBGP in each rack",
+        tags: Tags::full().one_per_cpu().needs_release(),
+        run: Run::Cluster(fabric::with_ibgp),
     },
     Scenario {
         name: "80-services-upgrade",
-        description: "a rolling upgrade from baa83df, and the rollback, keep one owner per address",
-        tags: Tags::full().one_per_cpu().needs_release(Release::Format2),
+        description: "a rolling upgrade from the latest release, and the rollback, keep one owner per address",
+        tags: Tags::full().one_per_cpu().needs_release(),
         run: Run::Cluster(services::one_lease),
     },
     Scenario {
-        name: "80-services-upgrade-each",
-        description: "the same with --servicesElection, whose leases stay in force while the previous release runs",
-        tags: Tags::full().one_per_cpu().needs_release(Release::Format2),
-        run: Run::Cluster(|cluster| services::with_election(cluster, Release::Format2)),
-    },
-    Scenario {
         name: "80-services-upgrade-latest",
-        description: "the same from the latest release, whose plan stays in force",
-        tags: Tags::gate().one_per_cpu().needs_release(Release::Latest),
-        run: Run::Cluster(|cluster| services::with_election(cluster, Release::Latest)),
-    },
-    Scenario {
-        name: "80-services-upgrade-format7",
-        description: "the same from fa448e2",
-        tags: Tags::full().one_per_cpu().needs_release(Release::Format7),
-        run: Run::Cluster(|cluster| services::with_election(cluster, Release::Format7)),
-    },
-    Scenario {
-        name: "80-services-upgrade-format6",
-        description: "the same from 9af4179",
-        tags: Tags::full().one_per_cpu().needs_release(Release::Format6),
-        run: Run::Cluster(|cluster| services::with_election(cluster, Release::Format6)),
-    },
-    Scenario {
-        name: "80-services-upgrade-format5",
-        description: "the same from 17bd208",
-        tags: Tags::full().one_per_cpu().needs_release(Release::Format5),
-        run: Run::Cluster(|cluster| services::with_election(cluster, Release::Format5)),
+        description: "the same with --servicesElection",
+        tags: Tags::gate().one_per_cpu().needs_release(),
+        run: Run::Cluster(services::with_election),
     },
     Scenario {
         name: "82-metallb-upgrade",
-        description: "an upgrade from 3aa90bb and its rollback cause no outage, and leave no address or filter",
-        tags: Tags::full().one_per_cpu().needs_release(Release::Format4),
+        description: "an upgrade from the latest release and its rollback cause no outage, and leave no address",
+        tags: Tags::full().one_per_cpu().needs_release(),
         run: Run::Cluster(responder::upgrade),
     },
     Scenario {
         name: "83-connections-upgrade",
         description: "an upgrade from the latest release keeps connections with the flag, and has no tunnel without",
-        tags: Tags::full().exclusive().needs_release(Release::Latest),
-        run: Run::Cluster(|cluster| connections::upgrade(cluster, Release::Latest)),
-    },
-    Scenario {
-        name: "83-connections-format5",
-        description: "the same from 17bd208, which keeps connections by default",
-        tags: Tags::full().exclusive().needs_release(Release::Format5),
-        run: Run::Cluster(|cluster| connections::upgrade(cluster, Release::Format5)),
+        tags: Tags::full().exclusive().needs_release(),
+        run: Run::Cluster(connections::upgrade),
     },
 ];

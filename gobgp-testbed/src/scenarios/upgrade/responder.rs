@@ -1,23 +1,21 @@
 //! L2 addresses of MetalLB's pools during an upgrade.
 
-use anyhow::{Result, ensure};
+use anyhow::Result;
 
 use crate::cluster::Cluster;
-use crate::parts::release::Release;
+use crate::parts::release;
 use crate::support::metallb::responder::{Fixture, WEB, expect_clean_kernels, expect_no_outage};
 use crate::support::metallb::wait_l2_owner;
 use crate::wait::{self, TIMEOUT};
 use crate::{clock, paths};
 
-/// The release 3aa90bb binds the addresses, and filters their ports.
 pub(super) fn upgrade(cluster: &mut Cluster) -> Result<()> {
-    let previous = Release::Format4.program()?;
+    let previous = release::program()?;
     let mut fixture = Fixture::start(cluster, &previous)?;
-    ensure!(expect_clean_kernels(cluster).is_err(), "the earlier release has bound nothing");
 
     let probe = fixture.connect(WEB.into())?;
     let from = clock::now();
-    // A killed owner leaves its addresses for the next process.
+    // The first process is replaced without a handover.
     let owner = wait_l2_owner(&fixture.observer, WEB)?;
     fixture.vipcast(owner)?.kill();
     fixture.start_vipcast(cluster, owner, &paths::vipcast()?)?;

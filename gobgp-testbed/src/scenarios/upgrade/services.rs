@@ -1,14 +1,12 @@
 //! A rolling upgrade of nodes that serve Services by ARP, and the rollback.
 
 use std::net::IpAddr;
-use std::path::PathBuf;
-use std::rc::Rc;
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use serde_json::json;
 
-use crate::clock;
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::expect::{MAIN_SLICE, neighbor_host, print_timing, wait_first_reply};
@@ -16,90 +14,58 @@ use crate::lan::AddressMonitor;
 use crate::outcome::timing;
 use crate::parts::api::{Api, LEASES};
 use crate::parts::probe::Probe;
-use crate::parts::release::Release;
+use crate::parts::release;
 use crate::parts::service::{ADDRESSES, Service, ready_on};
 use crate::parts::vipcast::VipcastSpec;
-use crate::process::Process;
 use crate::support::services::observe::owners;
 use crate::support::services::{SECOND_NEIGHBOR, WEB_HOST, lan_address, lan_spec};
 use crate::wait::{self, TIMEOUT};
+use crate::{clock, paths};
 
-/// The longest dual ownership in one step: a handover, or the fallback from placement to leases.
+/// The longest dual ownership in one step.
 const MAX_OVERLAP: Duration = Duration::from_millis(2500);
 /// The longest gap between replies in a whole upgrade or rollback.
 const MAX_OUTAGE: Duration = Duration::from_millis(500);
 const PING_INTERVAL: Duration = Duration::from_millis(10);
-/// The node that is restarted last.
-const LAST_NODE: u8 = 3;
 
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Version {
-    Previous,
-    Current,
-}
-
-/// Starts either release with the same flags.
-struct Launcher {
-    /// The binary of the previous release.
-    previous_binary: PathBuf,
-    /// Adds the flags that both releases get.
-    configure: fn(VipcastSpec) -> VipcastSpec,
-}
-
-impl Launcher {
-    fn start(&self, cluster: &mut Cluster, number: u8, version: Version) -> Result<Rc<Process>> {
-        let spec = (self.configure)(lan_spec(cluster, number)?);
-        match version {
-            Version::Previous => cluster.site.vipcast(number, &spec.program(self.previous_binary.clone())),
-            Version::Current => cluster.site.vipcast(number, &spec),
-        }
-    }
-}
-
-/// Upgrades nodes that run without `--servicesElection`, from the release before placement.
+/// Upgrades nodes that run without `--servicesElection`.
 pub(super) fn one_lease(cluster: &mut Cluster) -> Result<()> {
-    upgrade_and_roll_back(cluster, Release::Format2, |spec| spec)
+    upgrade_and_roll_back(cluster, |spec| spec)
 }
 
-/// Upgrades nodes that run with `--servicesElection`. Releases that have placement read each other's plan.
-pub(super) fn with_election(cluster: &mut Cluster, previous: Release) -> Result<()> {
-    upgrade_and_roll_back(cluster, previous, |spec| spec.switch("servicesElection"))
+pub(super) fn with_election(cluster: &mut Cluster) -> Result<()> {
+    upgrade_and_roll_back(cluster, |spec| spec.switch("servicesElection"))
 }
 
-/// Restarts one node after the other with the current release, then with the previous one. `configure` adds flags to
+/// Restarts one node after the other with the current build, then with the latest release. `configure` adds flags to
 /// both.
-fn upgrade_and_roll_back(
-    cluster: &mut Cluster,
-    previous: Release,
-    configure: fn(VipcastSpec) -> VipcastSpec,
-) -> Result<()> {
-    let previous_binary = previous.program()?;
-    let launcher = Launcher { previous_binary, configure };
+fn upgrade_and_roll_back(cluster: &mut Cluster, configure: fn(VipcastSpec) -> VipcastSpec) -> Result<()> {
+    let released = release::program()?;
+    let start = |cluster: &mut Cluster, number: u8, program: &Path| {
+        let spec = configure(lan_spec(cluster, number)?).program(program.to_owned());
+        cluster.site.vipcast(number, &spec)
+    };
     let monitor = AddressMonitor::watch(&cluster.site.lab)?;
     let addresses = [0, 1, 2, 3].map(|index| lan_address(WEB_HOST + index));
     create_services(&cluster.api(1)?, &addresses)?;
 
     let mut vipcasts = Vec::new();
-    for number in 1..=LAST_NODE {
-        vipcasts.push(launcher.start(cluster, number, Version::Previous)?);
+    for number in 1..=3 {
+        vipcasts.push(start(cluster, number, &released)?);
     }
     wait_settled(cluster, &addresses, &[1, 2, 3])?;
 
     let probes = start_probes(cluster, &addresses)?;
 
-    for (phase, version) in [("upgrade", Version::Current), ("rollback", Version::Previous)] {
+    for (phase, program) in [("upgrade", paths::vipcast()?), ("rollback", released)] {
         let started = clock::now();
         let mut longest_overlap = Duration::ZERO;
         for (vipcast, number) in vipcasts.iter_mut().zip(1..) {
             let from = clock::now();
             vipcast.term()?;
             vipcast.wait_exit(TIMEOUT)?;
-            *vipcast = launcher.start(cluster, number, version)?;
-
-            // Placement starts only when the last node has a release that supports it.
-            if version == Version::Current && number == LAST_NODE {
-                vipcast.wait_log(&event("placement_active"), TIMEOUT)?;
-            }
+            *vipcast = start(cluster, number, &program)?;
+            vipcast.wait_log(&event("placement_active"), TIMEOUT)?;
             wait_settled(cluster, &addresses, &[number])?;
             let overlap =
                 expect_brief_overlap(&monitor, &addresses, from).with_context(|| format!("{phase} of n{number}"))?;

@@ -11,7 +11,7 @@ use crate::expect::{NetworkChange, neighbor_host};
 use crate::host::Host;
 use crate::lab::{management_address, node_address};
 use crate::parts::api::{Api, LEASES, object_path};
-use crate::parts::release::Release;
+use crate::parts::release;
 use crate::parts::router::{RouterConfig, RouterKind};
 use crate::paths;
 use crate::support::manifests::{documents, make_account, run};
@@ -48,7 +48,7 @@ pub(crate) fn hidden_names(cluster: &mut Cluster) -> Result<()> {
 
 /// n1 is upgraded, restarted and rolled back, while n2 runs the latest release.
 fn with_election(cluster: &mut Cluster, stranger: &Host, viewer: &Viewer) -> Result<()> {
-    let released = Release::Latest.program()?;
+    let released = release::program()?;
     let spec = tenant_spec(cluster, 1)?;
     let vipcast = cluster.site.vipcast(1, &spec)?;
     let other = cluster.site.vipcast(2, &tenant_spec(cluster, 2)?.program(released.clone()))?;
