@@ -1,9 +1,9 @@
-//! What exists only so that vipcast can share a cluster with kube-vip and with its own older releases.
+//! What lets vipcast share a cluster with kube-vip.
 //!
-//! Those programs do not place Service addresses. They elect one node for all Services, or one per Service, and with
-//! etcd, kube-vip holds an election of its own. While one of them runs, vipcast follows the same rules.
+//! kube-vip does not place Service addresses. It elects one node for all Services, or one per Service, and with etcd it
+//! holds an election of its own. While it runs, vipcast follows the same rules.
 //!
-//! - `releases` recognizes such processes among the holders and candidates of a lease.
+//! - `releases` recognizes a lease holder that does not place addresses.
 //! - `spread` and `service_lease` decide which node should hold a per-Service lease.
 //! - `etcd_interlock` keeps the control-plane Lease and kube-vip's etcd election from having two leaders.
 
@@ -18,7 +18,7 @@ mod spread;
 #[cfg(feature = "daemon")]
 pub(super) use etcd_interlock::Interlock;
 #[cfg(feature = "daemon")]
-pub(crate) use releases::{Census, Holder};
+pub(crate) use releases::Holder;
 #[cfg(feature = "daemon")]
 pub(super) use service_lease::ServiceLease;
 pub(crate) use spread::LeaseSpread;

@@ -432,7 +432,7 @@ impl Process {
             if !context.is_due(election.deadline()) {
                 continue;
             }
-            let role = election.role;
+            let lease = election.services_lease;
             election.is_synced = is_synced;
             let grant = election.poll(context, &self.health, &mut self.heartbeats, &self.facts, &self.announcer.state);
             let previous = self.facts.grants.insert(election.nodes.clone(), grant);
@@ -441,7 +441,7 @@ impl Process {
             }
             let affects_standby = self.settings.topology.has_standby && previous != Some(grant);
             if let Some(placement) = &mut self.placement
-                && (election.role != role || affects_standby)
+                && (election.services_lease != lease || affects_standby)
             {
                 placement.wake(context.now);
             }
@@ -456,7 +456,7 @@ impl Process {
         }
         let inputs = placement::NodeInputs {
             condition: self.health.condition(Purpose::Services),
-            role: self.elections[Purpose::Services as usize].role,
+            lease: self.elections[Purpose::Services as usize].services_lease,
             is_synced,
             stage: shutdown::placement_stage(self.shutdown, placement.placer.stays_bound()),
             served: &self.announcer.state,

@@ -29,7 +29,6 @@ use crate::ownership::election::candidates::GONE_AFTER;
 use crate::ownership::election::groups::{Elections, ElectionsHandle, Leases};
 use crate::ownership::election::store::{LeaseStore, RENEWALS, SharedStore};
 use crate::ownership::election::{Leadership, moment};
-use crate::ownership::legacy::Census;
 use crate::ownership::placement::Placements;
 use crate::ownership::placement::agent::{Actions, AgentSettings, Event, PlacementMode, WatchEvent, WatchScope};
 use crate::ownership::placement::heartbeats::Heartbeats;
@@ -64,7 +63,6 @@ impl PlacementSetup {
             elections: elections_handle.elections.clone(),
             last_elections: Arc::default(),
             holders: Map::new(),
-            census: elections_handle.services.census.clone(),
             observes_candidates: elections_handle.services.observes.clone(),
             stage,
             shutdown_progress,
@@ -119,8 +117,6 @@ struct Driver {
     last_elections: Arc<Elections>,
     /// The node that holds each of their leases.
     holders: Map<ObjectName, String>,
-    /// Whether an older vipcast is a candidate for the Services lease.
-    census: Receiver<Census>,
     /// Whether this node watches the other candidates for the Services lease.
     observes_candidates: Sender<bool>,
     /// How far the shutdown is to proceed.
@@ -169,7 +165,6 @@ impl Driver {
                 Ok(()) = data_plane.changed() => {}
                 Ok(()) = self.silent_sessions.changed() => {}
                 Ok(()) = self.peering.changed() => {}
-                Ok(()) = self.census.changed() => {}
                 Ok(()) = self.stage.changed() => {}
                 () = timer.until(deadline) => {}
             }
@@ -258,7 +253,6 @@ impl Driver {
             stage,
             inventory: Option::clone(&self.channels.inventory.get()),
             lease: self.services_lease(),
-            census: *self.census.get(),
             holders: self.holders.clone(),
         }
     }

@@ -23,7 +23,7 @@ use crate::host::net::Links;
 use crate::integrations::kube::inventory::Inventory;
 use crate::ownership::election::Leadership;
 use crate::ownership::election::elector::Moment;
-use crate::ownership::legacy::{Census, Holder};
+use crate::ownership::legacy::Holder;
 use crate::ownership::liveness::{AnnounceMode, Evidence};
 use crate::ownership::placement::agent::{Actions, Agent, AgentInputs, AgentSettings, Event, WatchScope};
 use crate::ownership::placement::choice::Strategy;
@@ -81,7 +81,6 @@ pub(crate) struct NodeState {
     /// `None` until the Nodes are listed.
     pub(crate) inventory: Option<Arc<Inventory>>,
     pub(crate) lease: ServicesLease,
-    pub(crate) census: Census,
     /// The node that holds each lease, as an edited copy of the previous value.
     pub(crate) holders: Map<ObjectName, String>,
 }
@@ -193,7 +192,6 @@ impl Placer {
             inventory,
             holder: node.lease.holder,
             term: node.lease.term,
-            census: node.census,
             lease_holder: &|demand| node.holders.get(demand.lease.as_ref()?).cloned(),
             is_changed: is_node_changed || changes.placed_demands,
             local: &|address| self.local_states.get(address, youngest_demand(address)),
@@ -271,8 +269,8 @@ impl Placer {
     }
 
     /// The grant for standby routes. They last as long as those of the Services lease would.
-    fn standby_grant(&self, now: Instant, prepend: Option<u8>, health: NodeHealth, facts: &Facts) -> Option<Grant> {
-        let prepend = self.agent.standby_prepend(now, prepend?);
+    fn standby_grant(&self, prepend: Option<u8>, health: NodeHealth, facts: &Facts) -> Option<Grant> {
+        let prepend = prepend?;
         if health != NodeHealth::Healthy {
             return None;
         }
@@ -284,7 +282,7 @@ impl Placer {
     /// Sets the claims of Services together with their grants, so that the announcer never sees one without the other.
     pub(crate) fn write_facts(&self, now: Instant, facts: &mut Facts) {
         let health = self.node.as_ref().map_or(NodeHealth::Unknown, |node| node.health);
-        let standby = self.standby_grant(now, self.standby, health, facts);
+        let standby = self.standby_grant(self.standby, health, facts);
         facts.is_incomplete = self.output.desired.is_incomplete;
         facts.services = self.output.desired.claims.clone();
         facts.roles = self.output.roles().map(|role| (role, self.grant(now, role, standby))).collect();
@@ -400,7 +398,6 @@ mod tests {
             stage: ShutdownStage::Run,
             inventory: Some(Arc::default()),
             lease: ServicesLease::UNKNOWN,
-            census: Census::Current,
             holders: Map::new(),
         }
     }
@@ -441,7 +438,7 @@ mod tests {
 
     #[test]
     fn a_step_finds_out_by_itself_that_the_node_has_changed() {
-        let edits: [fn(&mut NodeState); 10] = [
+        let edits: [fn(&mut NodeState); 9] = [
             |node| node.health = NodeHealth::Drained,
             |node| node.sessions = 0,
             |node| node.peering = Arc::new(Some(Peering::default())),
@@ -450,7 +447,6 @@ mod tests {
             |node| node.stage = ShutdownStage::HandOver,
             |node| node.inventory = Some(Arc::new([("n2".to_owned(), NodeInfo::default())].into_iter().collect())),
             |node| node.lease.holder = Holder::Placing,
-            |node| node.census = Census::default(),
             |node| node.holders = [(ObjectName::new("ns", "kubevip-web"), "n2".to_owned())].into(),
         ];
         let services = listed_services();
@@ -486,10 +482,10 @@ mod tests {
         let facts = Facts { grants, ..Facts::default() };
 
         let placer = placer();
-        assert_eq!(placer.standby_grant(NOW, Some(3), NodeHealth::Healthy, &facts), Some(grant(None, 3)));
-        assert_eq!(placer.standby_grant(NOW, None, NodeHealth::Healthy, &facts), None);
-        assert_eq!(placer.standby_grant(NOW, Some(3), NodeHealth::Drained, &facts), None);
-        assert_eq!(placer.standby_grant(NOW, Some(3), NodeHealth::Healthy, &Facts::default()), None);
+        assert_eq!(placer.standby_grant(Some(3), NodeHealth::Healthy, &facts), Some(grant(None, 3)));
+        assert_eq!(placer.standby_grant(None, NodeHealth::Healthy, &facts), None);
+        assert_eq!(placer.standby_grant(Some(3), NodeHealth::Drained, &facts), None);
+        assert_eq!(placer.standby_grant(Some(3), NodeHealth::Healthy, &Facts::default()), None);
     }
 
     #[test]

@@ -32,7 +32,6 @@ use crate::base::clock::{self, Timer};
 use crate::base::publish;
 use crate::base::vip::{Condition, ObjectName, Peering};
 use crate::integrations::kube::{CallError, Rejection, Selector, WatchScope, WatchUpdate};
-use crate::ownership::legacy::Census;
 use crate::ownership::liveness::{Client, Contact, Liveness};
 use crate::ownership::placement::planner::SMALL_CLUSTER;
 use crate::settings::{LeaseConfig, Priority};
@@ -40,16 +39,6 @@ use crate::settings::{LeaseConfig, Priority};
 /// A follower in a large cluster counts the candidates again after this time for each of them. The cost of the lists
 /// per second thus does not depend on their number.
 const RECOUNT_SPACING: Duration = Duration::from_secs(5);
-
-/// What the candidacy for the Services lease shares with Service placement, which needs to know whether any
-/// candidate is too old to take part in it (the *census*).
-#[derive(Clone, Debug)]
-pub(crate) struct CensusChannels {
-    /// Whether an older vipcast is a candidate.
-    pub(crate) census: publish::Sender<Census>,
-    /// Whether to watch the other candidates.
-    pub(crate) watches_others: publish::Receiver<bool>,
-}
 
 /// This node's membership among the candidates for one lease. It writes the node's candidate Lease, and watches those
 /// of the other nodes.
@@ -64,8 +53,6 @@ pub(crate) struct Candidacy {
     /// The URL of this node's status page.
     page: Option<String>,
     priority: Priority,
-    /// Whether an older vipcast is a candidate.
-    census: publish::Sender<Census>,
     /// Whether to watch the other candidates.
     watches_others: publish::Receiver<bool>,
     /// Shows the holder of the lease. It stays empty if followers need all candidates too.
@@ -96,7 +83,6 @@ impl Candidacy {
             store,
             page: None,
             priority: Priority::default(),
-            census: publish::Sender::default(),
             watches_others: publish::constant(true),
             elections: publish::constant(Elections::default()),
             heartbeats: Liveness::default().directory_client(),
@@ -138,9 +124,9 @@ impl Candidacy {
         Self { settings, comparison, ..self }
     }
 
-    /// Connects the candidacy to Service placement.
-    pub(crate) fn with_census(self, channels: CensusChannels) -> Self {
-        Self { census: channels.census, watches_others: channels.watches_others, ..self }
+    /// Watches the other candidates only while `watches_others` is set.
+    pub(crate) fn with_watch_switch(self, watches_others: publish::Receiver<bool>) -> Self {
+        Self { watches_others, ..self }
     }
 
     /// In a large cluster, watches only the holder's candidate Lease while `elections` shows that this node follows.
@@ -298,7 +284,6 @@ impl Candidacy {
             outputs.others.set(OtherCandidates::default());
             outputs.all.set(Vec::new());
             self.comparison.set(Comparison::default());
-            self.census.set(Census::Unknown);
         }
     }
 
@@ -367,7 +352,6 @@ impl Candidacy {
             outputs.publish(&directory);
             // A change of this node's settings causes a write, which the watch delivers too.
             self.comparison.set(Comparison { own: self.settings.get(), others: directory.settings(moment()) });
-            self.census.set(directory.table().census(moment()));
         }
     }
 

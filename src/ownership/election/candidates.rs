@@ -16,7 +16,6 @@ use crate::base::vip::{Condition, HealthImpairment, NodeHealth};
 use crate::ownership::election::elector::Moment;
 use crate::ownership::election::record::{MicroTime, Version};
 use crate::ownership::election::{Candidate, OtherCandidates, OtherNode};
-use crate::ownership::legacy::releases::{Census, is_placing};
 use crate::settings::Priority;
 
 /// The label on a candidate's own Lease: the name of the Lease it is a candidate for.
@@ -174,8 +173,6 @@ impl Entry {
 /// The sort key of a candidate, most significant field first. The lowest is preferred.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Rank {
-    /// Whether the process does not place Service addresses, and would serve them all itself.
-    is_older_release: bool,
     /// Whether no live update has been seen and all priorities are equal. Such a candidate ranks behind the live ones,
     /// however many sessions it has. If priorities differ this rule is off, or a new leader would ignore them for up to
     /// a [`PERIOD`].
@@ -195,7 +192,6 @@ fn by_rank(mut entries: Vec<&Entry>, priority: &impl Fn(&str) -> Priority) -> Ve
     let first_priority = entries.first().map(|first| priority_of(first));
     let are_priorities_equal = entries.iter().all(|entry| Some(priority_of(entry)) == first_priority);
     entries.sort_by_key(|entry| Rank {
-        is_older_release: !is_placing(&entry.record.candidate.instance),
         is_demoted: are_priorities_equal && !entry.is_alive,
         lacks_family: entry.record.impairment == Some(HealthImpairment::MissingFamily),
         sessions: Reverse(entry.record.established_sessions),
@@ -276,26 +272,6 @@ impl CandidateTable {
             degraded: by_rank(degraded.collect(), &priority),
             are_unknown: now >= self.unknown_at(),
         }
-    }
-
-    /// Whether any unexpired candidate is an older vipcast, which does not place Service addresses.
-    #[cfg_attr(not(feature = "daemon"), expect(dead_code, reason = "only the daemon places Services"))]
-    pub(crate) fn census(&self, at: Moment) -> Census {
-        if !self.is_listed {
-            return Census::Unknown;
-        }
-
-        let mut census = Census::Current;
-        for entry in self.entries.values() {
-            if entry.is_expired(at.now) || is_placing(&entry.record.candidate.instance) {
-                continue;
-            }
-            if entry.seems_alive(at.wall) {
-                return Census::Older;
-            }
-            census = Census::PerhapsOlder;
-        }
-        census
     }
 
     /// All unexpired candidates, with the health that they report.

@@ -409,7 +409,7 @@ impl Fence {
     pub(crate) fn apply(&self, mut grant: Grant) -> Grant {
         match &mut grant {
             Grant::Advertise { term: Some(_), preference, .. } => *preference = Preference::of(self.attributes()),
-            // An older release may prepend although no step is configured.
+            // Another node may prepend although this one has no step configured.
             Grant::Advertise { term: None, preference, .. } if self.is_any_route_prepended() => {
                 preference.prepend = standby_prepend(self.fences.step);
             }

@@ -23,13 +23,11 @@ use crate::base::time::Instant;
 use crate::base::vip::{Facts, Grant, Nodes};
 use crate::ownership::claims;
 use crate::ownership::election::agreement::{Comparison, Comparisons};
-use crate::ownership::election::candidacy::CensusChannels;
 use crate::ownership::election::policy::{LeaseKind, Policy};
 pub(crate) use crate::ownership::election::state::{ElectionState, Elections};
 use crate::ownership::election::store::SharedStore;
 use crate::ownership::election::{OtherNode, Releaser};
 use crate::ownership::health::monitor::Conditions;
-use crate::ownership::legacy::Census;
 use crate::ownership::liveness::Liveness;
 use crate::ownership::paxos::survey::Survey;
 use crate::protocols::bgp::{PeerKey, PeerStatus};
@@ -84,8 +82,6 @@ impl CandidateSettings {
 pub(crate) struct ServiceElections {
     /// This process's instance ID.
     pub(crate) instance: String,
-    /// Whether an older vipcast, which cannot place addresses, is a candidate.
-    pub(crate) census: publish::Receiver<Census>,
     /// Whether to watch the other candidates. In a large cluster only the holder does.
     pub(crate) observes: publish::Sender<bool>,
     /// Ends these elections. `None` if there are none, or if their leases are left to expire.
@@ -109,10 +105,8 @@ impl ElectionsHandle {
         // The handle works without a store too, and then keeps these initial values.
         let elections = publish::Sender::new(initial_elections(config));
         let other_nodes = publish::Sender::default();
-        let census = publish::Sender::default();
         let services = ServiceElections {
             instance: instance::for_services(config),
-            census: census.subscribe(),
             observes: publish::Sender::new(true),
             releaser: None,
         };
@@ -135,8 +129,8 @@ impl ElectionsHandle {
         if let Some(main) = services_lease(config) {
             // An instance ID describes its workload, so Services have another one than the control plane.
             let node = NodeContext { instance: handle.services.instance.clone(), ..node };
-            let census = CensusChannels { census, watches_others: handle.services.observes.subscribe() };
-            let group = services_group(main.clone(), leases, config, conditions, node, census, &handle.settings);
+            let observes = handle.services.observes.subscribe();
+            let group = services_group(main.clone(), leases, config, conditions, node, observes, &handle.settings);
             handle.services.releaser = Some(group.start(tasks));
         }
         handle
@@ -208,7 +202,7 @@ fn control_plane_group(
         node,
         main_policy: policy.clone(),
         other_policy: policy,
-        census: None,
+        watches_others: publish::constant(true),
         comparison: settings.control_plane.clone(),
     }
 }
@@ -220,7 +214,7 @@ fn services_group(
     config: &Config,
     conditions: &Conditions,
     node: NodeContext,
-    census: CensusChannels,
+    watches_others: publish::Receiver<bool>,
     settings: &CandidateSettings,
 ) -> Group {
     let main_policy = Policy::of(config, LeaseKind::Services, &main);
@@ -235,7 +229,7 @@ fn services_group(
         node,
         main_policy,
         other_policy,
-        census: Some(census),
+        watches_others,
         comparison: settings.services.clone(),
     }
 }

@@ -1,4 +1,4 @@
-//! Tracks what kind of program holds the lease: a current vipcast, an older one, or kube-vip. Pure.
+//! Tracks what kind of program holds the lease: a vipcast that places Service addresses, or another one. Pure.
 //!
 //! The elector does not publish this. Service placement and the log need it, so the participant records it.
 

@@ -100,7 +100,7 @@ pub(crate) struct Participant {
     failure: Option<FailedCall>,
     history: History,
     lapses: LapseTracker,
-    /// Whether the holder is kube-vip, an older release or a current one.
+    /// Whether the holder is a vipcast that places Service addresses.
     holder: HolderTracker,
     /// Detects faults that all candidates share.
     recovery: Recovery,

@@ -1,8 +1,7 @@
-//! Recognizes kube-vip and older releases among the holders and candidates of a lease. Pure.
+//! Recognizes a lease holder that does not place Service addresses. Pure.
 //!
-//! A current vipcast *places* Service addresses: the holder of the Services lease assigns each address to a node.
-//! kube-vip and older releases instead serve all addresses on the holder. A process that places marks its instance ID
-//! with [`PLACING`].
+//! vipcast *places* Service addresses: the holder of the Services lease assigns each address to a node. kube-vip
+//! instead serves all addresses on the holder. A process that places marks its instance ID with [`PLACING`].
 
 use crate::ownership::election::record::Record;
 
@@ -16,7 +15,7 @@ pub(crate) enum Holder {
     Unknown,
     /// A vipcast that places Service addresses.
     Placing,
-    /// kube-vip or an older vipcast, which serves all addresses of the lease itself.
+    /// kube-vip, or a vipcast without the marker. It writes no plan.
     Foreign,
 }
 
@@ -28,21 +27,7 @@ impl Holder {
     }
 }
 
-/// Whether an older vipcast is among the candidates.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Census {
-    /// The candidates have not been listed.
-    #[default]
-    Unknown,
-    /// No unexpired candidate is an older release.
-    Current,
-    /// An older release has a candidate Lease, but has not been seen alive.
-    PerhapsOlder,
-    /// An older release is running.
-    Older,
-}
-
 /// Whether the instance ID belongs to a process that places Service addresses.
-pub(crate) fn is_placing(instance: &str) -> bool {
+fn is_placing(instance: &str) -> bool {
     instance.rsplit_once('/').is_some_and(|(_, nonce)| nonce.starts_with(PLACING))
 }

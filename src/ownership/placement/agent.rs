@@ -36,7 +36,7 @@ use fallback::Fallback;
 pub(crate) use types::{Actions, AgentInputs, AgentSettings, Command, Event, PlacementMode, WatchEvent, WatchScope};
 use view::View;
 
-/// How long addresses stay after kube-vip or an older vipcast has taken over, so that it can announce them first.
+/// How long addresses stay after kube-vip has taken over, so that it can announce them first.
 const FALLBACK_OVERLAP: Duration = Duration::from_millis(1500);
 
 /// The placement state machine of one node. It decides which addresses the node serves and what it writes to the API.

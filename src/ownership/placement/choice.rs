@@ -251,8 +251,7 @@ impl<'a> Chooser<'a> {
     /// Whether `node` can serve the whole unit and no node is healthier. This spares most units a scan of all nodes.
     fn is_ideal(&self, node: &Node, unit: &[&Demand]) -> bool {
         let Some(member) = self.inputs.roster.get(node) else { return false };
-        self.inputs.can_follow(member)
-            && Some(self.penalty(member, unit)) == self.lowest_penalty
+        Some(self.penalty(member, unit)) == self.lowest_penalty
             && unit.iter().all(|demand| self.obstacle(node, member, demand).is_none())
     }
 

@@ -14,11 +14,6 @@ pub(super) fn do_all_follow_origin(now: Instant, roster: &Roster) -> bool {
     advertisers(now, roster).all(|profile| profile.origin == Some(OriginSource::Plan))
 }
 
-/// Whether an older release may be advertising. Such a release prepends even if no step is configured.
-pub(super) fn has_older_advertiser(now: Instant, roster: &Roster) -> bool {
-    advertisers(now, roster).any(|profile| profile.origin.is_none())
-}
-
 /// The members that use BGP and may be running.
 fn advertisers(now: Instant, roster: &Roster) -> impl Iterator<Item = &Profile> {
     let running = roster.iter().map(|(_, member)| member).filter(move |member| may_be_running(now, member));
@@ -44,7 +39,7 @@ pub(super) fn is_origin_needed(roster: &Roster) -> bool {
     false
 }
 
-/// The ASes of a member's BGP sessions. Older releases publish only their local AS.
+/// The ASes of a member's BGP sessions. A report without them still has the local AS.
 fn peering_of(profile: &Profile) -> Option<Peering> {
     if let Some(peering) = &profile.peering {
         return Some(peering.clone());

@@ -46,7 +46,7 @@ pub(crate) struct Plan {
     /// The revision that all active nodes must acknowledge before any address is placed, or [`NO_BARRIER`]. It is
     /// set when a plan was lost, which nodes may still follow.
     pub(crate) barrier: u64,
-    /// Whether an older vipcast is present, so that the nodes use its per-Service leases instead.
+    /// Whether the nodes follow the per-Service leases instead.
     pub(crate) is_suspended: bool,
     /// Whether the cluster is too large for every node to watch every other one.
     pub(crate) is_large: bool,
@@ -61,22 +61,6 @@ pub(crate) struct Plan {
     /// its addresses spares a second write of each entry.
     pub(crate) replaced_fences: BTreeMap<Node, FenceAttributes>,
     pub(crate) entries: Map<IpAddr, Entry>,
-}
-
-impl Plan {
-    /// Makes every change in progress wait for an acknowledgement of this revision.
-    pub(super) fn reissue(&mut self) {
-        for (address, mut entry) in self.entries.clone() {
-            match &mut entry.phase {
-                Phase::Starting { since }
-                | Phase::Offered { since, .. }
-                | Phase::Moving { since, .. }
-                | Phase::Releasing { since } => *since = self.revision,
-                Phase::Settled => continue,
-            }
-            self.entries.insert(address, entry);
-        }
-    }
 }
 
 /// The ownership of one address.

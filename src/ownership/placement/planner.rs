@@ -32,7 +32,6 @@ use super::grace::Grace;
 use super::plan::{Node, Plan};
 use super::report::{Attachment, MemberState};
 use super::roster::{Member, Roster};
-use super::storage::{Compatibility, Form};
 use crate::base::keyed::Map;
 use crate::base::message::Message;
 use crate::base::schedule::Schedule;
@@ -53,7 +52,7 @@ pub(crate) const SMALL_CLUSTER: usize = 16;
 /// one after another, and the first would otherwise keep every address.
 pub(crate) const SPREAD_WINDOW: Duration = Duration::from_secs(30);
 
-/// For this many lease durations after kube-vip or an older vipcast last served, a new entry may replace its route.
+/// For this many lease durations after kube-vip last served, a new entry may replace its route.
 const LEGACY_OWNER_DURATIONS: u32 = 2;
 
 /// The coordinator's inputs.
@@ -67,21 +66,12 @@ pub(crate) struct PlannerInputs<'a> {
     pub(crate) term: u64,
     /// Postpones revocations, so that all nodes can renew after an API outage.
     pub(crate) grace: &'a Grace,
-    /// How the current plan is stored.
-    pub(crate) form: Form,
-    /// The constraint that older releases among the members put on the size of the plan.
-    pub(crate) compatibility: Compatibility,
 }
 
 impl<'a> PlannerInputs<'a> {
     /// The members that can be given an address.
     pub(crate) fn candidates(self) -> impl Iterator<Item = (&'a Node, &'a Member)> {
-        self.roster.alive(self.at.now).filter(move |(_, member)| self.can_follow(member))
-    }
-
-    /// Whether the member will be able to read the plan.
-    pub(crate) fn can_follow(self, member: &Member) -> bool {
-        member.report.profile.reads_shards || self.compatibility != Compatibility::Oversized
+        self.roster.alive(self.at.now)
     }
 
     /// The interfaces of all nodes. A failed node counts while its Node object exists.
@@ -124,14 +114,12 @@ pub(crate) struct Planner {
     uses_arp: bool,
     /// Since when a placed address has had no eligible node, alone or with its unit.
     ineligible_since: BTreeMap<IpAddr, Instant>,
-    /// Until when new entries may be served by kube-vip or an older vipcast.
+    /// Until when new entries may be served by kube-vip.
     legacy_owners_until: Option<Instant>,
 
     // The state of `owners`.
     /// Since when each owner has been missing, or idle with an unacknowledged change.
     silent_since: BTreeMap<Node, Instant>,
-    /// Since when each owner has been unable to read the plan.
-    uninformed_since: BTreeMap<Node, Instant>,
     /// The active members that had not acknowledged [`Plan::barrier`] in the last round.
     behind_barrier: BTreeSet<Node>,
     /// Until when a node without a member Lease may be following a lost plan.
@@ -169,7 +157,6 @@ impl Planner {
             strategy,
             uses_arp,
             silent_since: BTreeMap::new(),
-            uninformed_since: BTreeMap::new(),
             ineligible_since: BTreeMap::new(),
             spread_until: Schedule::default(),
             established_nodes: BTreeSet::new(),
@@ -182,8 +169,8 @@ impl Planner {
         }
     }
 
-    /// Notes that kube-vip or an older vipcast was serving the addresses until `now`. Its routes may be stale, also for
-    /// the entries that are added in the next seconds.
+    /// Notes that kube-vip was serving the addresses until `now`. Its routes may be stale, also for the entries that
+    /// are added in the next seconds.
     pub(crate) fn note_legacy_owners(&mut self, now: Instant) {
         self.legacy_owners_until = Some(now + self.config.duration * LEGACY_OWNER_DURATIONS);
         self.stale_routes = StaleRoutes::default();

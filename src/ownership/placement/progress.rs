@@ -25,8 +25,7 @@ const FAILURE_MEMORY: Duration = Duration::from_secs(300);
 const MAX_FAILURES: usize = 1000;
 /// The maximum number of conflicts in a report, for the same reason.
 const MAX_CONFLICTS: usize = 64;
-/// The maximum number of pending addresses in a report. It exceeds the entries of any plan that is not sharded, because
-/// coordinators of older releases need the complete list.
+/// The maximum number of pending addresses in a report, for the same reason.
 const MAX_PENDING: usize = 4000;
 
 /// The state of an address on this node.

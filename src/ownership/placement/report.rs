@@ -102,12 +102,12 @@ pub(crate) struct Profile {
     /// The ASes on both sides of the BGP sessions.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) peering: Option<Peering>,
-    /// What decides the ORIGIN of the node's routes. `None` without BGP, and for older releases, which send IGP.
+    /// What decides the ORIGIN of the node's routes. `None` without BGP, and before format 5.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) origin: Option<OriginSource>,
     /// How long the node's own routers may keep its routes after it fails.
     pub(crate) stale_seconds: u64,
-    /// Whether the process can follow a sharded plan.
+    /// Always set, because the release 1f4b0e4 keeps the plan whole for a member without it.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) reads_shards: bool,
     /// Whether the node has no BGP session, if that is no impairment because only ARP addresses are placed.

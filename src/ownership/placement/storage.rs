@@ -44,35 +44,12 @@ pub(crate) struct StorageLimits {
 impl StorageLimits {
     /// With these limits, a change of the plan writes a few kilobytes in either form.
     pub(crate) const DEFAULT: Self = Self { max_whole_entries: 256, max_completed_changes: 64, budget: ENTRY_BUDGET };
-
-    /// Whether `plan` can be stored whole.
-    fn fits_whole(self, plan: &Plan) -> bool {
-        let mut size = 0;
-        for address in plan.entries.keys() {
-            size += entry_size(address);
-            if size > self.budget {
-                return false;
-            }
-        }
-        true
-    }
-}
-
-/// What older releases among the members demand of the plan. They read it only if it is stored whole.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Compatibility {
-    /// There is no such member.
-    Current,
-    /// The plan has to be stored whole, so its entries must not outgrow `budget`.
-    Whole { budget: usize },
-    /// The plan is too large for that, so these members get no addresses.
-    Oversized,
 }
 
 /// How a plan is stored.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Form {
-    /// In the head alone, as older releases do.
+    /// In the head alone.
     #[default]
     Whole,
     Sharded,
@@ -222,16 +199,6 @@ impl PlanStore {
         self.head.as_ref().map(|lease| &lease.version)
     }
 
-    /// The constraint on the plan, which depends on whether an older release is among the members.
-    pub(crate) fn compatibility(&self, has_older_member: bool) -> Compatibility {
-        if !has_older_member {
-            return Compatibility::Current;
-        }
-        let is_oversized =
-            self.form() == Form::Sharded && self.base().is_some_and(|plan| !self.limits.fits_whole(plan));
-        if is_oversized { Compatibility::Oversized } else { Compatibility::Whole { budget: self.limits.budget } }
-    }
-
     /// Applies a complete list of the shards. The caller then passes the head to [`Self::observe_head`].
     pub(crate) fn replace_shards(&mut self, shard_leases: BTreeMap<usize, ShardLease>) {
         self.slots = shard_leases;
@@ -322,15 +289,14 @@ impl PlanStore {
         self.stored_shards().any(|stored| stored.digest == shard.digest)
     }
 
-    /// The form in which to store `plan`. `prefers_whole` is set if an older release may have to read it.
-    pub(crate) fn form_for(&self, plan: &Plan, prefers_whole: bool) -> Form {
+    /// The form in which to store `plan`.
+    pub(crate) fn form_for(&self, plan: &Plan) -> Form {
         let limit = match self.form() {
             Form::Whole => self.limits.max_whole_entries,
             // The margin keeps one Service that comes and goes from converting the plan each time.
             Form::Sharded => self.limits.max_whole_entries / 2,
         };
-        let is_small = plan.entries.len() <= limit;
-        if is_small || (prefers_whole && self.limits.fits_whole(plan)) { Form::Whole } else { Form::Sharded }
+        if plan.entries.len() <= limit { Form::Whole } else { Form::Sharded }
     }
 
     /// Whether the Leases hold `plan` in this form, and need no maintenance.
@@ -343,14 +309,9 @@ impl PlanStore {
     /// The writes that store `plan`, which continues [`Self::base`], as `revision`.
     pub(crate) fn write(&self, plan: &Plan, revision: u64, form: Form) -> PlanWrite {
         let is_unchanged = self.plan.as_ref() == Some(plan);
-        let mut plan = Plan { revision, ..plan.clone() };
+        let plan = Plan { revision, ..plan.clone() };
         let version = self.version().cloned();
         if form == Form::Whole {
-            // While the plan was sharded, an older release saw only an empty placeholder. It has acknowledged those
-            // revisions without carrying anything out, so the changes in progress need a new acknowledgement.
-            if self.form() == Form::Sharded {
-                plan.reissue();
-            }
             return PlanWrite { head: Head::whole(plan.clone()), plan, shards: Vec::new(), version };
         }
 

@@ -21,20 +21,12 @@ use crate::ownership::election::policy::{LeaseKind, Policy, initial_fence};
 use crate::ownership::election::presence::PresenceTracker;
 use crate::ownership::election::record::{INSTANCE, OFFER, Record};
 use crate::ownership::election::response;
-use crate::ownership::legacy::Census;
 use crate::ownership::paxos::survey::Survey;
 use crate::ownership::stale_routes::fence_bound;
 use crate::simulation::api::{ApiError, Content, Lease, LeaseName, Purpose, Request, Response, WatchEvent};
 use crate::simulation::defect::Defect;
 use crate::simulation::trace::Level;
 use crate::simulation::world::earliest;
-
-/// What placement reads from the election for the Services lease.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Role {
-    pub(super) lease: ServicesLease,
-    pub(super) census: Census,
-}
 
 /// How far the election's shutdown has come.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -80,7 +72,8 @@ pub(super) struct Election {
     is_outdated: bool,
     /// What the election allowed this node to announce at the last poll.
     grant: Grant,
-    pub(super) role: Role,
+    /// What placement reads from the election for the Services lease.
+    pub(super) services_lease: ServicesLease,
     pub(super) phase: Phase,
     peering: Option<Peering>,
     /// Whether the router has just the routes that this node advertises.
@@ -118,7 +111,7 @@ impl Election {
             deliveries: Vec::new(),
             is_outdated: true,
             grant: Grant::UNKNOWN,
-            role: Role { lease: ServicesLease::UNKNOWN, census: Census::Unknown },
+            services_lease: ServicesLease::UNKNOWN,
             phase: Phase::Running,
             peering: settings.peering(identity.node),
             is_synced: false,
@@ -261,7 +254,6 @@ impl Election {
         if self.candidacy.poll(context, &condition, heartbeats.evidence.own.as_ref()) {
             let directory = &self.candidacy.directory;
             heartbeats.set_interest(context.now, Client::Candidacy(self.purpose), directory.interest());
-            self.role.census = directory.table().census(context.moment());
             self.is_outdated = true;
         }
     }
@@ -327,7 +319,7 @@ impl Election {
         self.grant = grant;
 
         let leadership = self.participant.elector().leadership(now);
-        self.role.lease = ServicesLease::new(&leadership, self.participant.holder_kind(&leadership));
+        self.services_lease = ServicesLease::new(&leadership, self.participant.holder_kind(&leadership));
     }
 }
 

@@ -8,7 +8,6 @@ use std::sync::Arc;
 
 use ipnetwork::IpNetwork;
 
-use super::election::Role;
 use super::heartbeats::{Client, Heartbeats};
 use super::settings::{INTERFACE, SUBNET, SUBNET_PREFIX, Settings, node_index, node_name};
 use super::{Caller, Context, Identity, Output};
@@ -16,7 +15,7 @@ use crate::base::keyed::Map;
 use crate::base::observed::AnnouncerState;
 use crate::base::time::Instant;
 use crate::base::vip::{self, Condition, Facts, Peering};
-use crate::controller::placement::placer::{Inputs, NodeState, Outputs, Placer};
+use crate::controller::placement::placer::{Inputs, NodeState, Outputs, Placer, ServicesLease};
 use crate::controller::placement::proxy::{DataPlane, Proxy};
 use crate::controller::placement::settings::PlacementSettings;
 use crate::controller::reconcile::Reconciled;
@@ -46,7 +45,7 @@ pub(in crate::simulation) struct MemberLease {
 /// The state of the other parts of the process.
 pub(super) struct NodeInputs<'a> {
     pub(super) condition: &'a Condition,
-    pub(super) role: Role,
+    pub(super) lease: ServicesLease,
     pub(super) is_synced: bool,
     pub(super) stage: ShutdownStage,
     pub(super) served: &'a AnnouncerState,
@@ -205,8 +204,7 @@ impl Placement {
             links: self.links[usize::from(context.host.has_carrier)].clone(),
             stage: node.stage,
             inventory: Some(self.inventory.clone()),
-            lease: node.role.lease,
-            census: node.role.census,
+            lease: node.lease,
             holders: Map::new(),
         }
     }

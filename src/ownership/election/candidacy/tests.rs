@@ -158,8 +158,8 @@ fn a_stored_priority_applies_to_one_process_and_the_default_is_not_stored() {
 async fn a_disabled_watch_ends_when_placement_stops() {
     let endpoints = Endpoints::fixed(vec![Etcd::new().serve(publish::constant(ServerMode::Serves)).await]);
     let store = Arc::new(KubernetesStore::new(endpoints));
-    let channels = CensusChannels { census: publish::Sender::default(), watches_others: publish::constant(false) };
-    let candidacy = Candidacy::new(config(), "node-a", instance("node-a", "1"), store).with_census(channels);
+    let candidacy =
+        Candidacy::new(config(), "node-a", instance("node-a", "1"), store).with_watch_switch(publish::constant(false));
     let outputs = CandidateOutputs { others: publish::Sender::default(), all: publish::Sender::default() };
 
     let result = tokio::time::timeout(SOON, candidacy.watch_while_enabled(outputs)).await;
@@ -172,7 +172,6 @@ struct Follower {
     elections: publish::Sender<Elections>,
     all: publish::Receiver<Vec<OtherNode>>,
     rivals: publish::Receiver<Rivals>,
-    census: publish::Receiver<Census>,
 }
 
 impl Follower {
@@ -185,13 +184,11 @@ impl Follower {
         let endpoints = Endpoints::fixed(vec![etcd.serve(publish::constant(ServerMode::Serves)).await]);
         let store = Arc::new(KubernetesStore::new(endpoints));
         let elections = publish::Sender::default();
-        let (census_tx, census) = publish::channel(Census::Unknown);
-        let candidacy = Candidacy::new(config(), "node-a", instance("node-a", "1"), store)
-            .with_census(CensusChannels { census: census_tx, watches_others: publish::constant(true) })
-            .with_holder(elections.subscribe());
+        let candidacy =
+            Candidacy::new(config(), "node-a", instance("node-a", "1"), store).with_holder(elections.subscribe());
 
         let (all_tx, all) = publish::channel(Vec::new());
-        let follower = Self { etcd, elections, all, rivals: candidacy.rivals(), census };
+        let follower = Self { etcd, elections, all, rivals: candidacy.rivals() };
         follower.follow(Some("w0"));
         let outputs = CandidateOutputs { others: publish::Sender::default(), all: all_tx };
         tokio::spawn(candidacy.run(publish::constant(Condition::default()), outputs));
@@ -250,7 +247,6 @@ async fn in_a_large_cluster_a_follower_watches_the_holder_and_the_holder_watches
 
     node.set(Leadership::Held { until: clock::now() + SOON, term: 1, prepend: 0, successor: None });
     node.wait_for_count(30).await;
-    assert_eq!(*node.census.get(), Census::Older);
 
     // The next write of any candidate ends the former holder's watch.
     node.follow(Some("w3"));

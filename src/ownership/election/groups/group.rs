@@ -12,7 +12,6 @@ use crate::base::publish;
 use crate::base::tasks::Tasks;
 use crate::base::vip::{Condition, ObjectName};
 use crate::ownership::election::agreement::{Comparison, SharedSettings};
-use crate::ownership::election::candidacy::CensusChannels;
 use crate::ownership::election::own_candidate::published_condition;
 use crate::ownership::election::policy::Policy;
 use crate::ownership::election::{Candidacy, CandidateOutputs, OtherCandidates, Releaser, ShutdownCommand};
@@ -44,8 +43,8 @@ pub(super) struct Group {
     pub(super) main_policy: Policy,
     /// How the elections for the other leases fail over.
     pub(super) other_policy: Policy,
-    /// The connection to Service placement. Only the group for Services has it.
-    pub(super) census: Option<CensusChannels>,
+    /// Whether to watch the other candidates. For Services, placement decides that.
+    pub(super) watches_others: publish::Receiver<bool>,
     /// Receives the settings of all candidates.
     pub(super) comparison: publish::Sender<Comparison>,
 }
@@ -95,10 +94,8 @@ impl Group {
             .with_liveness(&node.liveness)
             .with_priority(self.priority.unwrap_or_default())
             .with_settings(self.watch_settings(), self.comparison.clone())
-            .with_peering(node.peering.clone());
-        if let Some(channels) = self.census.clone() {
-            candidacy = candidacy.with_census(channels);
-        }
+            .with_peering(node.peering.clone())
+            .with_watch_switch(self.watches_others.clone());
         let only_allocates = node.config.get().services.as_ref().is_some_and(ServicesConfig::elects_no_owners);
         if self.purpose == Purpose::Services && only_allocates {
             candidacy = candidacy.with_holder(node.outputs.elections.subscribe());

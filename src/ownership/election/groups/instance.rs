@@ -27,7 +27,7 @@ pub(super) fn for_services(config: &Config) -> String {
         Some(services) => format!("{}/{}", services.namespace.as_deref().unwrap_or_default(), services.class.name),
         None => String::new(),
     };
-    // The marker lets other nodes tell this process from an older release, which does not place addresses.
+    // The marker lets other nodes tell this process from one that does not place addresses.
     let marker = if config.places_services() { Some(PLACING) } else { None };
     build_id(&config.node_name, marker, &selector)
 }

@@ -4,11 +4,10 @@
 //! Every node has this part. A follower keeps the grace period and the planner up to date, because it may be next.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use super::super::grace::Grace;
 use super::super::membership::{Membership, RequestFailure, Response};
-use super::super::plan::{Node, Plan};
+use super::super::plan::Node;
 use super::super::planner::{Decision, Planner, PlannerInputs};
 use super::super::recovery::was_recently_disconnected;
 use super::super::report::{MemberState, Profile};
@@ -21,8 +20,6 @@ use super::view::View;
 use crate::base::time::Instant;
 use crate::ownership::election::elector::Moment;
 
-/// How long the plan stays unsharded after the last renewal of an older release that owns no address.
-const OLDER_MEMBER_MEMORY: Duration = Duration::from_secs(600);
 /// An owner that expired this many retry periods before a change of the coordinator suggests an API outage.
 const LONG_EXPIRED_PERIODS: u32 = 2;
 
@@ -148,7 +145,7 @@ impl Coordinator {
         }
 
         let decision = self.decide(at, known, fallback);
-        self.form = decision.as_ref().map(|decision| choose_form(at.now, known, &decision.plan));
+        self.form = decision.as_ref().map(|decision| known.view.plan_store.form_for(&decision.plan));
         self.decision = decision.unwrap_or_default();
     }
 
@@ -215,8 +212,6 @@ impl Coordinator {
             inventory: inputs.inventory,
             term,
             grace: &self.grace,
-            form: view.plan_store.form(),
-            compatibility: view.plan_store.compatibility(has_older_member(at.now, view)),
         };
         let mut decision = self.planner.as_mut()?.plan(view.plan_store.base(), planner_inputs);
         // The planner copies this flag from the stored plan, but runs only once a suspension is over.
@@ -249,28 +244,4 @@ impl Coordinator {
         let is_reported = was_recently_disconnected(&own_member.report.profile);
         is_candidate && !is_reported && was_recently_disconnected(profile)
     }
-}
-
-/// Whether a member that may still run cannot read a sharded plan. Its liveness does not tell, because all members
-/// look dead after an API outage.
-fn has_older_member(now: Instant, view: &View) -> bool {
-    view.roster.iter().any(|(node, member)| {
-        if member.report.profile.reads_shards {
-            return false;
-        }
-        // An owner counts however long it has been silent, and any other member for a limited time.
-        let is_in_plan = view.plan_store.base().is_some_and(|plan| plan.epochs.contains_key(node));
-        let is_recent = member.was_running && now < member.changed_at + OLDER_MEMBER_MEMORY;
-        member.report.state != MemberState::Revoked && (is_in_plan || is_recent)
-    })
-}
-
-/// The form in which to store `plan`. Older releases can read only a plan that is not sharded.
-fn choose_form(now: Instant, Knowledge { view, profile, .. }: Knowledge<'_>, plan: &Plan) -> Form {
-    // An owner whose Lease was deleted may be an older release, and would stop serving.
-    let has_unknown_owner =
-        view.plan_store.form() == Form::Whole && plan.epochs.keys().any(|node| view.roster.get(node).is_none());
-    // The process that replaces this one may be an older release, and the next coordinator.
-    let prefers_whole = profile.is_leaving() || has_unknown_owner || has_older_member(now, view);
-    view.plan_store.form_for(plan, prefers_whole)
 }

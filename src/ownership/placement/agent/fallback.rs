@@ -1,8 +1,8 @@
-//! Coexistence with kube-vip and older releases, which know no plan: they serve an address while they hold its lease.
+//! Coexistence with kube-vip, which knows no plan: it serves an address while it holds the lease for it.
 //!
-//! While such a process takes part, this node *falls back* to those leases. With a lease per Service, the coordinator
-//! makes all nodes do so by storing a *suspended* plan. Afterwards it *adopts* the holders: the first plan leaves each
-//! address where it is. See "Mixed clusters" in docs/design/placement.md.
+//! While kube-vip holds the Services lease, this node *falls back* to those leases. With a lease per Service, the
+//! coordinator makes all nodes do so by storing a *suspended* plan. Afterwards it *adopts* the holders: the first plan
+//! leaves each address where it is. See "Mixed clusters" in docs/design/placement.md.
 
 use std::sync::Arc;
 
@@ -16,11 +16,11 @@ use super::view::View;
 use crate::base::time::Instant;
 use crate::base::vip::FenceAttributes;
 use crate::ownership::election::elector::Moment;
-use crate::ownership::legacy::{Census, Holder};
+use crate::ownership::legacy::Holder;
 
 /// What the leases leave for the coordinator to do.
 pub(super) enum LeaseStep {
-    /// Nothing, until the candidates are listed or the holders are entitled to serve.
+    /// Nothing, until the holders are entitled to serve.
     Wait,
     /// Store a plan that is suspended, or that adopts the holders.
     Store(Box<Decision>),
@@ -35,13 +35,13 @@ pub(super) struct Fallback {
     mode: PlacementMode,
     /// The revision of the plan when this node last followed the leases.
     revision: Option<u64>,
-    /// Since when no older vipcast has been present, while this node coordinates a suspended plan.
-    upgraded_since: Option<Instant>,
+    /// Since when this node has been the coordinator while it follows the per-Service leases.
+    observing_since: Option<Instant>,
 }
 
 impl Fallback {
     pub(super) const fn new(settings: Arc<AgentSettings>) -> Self {
-        Self { settings, mode: PlacementMode::Pending, revision: None, upgraded_since: None }
+        Self { settings, mode: PlacementMode::Pending, revision: None, observing_since: None }
     }
 
     pub(super) const fn mode(&self) -> PlacementMode {
@@ -73,7 +73,7 @@ impl Fallback {
             self.revision = view.plan_revision();
         }
         if inputs.term.is_none() {
-            self.upgraded_since = None;
+            self.observing_since = None;
         }
     }
 
@@ -91,11 +91,11 @@ impl Fallback {
         }
 
         match (inputs.holder, view.plan_store.plan()) {
-            // kube-vip or an older release holds the Services lease, and writes no plan.
+            // kube-vip holds the Services lease, and writes no plan.
             (Holder::Foreign, _) => PlacementMode::Leases,
             // Nothing may be served until the holder is known, and has written a plan.
             (Holder::Unknown, _) | (Holder::Placing, None) => PlacementMode::Pending,
-            // The coordinator has found an older release, which elects by the per-Service leases.
+            // The coordinator has yet to adopt the holders of the per-Service leases.
             (Holder::Placing, Some(plan)) if plan.is_suspended && self.has_service_leases() => PlacementMode::Leases,
             (Holder::Placing, Some(_)) => PlacementMode::Placed,
         }
@@ -103,25 +103,17 @@ impl Fallback {
 
     /// The coordinator's decision while leases matter: to wait, to suspend the plan, or to adopt their holders.
     pub(super) fn decide(&mut self, at: Moment, view: &View, inputs: &AgentInputs<'_>, term: u64) -> LeaseStep {
-        if self.has_service_leases() {
-            // The candidate Leases of the election show which releases take part.
-            let has_older_release = match inputs.census {
-                Census::Unknown => return LeaseStep::Wait,
-                Census::Older => true,
-                // The Lease of a node that was removed long ago is no reason to move addresses.
-                Census::PerhapsOlder => self.mode != PlacementMode::Placed,
-                Census::Current => false,
-            };
-            if let Some(decision) = self.decide_suspension(at.now, view, has_older_release) {
-                return LeaseStep::Store(Box::new(decision));
-            }
+        if self.has_service_leases()
+            && let Some(decision) = self.decide_suspension(at.now, view)
+        {
+            return LeaseStep::Store(Box::new(decision));
         }
 
         if self.mode != PlacementMode::Leases {
             return LeaseStep::RunPlanner;
         }
 
-        // The leases have been in force, and no older release is left. Their holders are adopted.
+        // The leases have been in force, so their holders are adopted.
         // Terms are roughly Unix seconds, so the current time is not older than the term of any per-Service lease.
         let term = if self.has_service_leases() { term.max(at.wall.seconds()) } else { term };
         let Some(plan) = self.build_adoption_plan(view, inputs, term) else { return LeaseStep::Wait };
@@ -129,31 +121,29 @@ impl Fallback {
         LeaseStep::Store(Box::new(decision))
     }
 
-    /// Updates the delay after an upgrade, and returns a suspended plan if all nodes have to follow the per-Service
-    /// leases.
-    fn decide_suspension(&mut self, now: Instant, view: &View, has_older_release: bool) -> Option<Decision> {
+    /// Returns a suspended plan if all nodes have to follow the per-Service leases.
+    fn decide_suspension(&mut self, now: Instant, view: &View) -> Option<Decision> {
         let revision = view.plan_revision().unwrap_or_default();
         // A member that has fallen back on its own would serve addresses beside their owners in the plan.
         let risks_dual_ownership = self.mode != PlacementMode::Leases && has_member_fallen_back(now, view, revision);
-        let upgrade_delay_end = self.update_upgrade_delay(now, has_older_release);
-        let must_suspend = has_older_release || risks_dual_ownership || upgrade_delay_end.is_some();
+        let adoption_delay_end = self.update_adoption_delay(now);
+        let must_suspend = risks_dual_ownership || adoption_delay_end.is_some();
         if !must_suspend {
             return None;
         }
 
         let plan = Plan { revision, is_suspended: true, ..Plan::default() };
-        Some(Decision { plan, deadline: upgrade_delay_end, ..Decision::default() })
+        Some(Decision { plan, deadline: adoption_delay_end, ..Decision::default() })
     }
 
-    /// After the last older release has gone, this node waits until it has seen the holder of every lease. Returns the
-    /// end of that delay while it lasts.
-    fn update_upgrade_delay(&mut self, now: Instant, has_older_release: bool) -> Option<Instant> {
-        if has_older_release || self.mode != PlacementMode::Leases {
-            self.upgraded_since = None;
+    /// A coordinator waits until it has seen the holder of every lease. Returns the end of that delay while it lasts.
+    fn update_adoption_delay(&mut self, now: Instant) -> Option<Instant> {
+        if self.mode != PlacementMode::Leases {
+            self.observing_since = None;
             return None;
         }
 
-        let since = *self.upgraded_since.get_or_insert(now);
+        let since = *self.observing_since.get_or_insert(now);
         let end = since + self.settings.lease.duration;
         if now < end { Some(end) } else { None }
     }
@@ -181,7 +171,7 @@ impl Fallback {
             let owner = Node::from(holder);
             plan.epochs.insert(owner.clone(), member.report.epoch);
             let needs_probe = self.settings.announce_mode.uses_arp() && demand.history == History::New;
-            // Routers may still have a route of kube-vip or an older release, and a longer path would lose to it.
+            // Routers may still have a route of kube-vip, and a longer path would lose to it.
             let entry = Entry {
                 owner,
                 term,

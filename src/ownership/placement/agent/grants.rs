@@ -6,12 +6,11 @@
 use std::time::Duration;
 
 use super::super::duties::Duty;
-use super::super::fencing::has_older_advertiser;
 use super::Agent;
 use crate::base::time::Instant;
 use crate::base::vip::{Assignment, FenceAttributes, Grant, Leftovers, Rank, Role, RoleGrant, Tenure};
 use crate::ownership::liveness::Extension;
-use crate::ownership::session::{Announcement, STALE_ROUTE_LIFETIME, standby_prepend};
+use crate::ownership::session::{Announcement, STALE_ROUTE_LIFETIME};
 
 /// Announces nothing, but leaves an address bound that a previous process has left behind.
 const KEEP_LEFTOVERS: RoleGrant = RoleGrant::Uniform(Grant::Withdraw(Leftovers::Keep));
@@ -28,11 +27,6 @@ impl Agent {
             fence: self.settings.fences.sent(duty.fence),
             stale_until: Some(duty.since + lifetime),
         }
-    }
-
-    /// The prepend count of standby routes, which is `configured` unless an older release may prepend by itself.
-    pub(crate) fn standby_prepend(&self, now: Instant, configured: u8) -> u8 {
-        if has_older_advertiser(now, self.roster()) { standby_prepend(self.settings.fences.step) } else { configured }
     }
 
     /// The grant for all addresses with this role. `standby` is the grant for standby routes, if they apply.

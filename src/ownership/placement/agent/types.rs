@@ -18,7 +18,7 @@ use super::super::succession::Cell;
 use crate::base::time::Instant;
 use crate::integrations::kube::inventory::Inventory;
 use crate::ownership::election::record::Version;
-use crate::ownership::legacy::{Census, Holder};
+use crate::ownership::legacy::Holder;
 use crate::ownership::liveness::{AnnounceMode, Evidence};
 use crate::ownership::session::Fences;
 use crate::settings::LeaseConfig;
@@ -49,7 +49,7 @@ pub(crate) enum PlacementMode {
     Pending,
     /// The plan assigns the addresses.
     Placed,
-    /// The leases that kube-vip and older releases use assign them.
+    /// The leases assign them, as under kube-vip.
     Leases,
 }
 
@@ -118,12 +118,10 @@ pub(crate) struct AgentInputs<'a> {
     pub(crate) demands: &'a Demands,
     /// The cluster's Node objects.
     pub(crate) inventory: &'a Inventory,
-    /// Whether the holder of the Services lease writes a plan, or is kube-vip or an older release.
+    /// Whether the holder of the Services lease writes a plan.
     pub(crate) holder: Holder,
     /// The term of the Services lease, if this node holds it.
     pub(crate) term: Option<u64>,
-    /// Whether an older release is among the candidates for the Services lease.
-    pub(crate) census: Census,
     /// The holder of the per-Service lease that covers an address.
     pub(crate) lease_holder: &'a dyn Fn(&Demand) -> Option<String>,
     /// Whether any of the fields above may have changed since the last step.

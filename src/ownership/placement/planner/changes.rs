@@ -9,7 +9,6 @@ use std::net::IpAddr;
 use super::super::plan::{Node, Plan};
 use super::super::report::{Penalty, Progress, Subnet};
 use super::super::roster::Member;
-use super::super::storage::Compatibility;
 use super::super::units::UnitIndex;
 use super::ledger::Ledger;
 use super::owners::OwnerStatus;
@@ -65,8 +64,6 @@ pub(super) struct Context {
     lowest_penalty: Option<Penalty>,
     /// The subnets to which any node is attached.
     subnets: BTreeSet<Subnet>,
-    /// Whether older releases cannot read the plan, and so get no addresses.
-    is_oversized: bool,
     fences: Fences,
     /// Whether a node serves addresses in place of their owner. That ends soon after an API outage.
     has_substitutes: bool,
@@ -166,7 +163,6 @@ impl Planner {
         Context {
             lowest_penalty: reports.iter().map(|report| report.profile.penalty()).min(),
             subnets: inputs.links().flat_map(|link| &link.subnets).copied().collect(),
-            is_oversized: inputs.compatibility == Compatibility::Oversized,
             fences: round.fences,
             has_substitutes: reports.iter().any(|report| !report.progress.replaces.is_empty()),
         }

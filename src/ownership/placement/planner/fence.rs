@@ -207,7 +207,7 @@ impl Planner {
             stale.suspects.extend(inputs.inventory.keys().map(|node| Node::from(node.as_str())));
         }
 
-        // The round's ORIGIN fence may only be waiting for an older release to leave.
+        // The round's ORIGIN fence may only be waiting for a member that ignores the planned ORIGIN.
         let fences = self.fences;
         if fences.is_any_on() {
             for (address, entry) in round.stored.entries.iter() {

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use super::super::plan::{ENTRY_BUDGET, Entry, Node, Phase, entry_size};
-use super::super::storage::{Compatibility, shard_of};
+use super::super::storage::shard_of;
 use crate::base::keyed::Map;
 use crate::base::schedule::Schedule;
 
@@ -31,7 +31,6 @@ impl Tally {
 /// The longest stored form of the entries, in bytes.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Sizes {
-    total: usize,
     by_shard: BTreeMap<usize, usize>,
 }
 
@@ -41,19 +40,12 @@ impl Sizes {
         self.tally(address, Tally::Add);
     }
 
-    /// Whether the Lease that would hold an entry for `address` has room for it.
-    pub(super) fn has_room(&self, address: IpAddr, compatibility: Compatibility) -> bool {
-        let size = entry_size(&address);
-        match compatibility {
-            Compatibility::Whole { budget } => self.total + size <= budget,
-            Compatibility::Current | Compatibility::Oversized => {
-                self.by_shard.get(&shard_of(address)).is_none_or(|used| used + size <= ENTRY_BUDGET)
-            }
-        }
+    /// Whether the shard that would hold an entry for `address` has room for it.
+    pub(super) fn has_room(&self, address: IpAddr) -> bool {
+        self.by_shard.get(&shard_of(address)).is_none_or(|used| used + entry_size(&address) <= ENTRY_BUDGET)
     }
 
     fn tally(&mut self, address: IpAddr, tally: Tally) {
-        tally.apply(&mut self.total, entry_size(&address));
         tally.apply(self.by_shard.entry(shard_of(address)).or_default(), entry_size(&address));
     }
 }

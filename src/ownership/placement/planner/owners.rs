@@ -9,7 +9,6 @@ use std::collections::BTreeSet;
 use super::super::plan::{NO_BARRIER, Node};
 use super::super::report::{Impairment, MemberState};
 use super::super::roster::Member;
-use super::super::storage::Form;
 use super::{Planner, PlannerInputs, Round};
 use crate::base::time::Instant;
 use crate::ownership::election::elector::Moment;
@@ -21,8 +20,6 @@ pub(super) enum OwnerStatus {
     Alive,
     /// It may have failed, and may still serve its addresses.
     Suspect,
-    /// It cannot read the plan, so its acknowledgements mean nothing, and its host may still have its addresses.
-    Uninformed,
     /// Its epoch has ended, so its addresses can be reassigned.
     Gone,
 }
@@ -36,22 +33,9 @@ impl Planner {
         // A timer continues only if the checks below find its cause again and put it back.
         let now = round.inputs.at.now;
         let previous_silent_since = std::mem::take(&mut self.silent_since);
-        let previous_uninformed_since = std::mem::take(&mut self.uninformed_since);
         for node in owners {
             let silent_since = previous_silent_since.get(&node).copied().unwrap_or(now);
-            let mut status = self.check_owner(round, &node, silent_since);
-
-            if status != OwnerStatus::Gone && cannot_read_plan(round.inputs, &node) {
-                // An older release has replaced the owner's process. It serves nothing under a sharded plan, but the
-                // addresses of its predecessor stay bound for up to a lease duration.
-                let since = previous_uninformed_since.get(&node).copied().unwrap_or(now);
-                self.uninformed_since.insert(node.clone(), since);
-                let have_addresses_expired = round.poll_deadline(since + self.config.duration);
-                if !have_addresses_expired {
-                    status = OwnerStatus::Uninformed;
-                }
-            }
-
+            let status = self.check_owner(round, &node, silent_since);
             if status != OwnerStatus::Alive {
                 round.statuses.insert(node, status);
             }
@@ -151,12 +135,6 @@ impl Planner {
         }
         has_passed
     }
-}
-
-/// Whether the member runs a release that knows no shards, while the plan is sharded.
-fn cannot_read_plan(inputs: PlannerInputs<'_>, node: &Node) -> bool {
-    let Some(Member { report, .. }) = inputs.roster.get(node) else { return false };
-    inputs.form == Form::Sharded && !report.profile.reads_shards && report.state != MemberState::Revoked
 }
 
 /// Returns whether a member that has been silent since this time has no grace period left. If some is left, schedules a

@@ -78,7 +78,7 @@ impl<'a> Round<'a> {
 
     /// Whether an owner may have failed. Its entries stay unchanged until its epoch is renewed or revoked.
     pub(super) fn is_suspect(&self, node: &Node) -> bool {
-        matches!(self.status_of(node), OwnerStatus::Suspect | OwnerStatus::Uninformed)
+        self.status_of(node) == OwnerStatus::Suspect
     }
 
     /// The entry after the change that its owner has acknowledged. `None` once the address is released.
@@ -87,11 +87,9 @@ impl<'a> Round<'a> {
         // An owner without a member Lease has acknowledged nothing.
         let Some(Member { report, .. }) = inputs.roster.get(&entry.owner) else { return Some(entry) };
 
-        let can_read_plan = self.status_of(&entry.owner) != OwnerStatus::Uninformed;
         let has_new_epoch = self.stored.epochs.get(&entry.owner) != Some(&report.epoch);
         // The owner first acknowledges the revision, and lists the address as pending until it has carried that out.
-        let is_acknowledged =
-            can_read_plan && entry.phase.since().is_some_and(|since| report.progress.applied >= since);
+        let is_acknowledged = entry.phase.since().is_some_and(|since| report.progress.applied >= since);
         let is_done = is_acknowledged && !report.progress.is_pending(address);
 
         let next_entry = match &entry.phase {

@@ -57,7 +57,7 @@ impl Planner {
             let has_reserved_room =
                 self.cache.ledger.entries().contains_key(&address) || round.orphans.contains_key(&address);
             if !has_reserved_room {
-                if !sizes.has_room(address, round.inputs.compatibility) {
+                if !sizes.has_room(address) {
                     let reason = Message::new(
                         format!("{address} waits for room in the placement plan"),
                         "release other addresses",

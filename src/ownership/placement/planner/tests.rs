@@ -8,7 +8,6 @@ use super::super::grace::Grace;
 use super::super::plan::{Phase, Plan};
 use super::super::report::{Epoch, Impairment, MemberState, Report, Stored};
 use super::super::roster::{ObservedLease, Roster, Source};
-use super::super::storage::{Compatibility, Form};
 use super::super::tests::{address, demand};
 use super::{Planner, PlannerInputs};
 use crate::base::time::Instant;
@@ -72,8 +71,6 @@ impl Coordinator {
             roster: &self.roster,
             inventory: &Inventory::default(),
             term: 1,
-            form: Form::Whole,
-            compatibility: Compatibility::Current,
             grace: &Grace::new(Duration::from_secs(1)),
         };
         let round = self.planner.run_round(Some(&self.plan), inputs);

@@ -14,7 +14,7 @@ use super::Form;
 /// The number of shards. With the most addresses, one takes about 10 kB.
 pub(crate) const SHARDS: usize = 32;
 
-/// Listed in `Plan::stranded` of a placeholder. No node has this name, so an older coordinator removes it.
+/// Listed in `Plan::stranded` of a placeholder. No node has this name, so a coordinator removes it.
 const PLACEHOLDER_NODE: &str = "(sharded)";
 
 /// The index of the shard that holds `address`. It is part of the stored format.
@@ -103,15 +103,14 @@ pub(super) struct Sharding {
 /// The JSON of the head.
 #[derive(Serialize, Deserialize)]
 struct HeadDocument {
-    /// What older releases read: the whole plan, or a placeholder.
+    /// The whole plan, or a placeholder. A head without either is invalid.
     #[serde(flatten)]
     whole: Document,
     #[serde(skip_serializing_if = "Option::is_none")]
     sharded: Option<ShardedDocument>,
 }
 
-/// The part of a sharded head that older releases ignore: the recently changed entries, and the references to the
-/// shards.
+/// What a sharded head has beside its placeholder: the recently changed entries, and the references to the shards.
 #[derive(Serialize, Deserialize)]
 struct ShardedDocument {
     #[serde(flatten)]

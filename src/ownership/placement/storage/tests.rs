@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
+use serde::{Deserialize, Serialize};
 
 use super::{Form, Head, PlanStore, PlanWrite, SHARDS, Shard, StorageLimits, shard_of};
 use crate::base::vip::FenceAttributes;
@@ -14,7 +15,6 @@ use crate::ownership::placement::demand::MAX_ELECTED_ADDRESSES;
 use crate::ownership::placement::plan::{Entry, Node, Phase, Plan, WHOLE_PLAN_ADDRESSES};
 use crate::ownership::placement::report::{Epoch, Stored};
 use crate::ownership::placement::tests::address;
-use crate::ownership::placement::tests::shards::read_as_older_release;
 use crate::wire::bgp::Origin;
 
 const MAX_ANNOTATION: usize = 255 * 1024;
@@ -57,7 +57,7 @@ impl Api {
     }
 
     fn prepare(&self, plan: &Plan) -> PlanWrite {
-        self.store.write(plan, plan.revision + 1, self.store.form_for(plan, false))
+        self.store.write(plan, plan.revision + 1, self.store.form_for(plan))
     }
 
     /// Stores an edit of the plan, without the maintenance that follows.
@@ -71,7 +71,7 @@ impl Api {
     }
 
     fn maintain(&mut self) {
-        while self.store.plan().is_some_and(|plan| !self.store.is_up_to_date(plan, self.store.form_for(plan, false))) {
+        while self.store.plan().is_some_and(|plan| !self.store.is_up_to_date(plan, self.store.form_for(plan))) {
             self.change(|_| {});
         }
     }
@@ -216,26 +216,33 @@ fn the_sharded_format_is_stable() {
     assert_eq!(Shard::encode(7, &[(expected[0].0, &expected[0].1)].into()), SHARD);
 }
 
+/// The fields that every head must have. They must not follow changes of the current form.
+#[derive(Serialize, Deserialize)]
+struct RequiredFields {
+    revision: u64,
+    barrier: u64,
+    suspended: bool,
+    large: bool,
+    nodes: Vec<(String, u64)>,
+    stranded: Vec<String>,
+    addresses: Vec<String>,
+}
+
+fn read_required_fields(text: &str) -> Head {
+    let fields: RequiredFields = serde_json::from_str(text).unwrap();
+    Head::decode(&serde_json::to_string(&fields).unwrap()).unwrap()
+}
+
 #[test]
-fn an_older_release_reads_a_small_plan_and_stands_aside_for_a_sharded_one() {
+fn the_required_fields_hold_a_small_plan_and_the_placeholder_of_a_sharded_one() {
     let small = settled(StorageLimits::DEFAULT, 256);
-    assert_eq!(read_as_older_release(small.head.as_ref().unwrap()), Head::whole(small.store.plan().unwrap().clone()));
+    assert_eq!(read_required_fields(small.head.as_ref().unwrap()), Head::whole(small.store.plan().unwrap().clone()));
     assert_eq!(small.shards.len(), 0);
 
     let large = settled(StorageLimits::DEFAULT, 257);
     let revision = large.store.plan().unwrap().revision;
-    let seen = read_as_older_release(large.head.as_ref().unwrap()).plan;
+    let seen = read_required_fields(large.head.as_ref().unwrap()).plan;
     assert_eq!((seen.revision, seen.barrier, seen.entries.len()), (revision, revision + 1, 0));
-}
-
-#[test]
-fn a_plan_that_is_stored_whole_again_needs_new_acknowledgements() {
-    let mut api = settled(TINY, 8);
-    api.change(|plan| drop(plan.entries.insert(address(0), entry("n2", Phase::Releasing { since: 3 }))));
-    let plan = api.store.plan().unwrap();
-    let write = api.store.write(plan, 50, api.store.form_for(plan, true));
-    assert_eq!(write.head.form(), Form::Whole);
-    assert_eq!(write.head.plan.entries[&address(0)].phase, Phase::Releasing { since: 50 });
 }
 
 fn longest_entry(number: usize) -> (IpAddr, Entry) {

@@ -20,13 +20,13 @@ use crate::base::vip::{Assignment, Grant, Role};
 use crate::integrations::kube::inventory::Inventory;
 use crate::ownership::election::elector::Moment;
 use crate::ownership::election::record::{MicroTime, Version};
-use crate::ownership::legacy::{Census, Holder};
+use crate::ownership::legacy::Holder;
 use crate::ownership::liveness::AnnounceMode;
 use crate::ownership::liveness::tests::network::Network;
 use crate::ownership::session::{Fences, MedFence};
 use crate::settings::LeaseConfig;
 use crate::settings::OriginFence;
-use plan_leases::{PlanLeases, seen_by_older_release};
+use plan_leases::PlanLeases;
 
 /// The length of one step. A request takes one step to reach the API, and its response another.
 pub(super) const STEP: Duration = Duration::from_millis(20);
@@ -58,15 +58,12 @@ pub(super) struct Node {
     pub(super) is_frozen: bool,
     /// The node believes that it holds the Services lease, whether or not it does.
     pub(super) usurps: bool,
-    /// Whether the node runs a release that forms cells.
-    pub(super) knows_cells: bool,
+    /// Whether its member Lease names its cell.
+    pub(super) publishes_cell: bool,
     /// Whether its routers have just the routes that it advertises.
     pub(super) is_synced: bool,
     /// Addresses that the node fails to bind.
     pub(super) broken: BTreeSet<IpAddr>,
-    /// Whether the processes that start from now on are of a release that knows no shards.
-    pub(super) starts_older: bool,
-    is_older: bool,
     boots: u32,
     scope: Option<WatchScope>,
     needs_list: bool,
@@ -157,11 +154,9 @@ impl Cluster {
             has_dead_watch: false,
             is_frozen: false,
             usurps: false,
-            knows_cells: true,
+            publishes_cell: true,
             is_synced: false,
             broken: BTreeSet::new(),
-            starts_older: false,
-            is_older: false,
             boots: 0,
             scope: None,
             needs_list: true,
@@ -210,9 +205,7 @@ impl Cluster {
         if let Some((network, _)) = &mut self.network {
             network.start(self.now, index);
         }
-        node.is_older = node.starts_older;
-        let limits =
-            if node.is_older { StorageLimits { max_whole_entries: usize::MAX, ..self.limits } } else { self.limits };
+        let limits = self.limits;
         let settings =
             AgentSettings { lease, node: name, instance, strategy, fences, announce_mode, has_holdover, limits };
         node.agent = Some(Agent::new(settings));
@@ -418,7 +411,7 @@ impl Cluster {
             node.events = [self.plan_leases.list(scope, members.collect())].into();
         }
         self.load.1 += node.events.len();
-        node.events.drain(..).map(|event| if node.is_older { seen_by_older_release(event) } else { event }).collect()
+        node.events.drain(..).collect()
     }
 
     fn step_agent(&mut self, index: usize, agent: &mut Agent, events: Vec<Event>) {
@@ -437,7 +430,6 @@ impl Cluster {
             inventory: &self.inventory,
             holder: Holder::Placing,
             term: is_holder.then_some(1),
-            census: Census::Current,
             lease_holder: &|_| None,
             is_changed: self.is_changed,
             local,
@@ -507,10 +499,7 @@ impl Cluster {
     }
 
     /// Executes a request in the API.
-    fn serve(&mut self, mut message: Message, index: usize) -> Message {
-        if let Message::Request(Request::Write { report, .. }, _) = &mut message {
-            report.profile.reads_shards &= !self.nodes[index].is_older;
-        }
+    fn serve(&mut self, message: Message, index: usize) -> Message {
         let is_cut_off = self.nodes[index].is_cut_off;
         self.load.0 += 1;
         let unavailable = || RequestFailure::Unavailable("timed out".to_owned());
@@ -530,7 +519,7 @@ impl Cluster {
                 Message::Response(Response::Read(lease))
             }
             Message::Request(Request::Write { version, mut report }, is_holder) => {
-                if !self.nodes[index].knows_cells {
+                if !self.nodes[index].publishes_cell {
                     report.cell = None;
                 }
                 let result = self.write(version.as_ref(), *report, is_holder);

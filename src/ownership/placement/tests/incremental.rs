@@ -98,7 +98,6 @@ fn cluster(seed: u64, is_exhaustive: bool) -> Cluster {
     }
     if seed % 4 == 1 {
         cluster.limits = TINY;
-        cluster.nodes[3].starts_older = true;
     }
     for node in 0..2 {
         cluster.start(node, false);

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::super::shards::read_as_older_release;
 use super::{Cluster, Message};
 use crate::ownership::placement::agent::{Command, WatchEvent, WatchScope};
 use crate::ownership::placement::membership::RequestFailure;
@@ -24,14 +23,6 @@ impl PlanLeases {
     pub(super) fn list(&self, scope: WatchScope, members: Vec<ObservedLease>) -> WatchEvent {
         WatchEvent::List { scope, plan: self.head.clone(), shards: self.shards.clone(), members }
     }
-}
-
-/// An event as a release sees it that knows no shards. Without a sharded head, the shards have no effect.
-pub(super) fn seen_by_older_release(mut event: WatchEvent) -> WatchEvent {
-    if let WatchEvent::List { plan: Some(lease), .. } | WatchEvent::Plan(Some(lease)) = &mut event {
-        lease.value = lease.value.as_ref().map(|head| read_as_older_release(&head.encode()));
-    }
-    event
 }
 
 fn check_size(text: &str) -> Result<(), RequestFailure> {

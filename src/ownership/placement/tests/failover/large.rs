@@ -91,10 +91,10 @@ fn a_cluster_that_grows_under_a_slow_api_interrupts_no_address() {
 }
 
 #[test]
-fn owners_of_an_older_release_keep_the_lease_timer_beside_the_cells() {
+fn owners_without_a_cell_keep_the_lease_timer_beside_the_cells() {
     let mut cluster = cluster(18, 18, AnnounceMode::Bgp);
     for node in &mut cluster.nodes[9..] {
-        node.knows_cells = false;
+        node.publishes_cell = false;
     }
     start(&mut cluster, 0..18, FORMATION);
     for index in 0..18 {
