@@ -2,7 +2,6 @@
 //!
 //! [`vips`] builds the rows of the VIPs.
 
-mod sentences;
 mod vips;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,7 +11,7 @@ use std::time::Duration;
 use k8s_openapi::api::coordination::v1::Lease;
 use serde::Serialize;
 
-use self::vips::{StandbyVips, vip_rows};
+use self::vips::{standby_vips, vip_rows};
 use super::data::{ClusterData, NodeResponse, Service, statuses};
 use super::discovery::Instance;
 use super::nodes::NodeError;
@@ -314,7 +313,7 @@ fn node_row(response: &NodeResponse, now: i64) -> Node {
 }
 
 fn reachable_node(row: Node, status: &NodeStatus) -> Node {
-    let standby_vips = StandbyVips::of(status);
+    let standby_vips = standby_vips(status);
     Node {
         reachable: true,
         state: status.health.state.clone(),
@@ -322,7 +321,7 @@ fn reachable_node(row: Node, status: &NodeStatus) -> Node {
         vipcast: Some(status.vipcast.clone()),
         version: Some(describe_version(status)),
         priority: status.priority.as_ref().map(|priority| priority.value),
-        vips: status.vips.iter().filter(|vip| vip.is_served() && !standby_vips.contains(vip)).count(),
+        vips: status.vips.iter().filter(|vip| vip.is_served() && !standby_vips.contains(&vip.address)).count(),
         peers: status.peers.iter().map(Peer::from).collect(),
         ..row
     }

@@ -179,7 +179,10 @@ fn the_error_of_a_peer_is_printed_once_for_all_nodes() {
 #[test]
 fn a_vip_is_up_only_if_an_owner_confirms_it() {
     let node = |name, wanted, why_not| reachable(name, json!({"vips": [vip("10.0.0.9", &[], wanted, why_not)]}));
-    let follower = || node("n2", false, Some("n1 holds the lease"));
+    let follower = || {
+        let vips = [vip("10.0.0.9", &[], false, Some("n1 holds the lease"))];
+        reachable("n2", json!({"vips": vips, "reason_codes": {"owned_by": {"n1": ["10.0.0.9"]}}}))
+    };
     let standby = || reachable("n3", json!({"vips": [vip("10.0.0.9", &[], true, None)], "standby": ["10.0.0.9"]}));
     let failed = "failed to bind the VIP";
     let named = "n1 holds the lease";
@@ -213,8 +216,9 @@ fn a_blocked_egress_tunnel_degrades_the_vip() {
 fn a_rejected_second_address_has_its_own_row() {
     let refused = "10.0.0.2 is the address of a node; choose a different address";
     let services = json!([{"name": "a/web", "addresses": ["10.0.0.1"], "why_not": null, "refused": [refused]}]);
-    let responses =
-        vec![reachable("n1", json!({"vips": [vip("10.0.0.1", &["a/web"], true, None)], "services": services}))];
+    let vips = [vip("10.0.0.1", &["a/web"], true, None)];
+    let status = json!({"vips": vips, "services": services, "reason_codes": {"address_rejected": ["a/web"]}});
+    let responses = vec![reachable("n1", status)];
     let overview =
         serde_json::to_value(Overview::new(&ClusterData { responses, ..ClusterData::default() }, NOW)).unwrap();
     let rows = overview["vips"]

@@ -87,8 +87,8 @@ pub(crate) fn send(path: &Path, request: &Request) -> Result<NodeStatus, Error> 
 pub(crate) fn unready_reason(path: &Path) -> Result<Option<String>, Error> {
     match call(path, &Probe::Readiness { version: VERSION })? {
         Response::Readiness { unready_reason } => Ok(unready_reason),
-        // An earlier release does not know the request.
-        Response::Error(_) | Response::Status(_) => Ok(send(path, &Request::new(Command::Status))?.unready_reason()),
+        Response::Status(_) => Err(invalid_response(path, "no readiness".to_owned())),
+        Response::Error(reason) => Err(Error::Refused(reason)),
     }
 }
 

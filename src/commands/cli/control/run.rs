@@ -628,19 +628,4 @@ mod tests {
         assert_eq!(run(false, false), Ok(Outcome { notes: vec![too_large], ..Outcome::default() }));
         assert_eq!(run(false, true), Err("unhealthy".to_owned()));
     }
-
-    #[test]
-    fn a_probe_of_an_earlier_release_falls_back_to_the_status() {
-        let dir = Dir::new("earlier");
-        let socket = serve(&dir, "a.sock", 4, |request, stream| match request {
-            Ok(_) => respond(stream, &Response::Status(Box::new(status("unfit")))),
-            Err(error) => respond(stream, &Response::Error(error.to_string())),
-        });
-        let results = [false, true].map(|ready| {
-            let request =
-                ControlRequest { socket: Some(socket.clone()), what: Operation::Status { json: false, ready } };
-            probe(&request, &Caller::default()).map_err(|error| error.to_string())
-        });
-        assert_eq!(results, [Ok(Outcome::default()), Err("n1 is not ready (state: unhealthy)".to_owned())]);
-    }
 }

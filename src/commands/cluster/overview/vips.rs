@@ -9,11 +9,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use super::{Reason, Vip, VipState, sentences};
+use super::{Reason, Vip, VipState};
 use crate::commands::cluster::data::{ClusterData, statuses};
 use crate::daemon::hooks::Event;
 use crate::daemon::status::anonymous::HIDDEN_NAME;
-use crate::daemon::status::document::{self, NodeStatus, ReasonCodes, Role};
+use crate::daemon::status::document::{self, NodeStatus, ReasonCodes};
 use crate::daemon::status::features::FailingHook;
 
 /// The reason for a blocked egress tunnel, which the status has only as a state.
@@ -184,22 +184,8 @@ enum RowKey {
 }
 
 /// The VIPs for which one process advertises only standby routes.
-pub(super) struct StandbyVips<'a> {
-    addresses: BTreeSet<&'a String>,
-    /// Older releases list no addresses. They report only a standby role, which applies to the control plane.
-    covers_control_plane: bool,
-}
-
-impl<'a> StandbyVips<'a> {
-    pub(super) fn of(status: &'a NodeStatus) -> Self {
-        let role = status.leadership.as_ref().map(|leadership| leadership.role);
-        let covers_control_plane = status.standby.is_empty() && role == Some(Role::Standby);
-        Self { addresses: status.standby.iter().collect(), covers_control_plane }
-    }
-
-    pub(super) fn contains(&self, vip: &document::Vip) -> bool {
-        self.addresses.contains(&vip.address) || (self.covers_control_plane && is_control_plane(vip))
-    }
+pub(super) fn standby_vips(status: &NodeStatus) -> BTreeSet<&String> {
+    status.standby.iter().collect()
 }
 
 /// The status lists no Services for a VIP of the control plane. It lists none for a leftover address either.
@@ -210,8 +196,7 @@ const fn is_control_plane(vip: &document::Vip) -> bool {
 fn collect_reports(cluster: &ClusterData) -> BTreeMap<RowKey, Reports<'_>> {
     let mut by_row = BTreeMap::<RowKey, Reports<'_>>::new();
     for status in statuses(&cluster.responses) {
-        let codes =
-            if status.reason_codes.is_empty() { &sentences::reason_codes(status) } else { &status.reason_codes };
+        let codes = &status.reason_codes;
         add_vip_reports(&mut by_row, status, codes);
         add_service_reports(&mut by_row, status, codes);
         add_egress_reports(&mut by_row, status);
@@ -240,7 +225,7 @@ fn add_vip_reports<'a>(by_row: &mut BTreeMap<RowKey, Reports<'a>>, status: &'a N
         }
     }
 
-    let standby_vips = StandbyVips::of(status);
+    let standby_vips = standby_vips(status);
     let leader = status.leadership.as_ref().and_then(|leadership| leadership.holder.as_ref());
     let failing_hooks = failing_gain_hooks(status);
 
@@ -249,7 +234,7 @@ fn add_vip_reports<'a>(by_row: &mut BTreeMap<RowKey, Reports<'a>>, status: &'a N
         let reports = by_row.entry(RowKey::Address(address)).or_default();
         reports.add_users(vip, codes);
 
-        let is_standby = standby_vips.contains(vip);
+        let is_standby = standby_vips.contains(&vip.address);
         if is_standby && vip.wanted {
             reports.add_standby_report(&status.node, vip);
         } else {
