@@ -23,7 +23,7 @@ use crate::daemon::reload::ConfigLoader;
 use crate::daemon::status::document::BUILD;
 use crate::daemon::{app, telemetry};
 use crate::settings::options::{METAL_KEY_FILE, PROVIDER_CONFIG};
-use crate::settings::{Checked, Config, ConfigErrors, Diagnostic, Finding, RuntimeInputs, describe_outages, schema};
+use crate::settings::{Checked, Config, ConfigErrors, Diagnostic, RuntimeInputs, describe_outages, schema};
 
 use args::{Action, CheckFlags, DaemonArgs, Flags};
 use control::{Caller, ControlRequest, DrainFlags, Outcome};
@@ -159,7 +159,7 @@ fn run_daemon(args: DaemonArgs) -> Result<ExitCode, ConfigErrors> {
     for Diagnostic { subject, text } in warnings {
         tracing::warn!(option = subject, event = "config_warning", "{text}");
     }
-    for Finding { subject, text } in notes {
+    for Diagnostic { subject, text } in notes {
         tracing::debug!(option = subject, event = "config_note", "{text}");
     }
 
@@ -208,8 +208,7 @@ fn run_preflight(args: DaemonArgs, flags: CheckFlags) -> ExitCode {
 
 /// The findings of the validation and, unless `--offline` is set, those of the host, router and API checks.
 fn preflight_results(Checked { config, warnings, notes }: &Checked, flags: CheckFlags) -> PreflightReport {
-    let warnings: Vec<_> = warnings.iter().map(Diagnostic::to_finding).collect();
-    let results = PreflightReport::from_findings(&warnings, notes).with_priority_and_hooks(config, flags.offline);
+    let results = PreflightReport::from_findings(warnings, notes).with_priority_and_hooks(config, flags.offline);
     if flags.offline { results } else { results.run_checks(config) }
 }
 

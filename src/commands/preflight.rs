@@ -29,7 +29,7 @@ use crate::base::findings::{self, Severity};
 use crate::daemon::app::WORKER_THREADS;
 use crate::daemon::checks::permissions;
 use crate::host::net::LinkWatch;
-use crate::settings::{Config, ConfigErrors, Finding};
+use crate::settings::{Config, ConfigErrors, Diagnostic};
 
 /// The outcome of a check. The variants are ordered by severity, so that the maximum of several
 /// verdicts is the worst.
@@ -133,7 +133,7 @@ impl PreflightReport {
     }
 
     /// The initial results for a valid configuration. `notes` describe options that have no effect.
-    pub(crate) fn from_findings(warnings: &[Finding], notes: &[Finding]) -> Self {
+    pub(crate) fn from_findings(warnings: &[Diagnostic], notes: &[Diagnostic]) -> Self {
         let mut checks: Vec<Check> = warnings.iter().map(|warning| setting_check(Verdict::Warning, warning)).collect();
         // Warnings replace the line that calls the configuration valid.
         if checks.is_empty() {
@@ -181,8 +181,8 @@ enum LeaseState {
     Unknown,
 }
 
-fn setting_check(verdict: Verdict, Finding { subject, text }: &Finding) -> Check {
-    Check::new(subject.clone(), verdict, text.clone())
+fn setting_check(verdict: Verdict, Diagnostic { subject, text }: &Diagnostic) -> Check {
+    Check::new(subject.clone(), verdict, text.to_string())
 }
 
 async fn run_all_checks(config: &Config, checks: &mut Vec<Check>) {

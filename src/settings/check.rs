@@ -56,7 +56,7 @@ use super::options::{
     KUBERNETES_ADDRESS, NODE_LABELING, PORT, PRESERVE_VIP, PUBLIC_STATUS, RETURN_PATH, SERVICES_HOLDOVER,
     SHARE_CONTROL_PLANE_VIP,
 };
-use super::{Config, ConfigErrors, Diagnostic, Finding, MetalConfig, ProviderConfig, RawConfig};
+use super::{Config, ConfigErrors, Diagnostic, MetalConfig, ProviderConfig, RawConfig};
 use reader::{Reader, Validated};
 use vips::ControlPlaneVips;
 
@@ -79,7 +79,7 @@ pub struct Checked {
     /// Warnings about questionable settings.
     pub warnings: Vec<Diagnostic>,
     /// Notes about options that have no effect, as in kube-vip.
-    pub(crate) notes: Vec<Finding>,
+    pub(crate) notes: Vec<Diagnostic>,
 }
 
 /// Validates raw options and builds the configuration.
@@ -94,8 +94,7 @@ pub fn check(raw: &RawConfig, command: Command, facts: &HostFacts) -> Result<Che
             Ok(checked) => return Ok(checked),
             Err(errors) => {
                 let reader = Reader::new(&raw, facts);
-                raw = fallback::without_tolerated(&reader, &errors)
-                    .ok_or_else(|| ConfigErrors(errors.iter().map(Diagnostic::to_finding).collect()))?;
+                raw = fallback::without_tolerated(&reader, &errors).ok_or(ConfigErrors(errors))?;
             }
         }
     }

@@ -31,7 +31,7 @@ use serde::de::IgnoredAny;
 
 use super::mpbgp::MpBgp;
 use super::option_keys::Setting;
-use super::{ConfigErrors, Finding, PeerSettings, describe_invisible};
+use super::{ConfigErrors, Diagnostic, PeerSettings, describe_invisible};
 use crate::base::message::Message;
 use crate::base::vip::Vip;
 pub use place::Place;
@@ -246,7 +246,8 @@ fn check_json_syntax(text: &str) -> Result<(), SyntaxError> {
 }
 
 fn syntax_errors(source: &Source, errors: Vec<SyntaxError>) -> ConfigErrors {
-    let findings =
-        errors.into_iter().map(|error| Finding { subject: source.at(error.at, "").to_string(), text: error.text });
+    let findings = errors
+        .into_iter()
+        .map(|error| Diagnostic { subject: source.at(error.at, "").to_string(), text: error.text.into() });
     ConfigErrors(findings.collect())
 }

@@ -10,7 +10,7 @@ use super::options::{
 };
 use super::scalar::go_bool;
 use super::typo::intended_variable;
-use super::{Diagnostic, FileOptions, Finding, Place};
+use super::{Diagnostic, FileOptions, Place};
 
 /// Where a value came from.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -205,7 +205,7 @@ impl RawConfig {
 
     /// One finding for each value that a different value overrides.
     #[must_use]
-    pub fn conflicts(&self) -> Vec<Finding> {
+    pub fn conflicts(&self) -> Vec<Diagnostic> {
         let mut conflicts = Vec::new();
         for &spec in OPTIONS {
             let mut values = self.values_by_precedence(spec);
@@ -255,7 +255,7 @@ fn may_hold_password(spec: &Spec, text: &str) -> bool {
 }
 
 /// The warning that `winner` overrides `loser`, with the rule of precedence.
-fn describe_conflict(spec: &'static Spec, winner: &OptionValue<'_>, loser: &OptionValue<'_>) -> Finding {
+fn describe_conflict(spec: &'static Spec, winner: &OptionValue<'_>, loser: &OptionValue<'_>) -> Diagnostic {
     let winner_name = winner.origin.short_name(spec);
     let loser_name = loser.origin.short_name(spec);
     let rule = match (&winner.origin, &loser.origin) {
@@ -270,7 +270,7 @@ fn describe_conflict(spec: &'static Spec, winner: &OptionValue<'_>, loser: &Opti
     } else {
         format!("{winner_name} is {:?} and {loser_name} is {:?}, which is ignored: {rule}", winner.text, loser.text)
     };
-    Finding { subject: winner.origin.name(spec), text }
+    Diagnostic { subject: winner.origin.name(spec), text: text.into() }
 }
 
 /// Shows the values, with secrets redacted.

@@ -58,12 +58,6 @@ pub(crate) fn checked(
     check(&raw(&all, variables), Command::Manager, facts)
 }
 
-impl std::fmt::Display for Diagnostic {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        self.to_finding().fmt(f)
-    }
-}
-
 fn lines(findings: &[impl ToString]) -> Vec<String> {
     findings.iter().map(ToString::to_string).collect()
 }

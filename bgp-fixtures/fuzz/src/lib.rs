@@ -245,7 +245,7 @@ pub fn text(bytes: &[u8]) {
     let Ok(text) = str::from_utf8(bytes) else { return };
     let raw = raw_config(text);
     let findings = match check(&raw, Command::Manager, &HostFacts::default()) {
-        Ok(checked) => checked.warnings.iter().map(|warning| warning.to_finding()).collect(),
+        Ok(checked) => checked.warnings,
         Err(errors) => {
             assert!(!errors.0.is_empty());
             errors.0

@@ -6,7 +6,7 @@ use std::path::Path;
 use super::facts::host_name;
 use crate::base::files::{self, Undecodable};
 use crate::settings::options::{CONFIG_FILE, NODE_NAME};
-use crate::settings::{ConfigErrors, File, Finding, RawConfig, RuntimeInputs};
+use crate::settings::{ConfigErrors, Diagnostic, File, RawConfig, RuntimeInputs};
 
 /// The size limit of a configuration file, which is also that of a ConfigMap.
 const MAX_FILE_SIZE: u64 = 1 << 20;
@@ -31,7 +31,7 @@ pub(super) fn merge(raw: &RawConfig, inputs: &RuntimeInputs) -> Result<RawConfig
     let Some(path) = raw.file_path() else { return Ok(raw.clone()) };
     let text = read(path).map_err(|error| {
         let text = format!("{path:?} {error}");
-        ConfigErrors(vec![Finding { subject: raw.name(&CONFIG_FILE), text }])
+        ConfigErrors(vec![Diagnostic { subject: raw.name(&CONFIG_FILE), text: text.into() }])
     })?;
     let file = File::parse(&path.to_string_lossy(), &text)?;
     let node = node_name(raw, &file);

@@ -8,7 +8,7 @@ use super::{facts, file};
 use crate::integrations::kube::local::parse_kubernetes_addr;
 use crate::settings::options::{KUBERNETES_ADDRESS, METAL_KEY_FILE, OPTIONS, PROVIDER_CONFIG, Spec, named};
 use crate::settings::{
-    Checked, Command, ConfigErrors, Diagnostic, Finding, HostFacts, RawConfig, RuntimeInputs, check, intended_variable,
+    Checked, Command, ConfigErrors, Diagnostic, HostFacts, RawConfig, RuntimeInputs, check, intended_variable,
 };
 
 /// The subcommand with its flags and variables. Files are not included, because they can change.
@@ -69,7 +69,7 @@ fn note_unread_files(raw: &RawConfig, mut checked: Checked) -> Checked {
         let path = raw.get(spec).text;
         if !path.is_empty() {
             let text = format!("{path:?} was not read, because of --offline; run check on a node to validate it");
-            checked.notes.push(Finding { subject: raw.name(spec), text });
+            checked.notes.push(Diagnostic { subject: raw.name(spec), text: text.into() });
         }
     }
     checked
@@ -103,7 +103,7 @@ pub(super) fn variables(
             Err(value) if !has_effect => {
                 variables.push((name.to_owned(), value.to_string_lossy().into_owned()));
             }
-            Err(_) => errors.push(Finding { subject: name.to_owned(), text: "the value is not UTF-8".to_owned() }),
+            Err(_) => errors.push(Diagnostic { subject: name.to_owned(), text: "the value is not UTF-8".into() }),
         }
     }
     if errors.is_empty() { Ok(variables) } else { Err(ConfigErrors(errors)) }

@@ -36,10 +36,11 @@ use rbac::Scope;
 use requirements::Requirements;
 pub(in crate::commands) use secrets::{SECRET_DIRECTORY, password_file_name};
 
+use crate::base::message::Message;
 use crate::settings::options::{
     ADDRESS, CONTROL_PLANE, LOCAL_PEER, MPBGP_IPV4, MPBGP_IPV6, ROUTER_ID, SOURCE_IP, Spec,
 };
-use crate::settings::{ConfigErrors, Finding, Origin, go_bool};
+use crate::settings::{ConfigErrors, Diagnostic, Origin, go_bool};
 
 /// The variable for `--passwordInManifest`. The image with the tag `VERSION-kube-vip` sets it.
 pub(super) const PASSWORD_VARIABLE: &str = "password_in_manifest";
@@ -103,7 +104,7 @@ impl ManifestRequest {
         let Some(is_on) = go_bool(text) else {
             let subject = format!("{PASSWORD_VARIABLE} (--passwordInManifest)");
             let text = format!("{text:?} is not a boolean; expected true or false");
-            return Err(ConfigErrors(vec![Finding { subject, text }]));
+            return Err(ConfigErrors(vec![Diagnostic { subject, text: text.into() }]));
         };
         if self.password_in_manifest != Some(false) {
             self.password_in_manifest = Some(is_on);
@@ -286,8 +287,8 @@ fn to_strings(items: &[&str]) -> Vec<String> {
 }
 
 /// A single error about an option.
-fn option_error(spec: &'static Spec, text: impl Into<String>) -> ConfigErrors {
-    ConfigErrors(vec![Finding { subject: Origin::Flag.name(spec), text: text.into() }])
+fn option_error(spec: &'static Spec, text: impl Into<Message>) -> ConfigErrors {
+    ConfigErrors(vec![Diagnostic { subject: Origin::Flag.name(spec), text: text.into() }])
 }
 
 #[cfg(test)]

@@ -203,13 +203,13 @@ fn only_known_variables_are_read() {
     let all =
         vec![(os("PATH"), os("/bin")), (os("bgp_as"), os("1")), (bad.clone(), os("x")), (os("HOME"), bad.clone())];
     assert_eq!(variables(all.into_iter()), Ok(vec![("bgp_as".to_owned(), "1".to_owned())]));
-    let finding = Finding { subject: "bgp_peerpass".to_owned(), text: "the value is not UTF-8".to_owned() };
+    let finding = Diagnostic { subject: "bgp_peerpass".to_owned(), text: "the value is not UTF-8".into() };
     assert_eq!(variables([(os("bgp_peerpass"), bad)].into_iter()), Err(ConfigErrors(vec![finding])));
 }
 
 #[test]
 fn the_error_report_ends_with_the_count() {
-    let finding = |text: &str| Finding { subject: "--x (y)".to_owned(), text: text.to_owned() };
+    let finding = |text: &str| Diagnostic { subject: "--x (y)".to_owned(), text: text.into() };
     let end = "in the configuration, nothing was changed; see vipcast help manager\n";
     assert_eq!(error_report(&ConfigErrors(vec![finding("a")])), format!("vipcast: --x (y): a\nvipcast: 1 error {end}"));
     let two = error_report(&ConfigErrors(vec![finding("a"), finding("b")]));

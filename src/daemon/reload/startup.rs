@@ -121,7 +121,6 @@ mod tests {
     use std::sync::atomic::{AtomicBool, Ordering};
 
     use super::*;
-    use crate::settings::Finding;
     use crate::settings::options::{NODE_PRIORITY, named};
     use crate::settings::{Command, HostFacts, RawConfig, RuntimeInputs, check};
 
@@ -142,7 +141,7 @@ mod tests {
         let was_read = AtomicBool::new(false);
         ConfigLoader::new(move |_| {
             if was_read.swap(true, Ordering::Relaxed) {
-                return Err(ConfigErrors(vec![Finding { subject: "file".to_owned(), text: "unreadable".to_owned() }]));
+                return Err(ConfigErrors(vec![Diagnostic { subject: "file".to_owned(), text: "unreadable".into() }]));
             }
             Ok(checked.clone())
         })

@@ -25,7 +25,7 @@ pub(super) fn without_tolerated(reader: &Reader<'_>, errors: &[Diagnostic]) -> O
     }
 
     // The list of errors also carries these warnings, which are no reason to drop a value.
-    let warnings: Vec<_> = reader.raw.conflicts().into_iter().map(Diagnostic::plain).collect();
+    let warnings = reader.raw.conflicts();
     for &spec in OPTIONS.iter().filter(|spec| !reader.is_default(spec)) {
         let subject = reader.name(spec);
         let Some(error) = errors.iter().find(|error| error.subject == subject && !warnings.contains(error)) else {

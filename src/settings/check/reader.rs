@@ -8,9 +8,7 @@
 use crate::base::message::Message;
 use crate::settings::options::{Kind, NumberRange, OPTIONS, Spec};
 use crate::settings::scalar::{go_bool, go_integer, is_interface_name};
-use crate::settings::{
-    Checked, Config, Diagnostic, FileOptions, Finding, HostFacts, Origin, RawConfig, describe_invisible,
-};
+use crate::settings::{Checked, Config, Diagnostic, FileOptions, HostFacts, Origin, RawConfig, describe_invisible};
 
 /// The result of a validator: the setting, or [`Invalid`].
 ///
@@ -30,7 +28,7 @@ pub(super) struct Reader<'a> {
     warnings: Vec<Diagnostic>,
     /// Warnings from before validation, mostly about ignored input.
     input_warnings: Vec<Diagnostic>,
-    notes: Vec<Finding>,
+    notes: Vec<Diagnostic>,
 }
 
 impl<'a> Reader<'a> {
@@ -38,7 +36,7 @@ impl<'a> Reader<'a> {
         let file = raw.file();
         let errors = file.map(FileOptions::errors).unwrap_or_default();
         let mut input_warnings = file.map(|file| file.warnings.clone()).unwrap_or_default();
-        input_warnings.extend(raw.conflicts().into_iter().map(Diagnostic::plain));
+        input_warnings.extend(raw.conflicts());
         input_warnings.extend(raw.misspelled());
         input_warnings.extend_from_slice(&raw.discarded);
         Self { raw, facts, errors, warnings: Vec::new(), input_warnings, notes: Vec::new() }
@@ -103,7 +101,7 @@ impl<'a> Reader<'a> {
     }
 
     pub(super) fn note(&mut self, spec: &'static Spec, text: impl Into<Message>) {
-        self.notes.push(Finding { subject: self.name(spec), text: text.into().to_string() });
+        self.notes.push(Diagnostic { subject: self.name(spec), text: text.into() });
     }
 
     /// The subject of a message about the option: its flag and variable, or its location in the file.

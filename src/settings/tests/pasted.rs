@@ -43,8 +43,7 @@ fn reported_places(name: &str, text: &str) -> Vec<String> {
         let raw = raw(BASE, &[]).with_file(file.options_for("n1", None));
         check(&raw, Command::Manager, &facts())
     });
-    let findings =
-        result.map_or_else(|errors| errors.0, |checked| checked.warnings.iter().map(Diagnostic::to_finding).collect());
+    let findings = result.map_or_else(|errors| errors.0, |checked| checked.warnings);
     findings.into_iter().filter(|finding| finding.text == NO_BREAK_SPACE).map(|finding| finding.subject).collect()
 }
 

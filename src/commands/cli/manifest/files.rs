@@ -7,7 +7,7 @@ use crate::settings::options::{
     BGP_PEER_OPTIONS, CONFIG_FILE, ETCD_CA, ETCD_CERT, ETCD_KEY, HEALTH_CA, HOOK_CA, HOOK_HEADERS, MEMBER_KEY,
     METAL_CA, METAL_KEY_FILE, PEER_PASS_FILE, PROVIDER_CONFIG, Spec,
 };
-use crate::settings::{ConfigErrors, Finding, password_files};
+use crate::settings::{ConfigErrors, Diagnostic, password_files};
 
 /// The options that name a certificate or a key.
 static TLS_OPTIONS: [&Spec; 7] = [&HEALTH_CA, &METAL_CA, &ETCD_CA, &ETCD_CERT, &ETCD_KEY, &MEMBER_KEY, &HOOK_CA];
@@ -82,7 +82,7 @@ pub(super) fn check_paths(options: &Options<'_>) -> Result<(), ConfigErrors> {
 
         for (subject, path) in files {
             let Some(text) = unmountable_reason(&path) else { continue };
-            let error = Finding { subject, text };
+            let error = Diagnostic { subject, text: text.into() };
             if !errors.contains(&error) {
                 errors.push(error);
             }

@@ -9,8 +9,8 @@ use std::time::Duration;
 use super::options::Options;
 use crate::settings::options::{ARP, DDNS, LB_METHOD, SERVICES};
 use crate::settings::{
-    Checked, Command, Config, ConfigErrors, Diagnostic, Finding, GRACE_PERIOD, HostFacts, LeaseStoreKind,
-    SHUTDOWN_ALLOWANCE, check, shutdown,
+    Checked, Command, Config, ConfigErrors, Diagnostic, GRACE_PERIOD, HostFacts, LeaseStoreKind, SHUTDOWN_ALLOWANCE,
+    check, shutdown,
 };
 
 /// Every capability that some feature uses.
@@ -31,7 +31,7 @@ pub(super) struct Requirements {
     /// The findings of the validation that do not prevent a manifest.
     pub warnings: Vec<String>,
     /// The options without effect. `None` if no configuration has been validated.
-    pub notes: Option<Vec<Finding>>,
+    pub notes: Option<Vec<Diagnostic>>,
 }
 
 impl Requirements {
@@ -109,7 +109,7 @@ impl Requirements {
         if let Some(advice) = shutdown::grace_period_warning(peers) {
             warnings.retain(|warning| warning.text.cause != advice);
         }
-        self.add_warnings("", &warnings.iter().map(Diagnostic::to_finding).collect::<Vec<_>>());
+        self.add_warnings("", &warnings);
 
         // With overrides, an option is unused only if no node uses it.
         match &mut self.notes {
@@ -119,7 +119,7 @@ impl Requirements {
     }
 
     /// Adds each finding once, although several configurations may have it.
-    fn add_warnings(&mut self, prefix: &str, findings: &[Finding]) {
+    fn add_warnings(&mut self, prefix: &str, findings: &[Diagnostic]) {
         for finding in findings {
             let warning = format!("warning: {prefix}{finding}");
             if !self.warnings.contains(&warning) {

@@ -12,7 +12,7 @@ use crate::controller::pools::model::range::{RangeError, size_warning};
 use crate::settings::options::{
     ARP, BGP, CONTROL_PLANE, INTERFACE, METALLB_NAMESPACE, SERVICES, SERVICES_INTERFACE, SERVICES_POOL, Spec, TABLE,
 };
-use crate::settings::{ConfigErrors, Finding, PoolName};
+use crate::settings::{ConfigErrors, Diagnostic, PoolName};
 
 /// It differs from `kubevip`, which the operator may have written for kube-vip-cloud-provider.
 const DEFAULT_POOL: &str = "vipcast-pool";
@@ -109,5 +109,5 @@ fn pool(options: &Options<'_>, ranges: String) -> Result<ConfigMap, ConfigErrors
 
 /// An error about a flag that the daemon does not have.
 fn flag_error(flag: &str, text: String) -> ConfigErrors {
-    ConfigErrors(vec![Finding { subject: flag.to_owned(), text }])
+    ConfigErrors(vec![Diagnostic { subject: flag.to_owned(), text: text.into() }])
 }
