@@ -113,6 +113,7 @@ fn the_provider_file_is_read_as_go_reads_it() {
         r#"{"apikey": "t0ken", "projectid": "ID", "loadbalancer": {"apiKey": "nested"}}"#,
         r#"{"apiKey": "earlier", "APIKEY": "t0ken", "projectId": "earlier", "projectID": "ID"}"#,
         r#"{"apiKey": "t0ken", "projectID": "ID", "projectId": null}"#,
+        "\u{feff}{\r\n\"apiKey\": \"t0ken\", \"projectID\": \"ID\"\r\n}\r\n",
     ] {
         let facts = file("/p.json", &content.replace("\"ID\"", &format!("{PROJECT:?}")));
         let config = checked(&flags, &[], &facts).unwrap().config;
