@@ -11,6 +11,7 @@ pub(crate) mod clock;
 pub(crate) mod files;
 #[cfg_attr(not(feature = "daemon"), allow(dead_code, reason = "only the daemon runs checks"))]
 pub(crate) mod findings;
+pub(crate) mod ip_version;
 #[cfg_attr(not(feature = "daemon"), allow(dead_code, reason = "only the daemon follows changes"))]
 pub(crate) mod keyed;
 pub(crate) mod labels;

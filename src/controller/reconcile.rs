@@ -57,6 +57,7 @@ use self::services::{ServiceOptions, ServiceTable};
 pub(super) use self::serving::dedicated_lease;
 use self::titles::Titles;
 pub(crate) use self::unserved::UnservedReason;
+use crate::base::ip_version::IpVersion;
 use crate::base::keyed::{Map, Set};
 use crate::base::labels::Labels;
 use crate::base::vip::{ObjectName, PeerHost, Vip};
@@ -339,12 +340,12 @@ impl ServiceCache {
 
     /// The readiness of a Service in the IP families of these addresses.
     pub(super) fn readiness(&self, service: &ObjectName, addresses: &[IpAddr]) -> Readiness {
-        let has_family = |is_v6: bool| addresses.iter().any(|address| address.is_ipv6() == is_v6);
+        let has_family = |family: IpVersion| addresses.iter().any(|address| IpVersion::of(*address) == family);
         let mut readiness = self.endpoints.readiness(service, has_family);
         if !readiness.has_endpoints() {
             // A pod may need its egress address to become ready, so it counts as serving although it is not ready.
             for (pod, node) in self.egress_pods(service).unwrap_or_default() {
-                if has_family(pod.is_ipv6()) {
+                if has_family(IpVersion::of(pod)) {
                     readiness.add_endpoint(Some(node.as_str()), false, true);
                 }
             }

@@ -49,6 +49,7 @@ use crate::base::annotations::{
     ANY_NODE, IGNORE, INTERFACE, LEASE, LEASED_IPV4, LEASED_IPV6, OWN_ELECTION, SKIP_PORT_FILTER, VIP_HOST,
     WITHOUT_ENDPOINTS,
 };
+use crate::base::ip_version::IpVersion;
 use crate::base::message::Message;
 use crate::base::vip::{Attributes, Interface, ObjectName};
 use crate::settings::ServicesConfig;
@@ -58,9 +59,6 @@ pub(super) const LEASED: [&str; 2] = [LEASED_IPV4, LEASED_IPV6];
 /// The status condition that marks ingress addresses as written by vipcast at the Service's request.
 pub(super) const ASSIGNED: &str = "vipcast.io/Assigned";
 
-/// The values of `spec.ipFamilies`.
-pub(super) const IPV4_FAMILY: &str = "IPv4";
-pub(super) const IPV6_FAMILY: &str = "IPv6";
 /// The value of the interface annotation that selects the interface in the address's subnet.
 pub(super) const AUTO_INTERFACE: &str = "auto";
 
@@ -84,8 +82,8 @@ pub(crate) enum AddressSource {
 /// A request for an address by DHCP.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct DhcpRequest {
-    /// Whether to use DHCPv6.
-    pub(crate) is_v6: bool,
+    /// Selects DHCPv4 or DHCPv6.
+    pub(crate) family: IpVersion,
     /// The hostname to send.
     pub(crate) hostname: String,
     /// The MAC address, if configured.
@@ -116,8 +114,8 @@ pub(crate) struct ServiceRequest {
     pub(crate) has_spec_address: bool,
     /// Whether the allocator has chosen its IPv6 address, if it has one.
     pub(crate) is_ipv6_allocated: bool,
-    /// Whether each of its families is IPv6, starting with the primary one.
-    pub(crate) families: Vec<bool>,
+    /// Its IP families, starting with the primary one.
+    pub(crate) families: Vec<IpVersion>,
     /// Whether a dual-stack Service accepts a single family.
     pub(crate) allows_single_stack: bool,
     /// Sorted and distinct. A set would take ten times the memory for a single port.
@@ -214,7 +212,7 @@ pub(crate) fn read(object: &ServiceObject, config: &ServicesConfig) -> Option<Se
     // Collect the addresses as text. An allocation follows later edits of the spec.
     let ingress = object.ingress();
     let (mut texts, address_source) = address_texts(object, &ingress, is_status_ours);
-    let families: Vec<bool> = spec.ip_families.iter().map(|family| family == IPV6_FAMILY).collect();
+    let families: Vec<IpVersion> = spec.ip_families.iter().map(|family| IpVersion::named(family)).collect();
     let record = Record::of(object);
     if let Some(record) = &record {
         texts = record.effective(&families).iter().map(ToString::to_string).collect();
@@ -307,14 +305,9 @@ fn cleanup_request(object: &ServiceObject, is_status_ours: bool) -> Option<Servi
     })
 }
 
-/// The name of an IP family, as in `spec.ipFamilies`.
-pub(super) const fn family_name(is_v6: bool) -> &'static str {
-    if is_v6 { IPV6_FAMILY } else { IPV4_FAMILY }
-}
-
 /// Whether a Service with these IP families can use the address.
-pub(super) fn has_family(families: &[bool], address: IpAddr) -> bool {
-    families.is_empty() || families.contains(&address.is_ipv6())
+pub(super) fn has_family(families: &[IpVersion], address: IpAddr) -> bool {
+    families.is_empty() || families.contains(&IpVersion::of(address))
 }
 
 #[cfg(test)]

@@ -15,6 +15,7 @@ use ring::digest::{SHA256, digest};
 use self::machine::{Action, Failure, Machine, Probe, RETRY_INTERVAL};
 use self::transport::Transport;
 use crate::base::clock::{now, sleep_until};
+use crate::base::ip_version::IpVersion;
 use crate::host::net::{self, Mac};
 use crate::protocols::dns;
 use crate::wire::dhcp::Client;
@@ -78,7 +79,7 @@ pub struct DhcpClient {
     interface: Option<String>,
     /// The identity that all nodes present to the server.
     client: Client,
-    is_v6: bool,
+    family: IpVersion,
     machine: Machine,
     /// The delay from the end of the last attempt to the next one.
     next_attempt_in: Duration,
@@ -90,16 +91,16 @@ impl DhcpClient {
     /// `name` determines the client identity, and the first label of `host` is sent as the host name. `known` is the
     /// address that the VIP already has or should get.
     #[must_use]
-    pub fn new(interface: Option<&str>, name: &str, host: &str, is_v6: bool, known: Option<IpAddr>) -> Self {
+    pub fn new(interface: Option<&str>, name: &str, host: &str, family: IpVersion, known: Option<IpAddr>) -> Self {
         let first_label = host.split('.').next().unwrap_or_default();
         // A host name may contain only letters, digits and hyphens.
         let label = first_label.chars().filter(|c| c.is_ascii_alphanumeric() || *c == '-').collect();
 
         // BGP mode binds VIPs to the loopback interface, which has no DHCP server.
         let interface = interface.filter(|name| *name != net::LOOPBACK_NAME).map(str::to_owned);
-        let machine = Machine::new(is_v6, known, rand::random(), now());
+        let machine = Machine::new(family, known, rand::random(), now());
         let client = Client { name: label, mac: derive_mac(name) };
-        Self { interface, client, is_v6, machine, next_attempt_in: RETRY_INTERVAL, dns_name: None }
+        Self { interface, client, family, machine, next_attempt_in: RETRY_INTERVAL, dns_name: None }
     }
 
     /// Overrides the MAC address, for example to match a reservation on the server.
@@ -159,7 +160,7 @@ impl DhcpClient {
         let result = match self.machine.idle_address(now()) {
             Some(address) => Ok(address),
             None => {
-                let transport = Transport::open(self.interface.as_deref(), self.is_v6).await?;
+                let transport = Transport::open(self.interface.as_deref(), self.family).await?;
                 let result = self.drive(&transport, classify).await?;
                 let interface = transport.interface();
                 if let Err(Failure::Declined(address)) = &result {
@@ -185,12 +186,12 @@ impl DhcpClient {
         transport: &Transport,
         classify: &ClassifyOccupied<'_>,
     ) -> Result<Result<IpAddr, Failure>, Error> {
-        let Self { machine, client, is_v6, dns_name, .. } = self;
+        let Self { machine, client, family, dns_name, .. } = self;
         loop {
             while let Some(action) = machine.next_action() {
                 match action {
                     Action::Send(request, elapsed) => {
-                        let bytes = request.encode(client, *is_v6, machine.xid(), elapsed);
+                        let bytes = request.encode(client, family.is_v6(), machine.xid(), elapsed);
                         transport.send(&request, &bytes).await?;
                     }
                     Action::Report(result) => return Ok(result),
@@ -205,7 +206,7 @@ impl DhcpClient {
 
             tokio::select! {
                 messages = transport.receive() => for bytes in messages? {
-                    if let Some(reply) = Reply::decode(client, *is_v6, machine.xid(), &bytes) {
+                    if let Some(reply) = Reply::decode(client, family.is_v6(), machine.xid(), &bytes) {
                         machine.handle_reply(reply, now());
                     }
                 },
@@ -261,7 +262,7 @@ mod tests {
     #[test]
     fn the_client_identity_is_stable() {
         let Client { name, mac } =
-            DhcpClient::new(None, "api.cluster.example", "api.cluster.example", false, None).client;
+            DhcpClient::new(None, "api.cluster.example", "api.cluster.example", IpVersion::V4, None).client;
         assert_eq!((&*name, &*mac.to_string()), ("api", "46:77:d0:65:7e:48"));
     }
 }

@@ -10,10 +10,11 @@ use std::sync::Arc;
 
 use ipnetwork::IpNetwork;
 
+use crate::base::ip_version::IpVersion;
 use crate::base::keyed::Set;
 use crate::base::observed::AnnouncerState;
 use crate::base::vip::{Facts, Interface, Vip};
-use crate::host::net::return_path::{DefaultRoute, IpVersion, Network};
+use crate::host::net::return_path::{DefaultRoute, Network};
 use crate::host::net::{LOOPBACK, Link, Links};
 use crate::protocols::bgp::{PeerHost, PeerKey, PeerStatus};
 

@@ -5,18 +5,11 @@ use std::net::IpAddr;
 
 use serde::Serialize;
 
+use crate::base::ip_version::IpVersion;
 use crate::controller::metallb::Object;
 use crate::controller::pools::config_map::{Pool, is_pool_key};
 use crate::controller::pools::model::{AddressPool, Range};
 use crate::daemon::status::document::NodeStatus;
-
-/// An address family, named as in the output and in the status of an IPAddressPool.
-struct Family {
-    name: &'static str,
-    is_v6: bool,
-}
-
-const FAMILIES: [Family; 2] = [Family { name: "IPv4", is_v6: false }, Family { name: "IPv6", is_v6: true }];
 
 /// One address family of an IPAddressPool, or of one key of a ConfigMap.
 #[derive(Debug, PartialEq, Eq, Serialize)]
@@ -50,14 +43,14 @@ impl Usage {
     /// The rows of a pool, one for each of its families.
     fn rows_for_pool(config_map: &str, pool: &AddressPool, used_addresses: &BTreeSet<IpAddr>) -> Vec<Self> {
         let mut rows = Vec::new();
-        for Family { name, is_v6 } in FAMILIES {
-            if !pool.has_family(is_v6) {
+        for family in IpVersion::ALL {
+            if !pool.has_family(family) {
                 continue;
             }
-            let in_family = used_addresses.iter().filter(|address| address.is_ipv6() == is_v6);
+            let in_family = used_addresses.iter().filter(|address| IpVersion::of(**address) == family);
             let used = in_family.filter(|address| pool.contains(**address)).count();
             let row = Self::new(Some(config_map), &pool.name);
-            rows.push(Self { family: Some(name), size: pool.size(is_v6), used, ..row });
+            rows.push(Self { family: Some(family.name()), size: pool.size(family), used, ..row });
         }
         rows
     }
@@ -86,7 +79,7 @@ pub(super) fn config_map_usage(
 /// The usage of an IPAddressPool, as the allocator has reported it.
 pub(super) fn pool_object_usage(pool: &Object) -> Vec<Usage> {
     let mut rows = Vec::new();
-    for Family { name: family, .. } in FAMILIES {
+    for family in IpVersion::ALL.map(IpVersion::name) {
         let assigned = reported_count(pool, "assigned", family);
         let available = reported_count(pool, "available", family);
         let size = u128::from(assigned) + u128::from(available);
@@ -109,9 +102,9 @@ pub(super) fn reported_usage<'a>(statuses: impl Iterator<Item = &'a NodeStatus>)
     let mut rows = BTreeMap::new();
     for status in statuses {
         for pool in &status.pools {
-            let is_v6 = pool.ip_version == 6;
-            rows.entry((&status.pool, &pool.name, is_v6)).or_insert_with(|| Usage {
-                family: FAMILIES.iter().find(|family| family.is_v6 == is_v6).map(|family| family.name),
+            let family = if pool.ip_version == 6 { IpVersion::V6 } else { IpVersion::V4 };
+            rows.entry((&status.pool, &pool.name, family)).or_insert_with(|| Usage {
+                family: Some(family.name()),
                 size: pool.size.into(),
                 used: usize::try_from(pool.assigned).unwrap_or(usize::MAX),
                 ..Usage::new(status.pool.as_deref(), &pool.name)
@@ -146,8 +139,8 @@ mod tests {
     /// Allocates addresses of both families until the pool is exhausted.
     fn allocate_all(pool: &Pool) -> AddressUsers {
         let mut used_addresses = AddressUsers::new();
-        for Family { is_v6, .. } in FAMILIES {
-            let request = ServiceRequest { families: vec![is_v6], ..ServiceRequest::default() };
+        for family in IpVersion::ALL {
+            let request = ServiceRequest { families: vec![family], ..ServiceRequest::default() };
             while let Ok(grant) = pool.allocate("default", &request, &[], &used_addresses, |_| false) {
                 used_addresses.insert(grant.addresses[0], Vec::new());
             }

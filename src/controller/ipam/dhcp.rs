@@ -14,6 +14,7 @@ use tokio::task::AbortHandle;
 use tokio::time::sleep;
 
 use crate::base::clock::{now, sleep_until};
+use crate::base::ip_version::IpVersion;
 use crate::base::keyed::Map;
 use crate::base::vip::{Interface, Nodes, ObjectName};
 use crate::controller::reconcile::ServiceVerdict;
@@ -91,7 +92,7 @@ impl DhcpLeaser {
                 return true;
             }
             // The Service still needs a lease, so a new task replaces this one without a release.
-            if without_task.keys().any(|other| other.uid == spec.uid && other.is_v6 == spec.is_v6) {
+            if without_task.keys().any(|other| other.uid == spec.uid && other.family == spec.family) {
                 task.handle.abort();
                 return false;
             }
@@ -115,7 +116,7 @@ impl DhcpLeaser {
         LeaseSpec {
             service: verdict.name.clone(),
             uid: verdict.request.uid.clone(),
-            is_v6: request.is_v6,
+            family: request.family,
             hostname: request.hostname.clone(),
             mac: request.mac,
             interface,
@@ -178,7 +179,7 @@ fn update_requesters(
 struct LeaseSpec {
     service: ObjectName,
     uid: String,
-    is_v6: bool,
+    family: IpVersion,
     /// The hostname that is sent to the DHCP server.
     hostname: String,
     /// The configured MAC address. `None` for a generated one.
@@ -197,7 +198,7 @@ async fn maintain_lease(
     let mut route = writer.api.background_route("DHCP address allocation");
     // The UID distinguishes Services of the same name in other clusters on this LAN.
     let name = format!("{} {}", spec.service, spec.uid);
-    let dhcp_client = DhcpClient::new(Some(&spec.interface), &name, &spec.hostname, spec.is_v6, initial_address);
+    let dhcp_client = DhcpClient::new(Some(&spec.interface), &name, &spec.hostname, spec.family, initial_address);
     let mut dhcp_client = dhcp_client.with_mac(spec.mac);
     let mut last_error = None;
     loop {
@@ -270,13 +271,13 @@ fn log_write_failure(spec: &LeaseSpec, address: IpAddr, error: &CallError) {
 fn recorded_address(writer: &ServiceWriter, spec: &LeaseSpec) -> Option<IpAddr> {
     let desired = writer.desired.get();
     let verdict = desired.verdicts.get(&spec.service).filter(|verdict| verdict.request.uid == spec.uid)?;
-    verdict.request.dhcp_requests.iter().find(|request| request.is_v6 == spec.is_v6)?.preferred_address
+    verdict.request.dhcp_requests.iter().find(|request| request.family == spec.family)?.preferred_address
 }
 
 /// Sets or removes the address annotation. Returns whether it changed.
 async fn write_annotation(route: &mut Route, spec: &LeaseSpec, address: Option<IpAddr>) -> Result<bool, CallError> {
     let [v4, v6] = LEASED;
-    let key = if spec.is_v6 { v6 } else { v4 };
+    let key = if spec.family.is_v6() { v6 } else { v4 };
     let text = address.map(|address| address.to_string());
     edit_service(route, REQUEST_TIMEOUT, &spec.service, &spec.uid, Part::Object, move |service| {
         let annotations = service.metadata.annotations.get_or_insert_default();

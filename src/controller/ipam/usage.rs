@@ -5,6 +5,7 @@ pub(in crate::controller) mod task;
 
 use std::net::IpAddr;
 
+use crate::base::ip_version::IpVersion;
 use crate::base::keyed::Map;
 use crate::controller::index::Index;
 use crate::controller::pools::model::{AddressPool, PoolId};
@@ -24,7 +25,7 @@ pub(crate) struct PoolUsage {
 
 impl PoolUsage {
     fn unused(pool: &AddressPool) -> Self {
-        Self { available_v4: pool.size(false), available_v6: pool.size(true), ..Self::default() }
+        Self { available_v4: pool.size(IpVersion::V4), available_v6: pool.size(IpVersion::V6), ..Self::default() }
     }
 
     /// Moves one address between the assigned and the available ones.

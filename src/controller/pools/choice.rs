@@ -1,15 +1,15 @@
 //! Chooses the addresses of a Service from MetalLB's IPAddressPools. Performs no I/O.
 //!
-//! A Service keeps its addresses until its owner asks for others. Only a pool that is marked for it renumbers them. An
-//! IP family is a `bool` here, as in [`ServiceRequest::families`]: `true` stands for IPv6.
+//! A Service keeps its addresses until its owner asks for others. Only a pool that is marked for it renumbers them.
 
 use std::net::IpAddr;
 
 use super::config_map::{AddressUsers, PoolError};
 use super::model::{AddressPool, Model, PoolId};
 use super::renumbering::Renumbering;
+use crate::base::ip_version::IpVersion;
+use crate::controller::request::ServiceRequest;
 use crate::controller::request::pooled::{PoolRequest, RequestedAddresses};
-use crate::controller::request::{ServiceRequest, family_name};
 
 /// A Service that may need an allocation.
 #[derive(Clone, Copy)]
@@ -77,10 +77,10 @@ impl Applicant<'_> {
         Some(requested) != self.current_pool(model) && !self.has_requested_pool()
     }
 
-    /// Whether each family is IPv6, the primary one first.
-    fn families(&self) -> &[bool] {
+    /// The IP families, the primary one first.
+    fn families(&self) -> &[IpVersion] {
         // A Service that lists none gets IPv4.
-        if self.request.families.is_empty() { &[false] } else { &self.request.families }
+        if self.request.families.is_empty() { &[IpVersion::V4] } else { &self.request.families }
     }
 }
 
@@ -188,9 +188,9 @@ fn add_missing_families(
     if check_admission(pool, applicant).is_err() {
         return kept;
     }
-    for &is_v6 in applicant.families() {
-        if kept.iter().all(|address| address.is_ipv6() != is_v6) {
-            kept.extend(pool.find(is_v6, |address| occupancy.is_available(applicant, address)));
+    for &family in applicant.families() {
+        if kept.iter().all(|address| IpVersion::of(*address) != family) {
+            kept.extend(pool.find(family, |address| occupancy.is_available(applicant, address)));
         }
     }
     kept
@@ -258,13 +258,13 @@ fn allocate_from(pools: &[&AddressPool], applicant: Applicant<'_>, occupancy: &O
 /// An available address for each of the `families`. `None` if the pool lacks any of them.
 fn find_for_each_family(
     pool: &AddressPool,
-    families: &[bool],
+    families: &[IpVersion],
     applicant: Applicant<'_>,
     occupancy: &Occupancy<'_>,
 ) -> Option<Vec<IpAddr>> {
     let mut addresses = Vec::new();
-    for &is_v6 in families {
-        let address = pool.find(is_v6, |address| occupancy.is_available(applicant, address))?;
+    for &family in families {
+        let address = pool.find(family, |address| occupancy.is_available(applicant, address))?;
         addresses.push(address);
     }
     Some(addresses)
@@ -274,12 +274,11 @@ fn find_for_each_family(
 fn exhaustion_error(pools: &[&AddressPool], applicant: Applicant<'_>, occupancy: &Occupancy<'_>) -> PoolError {
     let Some(pool) = pools.first() else { return PoolError::NoCandidate };
     let key = pool.name.to_string();
-    for &is_v6 in applicant.families() {
-        let family = family_name(is_v6);
-        if !pool.has_family(is_v6) {
+    for &family in applicant.families() {
+        if !pool.has_family(family) {
             return PoolError::NoRange { key, family };
         }
-        if pool.find(is_v6, |address| occupancy.is_available(applicant, address)).is_none() {
+        if pool.find(family, |address| occupancy.is_available(applicant, address)).is_none() {
             return PoolError::NoFreeAddress { key, family };
         }
     }

@@ -9,7 +9,7 @@ pub(crate) mod permits;
 mod spelling;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::{IpAddr, Ipv4Addr};
 use std::ops::Bound;
 use std::sync::{Arc, OnceLock};
 
@@ -17,8 +17,9 @@ use super::model::range::{DASHES, RangeError, parse_range};
 use super::model::{AddressPool, PoolId, Range, address, number};
 use super::node_addresses::{NodePorts, NodeRefusal, parse_ports};
 use super::renumbering::{Obstacle, Renumbering};
+use crate::base::ip_version::IpVersion;
 use crate::base::message::Message;
-use crate::controller::request::{AddressSource, ServiceRequest, family_name};
+use crate::controller::request::{AddressSource, ServiceRequest};
 use crate::settings::{listed, shortened};
 
 // The keys that apply to all namespaces.
@@ -334,7 +335,7 @@ impl Pool {
         if order == SearchOrder::Reversed {
             pool.is_descending = !pool.is_descending;
         }
-        let is_v6_primary = request.families.first() == Some(&true);
+        let is_v6_primary = request.families.first() == Some(&IpVersion::V6);
         if pool.ranges == [BY_DHCP] && !is_update && !is_v6_primary {
             // The unspecified IPv4 address makes the Service request one from a DHCP server.
             let (unspecified, _) = BY_DHCP;
@@ -343,7 +344,7 @@ impl Pool {
 
         // A Service that lists no family gets that of the pool's first range.
         let families = match &request.families[..] {
-            [] => vec![pool.ranges.first().is_some_and(|(first, _)| first.is_ipv6())],
+            [] => vec![pool.ranges.first().map_or(IpVersion::V4, |(first, _)| IpVersion::of(*first))],
             families => families.to_vec(),
         };
         let search = AddressSearch {
@@ -409,17 +410,16 @@ struct AddressSearch<'a> {
 }
 
 impl AddressSearch<'_> {
-    /// One address for each of the `families`, in which `true` stands for IPv6.
-    fn find_for_families(&self, families: &[bool]) -> Result<Vec<IpAddr>, PoolError> {
+    /// One address for each of the `families`.
+    fn find_for_families(&self, families: &[IpVersion]) -> Result<Vec<IpAddr>, PoolError> {
         let may_lack_family = self.request.allows_single_stack && families.len() > 1;
         let key = self.pool.name.to_string();
         let mut addresses = Vec::new();
-        for &is_v6 in families {
-            let family = family_name(is_v6);
-            match self.find_for_family(is_v6) {
+        for &family in families {
+            match self.find_for_family(family) {
                 Some(address) => addresses.push(address),
                 None if may_lack_family => {}
-                None if !self.pool.has_family(is_v6) => return Err(PoolError::NoRange { key, family }),
+                None if !self.pool.has_family(family) => return Err(PoolError::NoRange { key, family }),
                 None => return Err(PoolError::NoFreeAddress { key, family }),
             }
         }
@@ -430,37 +430,37 @@ impl AddressSearch<'_> {
     }
 
     /// In order of preference: the assigned address, an earlier one, a shared one, and a free one.
-    fn find_for_family(&self, is_v6: bool) -> Option<IpAddr> {
-        self.find_assigned(is_v6)
-            .or_else(|| self.find_earlier(is_v6))
-            .or_else(|| self.find_shareable(is_v6))
-            .or_else(|| self.pool.find(is_v6, |address| !self.taken.contains_key(&address)))
+    fn find_for_family(&self, family: IpVersion) -> Option<IpAddr> {
+        self.find_assigned(family)
+            .or_else(|| self.find_earlier(family))
+            .or_else(|| self.find_shareable(family))
+            .or_else(|| self.pool.find(family, |address| !self.taken.contains_key(&address)))
     }
 
-    fn find_assigned(&self, is_v6: bool) -> Option<IpAddr> {
-        let mut assigned = self.assigned.iter().copied().filter(|address| address.is_ipv6() == is_v6);
+    fn find_assigned(&self, family: IpVersion) -> Option<IpAddr> {
+        let mut assigned = self.assigned.iter().copied().filter(|address| IpVersion::of(*address) == family);
         assigned.find(|address| self.is_update || self.pool.spans(*address))
     }
 
     /// A free address in the status, or else in the annotation. The annotation may have been lost when the Service was
     /// replaced, and its address may have returned to the pool since it was displaced.
-    fn find_earlier(&self, is_v6: bool) -> Option<IpAddr> {
+    fn find_earlier(&self, family: IpVersion) -> Option<IpAddr> {
         // Such a Service needs an allocation only if the status lists nodes, some of which may have been deleted.
         if self.request.address_source == AddressSource::Status {
             return None;
         }
         let mut earlier = self.request.ingress.iter().chain(&self.request.addresses).copied();
-        earlier.find(|address| self.is_in_pool(*address, is_v6) && !self.taken.contains_key(address))
+        earlier.find(|address| self.is_in_pool(*address, family) && !self.taken.contains_key(address))
     }
 
     /// An address that the Service can share with all of its users.
-    fn find_shareable(&self, is_v6: bool) -> Option<IpAddr> {
+    fn find_shareable(&self, family: IpVersion) -> Option<IpAddr> {
         if !self.may_share {
             return None;
         }
         for (&address, users) in self.taken {
             // An empty list means that the users are unknown.
-            if !self.is_in_pool(address, is_v6) || users.is_empty() {
+            if !self.is_in_pool(address, family) || users.is_empty() {
                 continue;
             }
             if users.iter().all(|user| self.request.can_share_with(user) && (self.is_allowed_user)(user)) {
@@ -470,8 +470,8 @@ impl AddressSearch<'_> {
         None
     }
 
-    fn is_in_pool(&self, address: IpAddr, is_v6: bool) -> bool {
-        address.is_ipv6() == is_v6 && self.pool.spans(address)
+    fn is_in_pool(&self, address: IpAddr, family: IpVersion) -> bool {
+        IpVersion::of(address) == family && self.pool.spans(address)
     }
 }
 
@@ -487,8 +487,8 @@ fn family_position(earlier: &[IpAddr], address: IpAddr) -> usize {
 pub(crate) enum PoolError {
     Missing { namespace: String },
     Invalid { key: String, range: InvalidRange },
-    NoRange { key: String, family: &'static str },
-    NoFreeAddress { key: String, family: &'static str },
+    NoRange { key: String, family: IpVersion },
+    NoFreeAddress { key: String, family: IpVersion },
     Exhausted { key: String },
     NoCandidate,
     Unknown { named: String },
@@ -582,8 +582,8 @@ fn parse_cidr(text: &str, skips_ends: bool) -> Option<Range> {
     let base = address_text.parse::<IpAddr>().ok()?;
     let length = length.parse::<u32>().ok()?;
 
-    let is_v6 = base.is_ipv6();
-    let bits = if is_v6 { Ipv6Addr::BITS } else { Ipv4Addr::BITS };
+    let family = IpVersion::of(base);
+    let bits = u32::from(family.host_prefix_length());
     let host_bits = bits.checked_sub(length)?;
     // The shift overflows for `::/0`, in which all bits are host bits.
     let mask = 1_u128.checked_shl(host_bits).map_or(u128::MAX, |size| size - 1);
@@ -591,15 +591,16 @@ fn parse_cidr(text: &str, skips_ends: bool) -> Option<Range> {
     let last = number(base) | mask;
 
     // Both addresses of a /31 are usable (RFC 3021).
-    if skips_ends && !is_v6 && host_bits >= 2 {
-        return Some((address(first + 1, is_v6), address(last - 1, is_v6)));
+    if skips_ends && family == IpVersion::V4 && host_bits >= 2 {
+        return Some((address(first + 1, family), address(last - 1, family)));
     }
-    Some((address(first, is_v6), address(last, is_v6)))
+    Some((address(first, family), address(last, family)))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::base::ip_version::IpVersion::{V4, V6};
     use crate::controller::request::Port;
 
     fn pool(data: &[(&str, &str)]) -> Pool {
@@ -610,7 +611,7 @@ mod tests {
         Port { protocol: "TCP".to_owned(), port }
     }
 
-    fn request<'a>(namespace: &'a str, families: &[bool], allows_single_stack: bool) -> (&'a str, ServiceRequest) {
+    fn request<'a>(namespace: &'a str, families: &[IpVersion], allows_single_stack: bool) -> (&'a str, ServiceRequest) {
         let families = families.to_vec();
         let ports = [port(80)].into();
         (namespace, ServiceRequest { families, allows_single_stack, ports, ..ServiceRequest::default() })
@@ -639,9 +640,9 @@ mod tests {
             ("range-bank", "10.2.0.7-10.2.0.8"),
             ("interface-shop", "eth1"),
         ]);
-        assert_eq!(grant(&pool, &request("other", &[false], true), &[]), ok(&["10.0.0.1"]));
-        assert_eq!(grant(&pool, &request("bank", &[false], true), &[]), ok(&["10.0.0.1"]));
-        assert_eq!(grant(&pool, &request("shop", &[true, false], true), &[]), ok(&["fd00::", "10.1.0.1"]));
+        assert_eq!(grant(&pool, &request("other", &[V4], true), &[]), ok(&["10.0.0.1"]));
+        assert_eq!(grant(&pool, &request("bank", &[V4], true), &[]), ok(&["10.0.0.1"]));
+        assert_eq!(grant(&pool, &request("shop", &[V6, V4], true), &[]), ok(&["fd00::", "10.1.0.1"]));
         let of = |namespace| {
             pool.allocate(namespace, &ServiceRequest::default(), &[], &AddressUsers::new(), |_| false)
                 .unwrap()
@@ -653,7 +654,7 @@ mod tests {
     #[test]
     fn addresses_are_allocated_in_search_order_until_exhausted() {
         let up = pool(&[("range-global", "10.0.0.254 - 10.0.1.2")]);
-        let v4 = request("a", &[false], true);
+        let v4 = request("a", &[V4], true);
         assert_eq!(grant(&up, &v4, &[]), ok(&["10.0.0.254"]));
         assert_eq!(grant(&up, &v4, &[("10.0.0.254", 80)]), ok(&["10.0.1.1"]));
         let all = [("10.0.0.254", 80), ("10.0.1.1", 80), ("10.0.1.2", 80)];
@@ -665,7 +666,7 @@ mod tests {
     #[test]
     fn the_address_in_the_status_is_reallocated_if_it_is_free() {
         let pool = pool(&[("cidr-global", "10.0.0.0/24")]);
-        let (namespace, mut wanted) = request("a", &[false], true);
+        let (namespace, mut wanted) = request("a", &[V4], true);
         wanted.ingress = vec!["10.9.0.1".parse().unwrap(), "10.0.0.7".parse().unwrap()];
         let again = (namespace, wanted);
         assert_eq!(grant(&pool, &again, &[]), ok(&["10.0.0.7"]));
@@ -675,7 +676,7 @@ mod tests {
     #[test]
     fn the_ends_of_a_cidr_are_allocated_unless_skipped() {
         let cidr = ("cidr-global", "10.0.0.4/30");
-        let v4 = request("a", &[false], true);
+        let v4 = request("a", &[V4], true);
         let taken = [("10.0.0.5", 80), ("10.0.0.6", 80)];
         assert_eq!(grant(&pool(&[cidr]), &v4, &taken), ok(&["10.0.0.4"]));
         let none = Err("pool cidr-global has no free IPv4 address; extend it".to_owned());
@@ -685,7 +686,7 @@ mod tests {
     #[test]
     fn an_address_is_shared_if_allowed_and_the_ports_differ() {
         let shares = pool(&[("cidr-global", "10.0.0.0/24"), ("allow-share-global", "true")]);
-        let v4 = request("a", &[false], true);
+        let v4 = request("a", &[V4], true);
         assert_eq!(grant(&shares, &v4, &[("10.0.0.1", 80), ("10.0.0.2", 443), ("10.9.0.1", 22)]), ok(&["10.0.0.2"]));
         assert_eq!(grant(&shares, &v4, &[("10.0.0.1", 80)]), ok(&["10.0.0.2"]));
         // Other nodes serve it.
@@ -696,23 +697,23 @@ mod tests {
     #[test]
     fn require_dual_stack_gets_both_families_or_nothing() {
         let v4 = pool(&[("cidr-global", "10.0.0.0/24")]);
-        assert_eq!(grant(&v4, &request("a", &[false, true], true), &[]), ok(&["10.0.0.1"]));
+        assert_eq!(grant(&v4, &request("a", &[V4, V6], true), &[]), ok(&["10.0.0.1"]));
         let none = Err("pool cidr-global has no IPv6 range; add one".to_owned());
-        assert_eq!(grant(&v4, &request("a", &[false, true], false), &[]), none);
-        assert_eq!(grant(&v4, &request("a", &[true], true), &[]), none);
+        assert_eq!(grant(&v4, &request("a", &[V4, V6], false), &[]), none);
+        assert_eq!(grant(&v4, &request("a", &[V6], true), &[]), none);
     }
 
     #[test]
     fn the_case_of_keys_and_values_does_not_matter() {
         let pool = pool(&[("Range-Global", "10.0.0.1-10.0.0.9"), ("Strict", "true"), ("search-order", "DESC")]);
         assert!(pool.is_strict());
-        assert_eq!(grant(&pool, &request("a", &[false], true), &[]), ok(&["10.0.0.9"]));
+        assert_eq!(grant(&pool, &request("a", &[V4], true), &[]), ok(&["10.0.0.9"]));
     }
 
     #[test]
     fn a_dhcp_pool_allocates_the_placeholder() {
         let dhcp = pool(&[("cidr-global", "0.0.0.0/32")]);
-        assert_eq!(grant(&dhcp, &request("a", &[false], true), &[("0.0.0.0", 80)]), ok(&["0.0.0.0"]));
+        assert_eq!(grant(&dhcp, &request("a", &[V4], true), &[("0.0.0.0", 80)]), ok(&["0.0.0.0"]));
     }
 
     #[test]
@@ -731,7 +732,7 @@ mod tests {
 
     #[test]
     fn a_missing_or_invalid_pool_is_reported() {
-        let v4 = request("a", &[false], true);
+        let v4 = request("a", &[V4], true);
         let wrong = |data: &[(&str, &str)]| grant(&pool(data), &v4, &[]).unwrap_err();
         assert_eq!(
             wrong(&[]),

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 
+use crate::base::ip_version::IpVersion;
 use crate::base::labels::{Labels, Selector};
 use crate::base::peer::PeerName;
 use crate::base::vip::Route;
@@ -100,8 +101,8 @@ impl AddressPool {
         self.spans(address) && !self.avoids(address)
     }
 
-    pub(crate) fn has_family(&self, is_v6: bool) -> bool {
-        self.ranges_of(is_v6).next().is_some()
+    pub(crate) fn has_family(&self, family: IpVersion) -> bool {
+        self.ranges_of(family).next().is_some()
     }
 
     /// Whether a Service in this namespace and with these labels may be given an address.
@@ -112,13 +113,13 @@ impl AddressPool {
     }
 
     /// The first address of a family in search order that `is_available` accepts.
-    pub(crate) fn find(&self, is_v6: bool, is_available: impl Fn(IpAddr) -> bool) -> Option<IpAddr> {
-        for (first, last) in self.ranges_of(is_v6) {
+    pub(crate) fn find(&self, family: IpVersion, is_available: impl Fn(IpAddr) -> bool) -> Option<IpAddr> {
+        for (first, last) in self.ranges_of(family) {
             let first = number(first);
             let last = number(last);
             for offset in 0..=(last - first).min(MAX_SEARCH) {
                 let number = if self.is_descending { last - offset } else { first + offset };
-                let candidate = address(number, is_v6);
+                let candidate = address(number, family);
                 if is_available(candidate) && !self.avoids(candidate) && is_valid_vip(candidate) {
                     return Some(candidate);
                 }
@@ -127,8 +128,8 @@ impl AddressPool {
         None
     }
 
-    fn ranges_of(&self, is_v6: bool) -> impl Iterator<Item = Range> {
-        self.ranges.iter().copied().filter(move |(first, _)| first.is_ipv6() == is_v6)
+    fn ranges_of(&self, family: IpVersion) -> impl Iterator<Item = Range> {
+        self.ranges.iter().copied().filter(move |(first, _)| IpVersion::of(*first) == family)
     }
 
     fn avoids(&self, address: IpAddr) -> bool {
@@ -238,9 +239,9 @@ pub(crate) fn number(address: IpAddr) -> u128 {
 }
 
 /// The address of a family that has this number.
-pub(crate) fn address(number: u128, is_v6: bool) -> IpAddr {
+pub(crate) fn address(number: u128, family: IpVersion) -> IpAddr {
     match u32::try_from(number) {
-        Ok(number) if !is_v6 => Ipv4Addr::from(number).into(),
+        Ok(number) if family == IpVersion::V4 => Ipv4Addr::from(number).into(),
         _ => Ipv6Addr::from(number).into(),
     }
 }

@@ -3,6 +3,7 @@
 use std::net::IpAddr;
 
 use super::model::{AddressPool, Range, address, number};
+use crate::base::ip_version::IpVersion;
 use crate::base::message::Message;
 use crate::controller::request::{AddressSource, ServiceRequest};
 use crate::settings::is_valid_vip;
@@ -57,7 +58,7 @@ impl Renumbering {
     /// `pool` is the one that applies to the Service. `None` if the Service needs no renumbering.
     pub(crate) fn of(pool: &AddressPool, request: &ServiceRequest) -> Option<Self> {
         // A DHCP server renumbers its own leases, and a Service that has lost its allocation gets a new one.
-        let has_dhcp = request.dhcp_requests.iter().any(|lease| lease.is_v6);
+        let has_dhcp = request.dhcp_requests.iter().any(|lease| lease.family.is_v6());
         if !pool.renumbers || has_dhcp || request.address_source == AddressSource::None {
             return None;
         }
@@ -96,7 +97,7 @@ fn with_prefix_of((first, last): Range, old: IpAddr) -> Option<IpAddr> {
     let prefix_length = (number(first) ^ number(last)).leading_zeros();
     // The shift overflows for a single address, which has no host part.
     let host_mask = u128::MAX.checked_shr(prefix_length).unwrap_or(0);
-    let target = address(number(first) & !host_mask | number(old) & host_mask, true);
+    let target = address(number(first) & !host_mask | number(old) & host_mask, IpVersion::V6);
     let is_usable = (first..=last).contains(&target) && is_valid_vip(target);
     if is_usable { Some(target) } else { None }
 }

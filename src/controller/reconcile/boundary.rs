@@ -18,6 +18,7 @@ use super::addresses::AdmittedService;
 use super::sharing::{FOREIGN_SERVICE, Occupants};
 use super::{ReservedBy, ServiceCache};
 use crate::base::annotations::{OPTIONS, SHARE_WITH, VLAN};
+use crate::base::ip_version::IpVersion;
 use crate::base::message::Message;
 use crate::base::text::{MAX_CELL, elide};
 use crate::base::vip::{Attributes, ObjectName};
@@ -242,7 +243,7 @@ impl ServiceCache {
         let Some(interface) = self.unpermitted_vlan(name) else { return };
         let is_refused = self.is_vlan_refused(name);
         // vipcast adds no subnet, so this interface is the administrator's.
-        if !is_refused && [false, true].into_iter().any(|is_v6| self.interfaces.is_numbered(&interface, is_v6)) {
+        if !is_refused && IpVersion::ALL.into_iter().any(|family| self.interfaces.is_numbered(&interface, family)) {
             return;
         }
 

@@ -7,6 +7,7 @@ use std::net::IpAddr;
 
 use super::ServiceCache;
 use super::addresses::AdmittedService;
+use crate::base::ip_version::IpVersion;
 use crate::base::message::Message;
 use crate::base::vip::ObjectName;
 use crate::controller::request::evidence::Mark;
@@ -28,10 +29,11 @@ pub(super) fn release_removed(object: &ServiceObject, request: &mut ServiceReque
     }
 
     // If a family has only unusable entries left, they are the replacement, which was added first.
-    let awaits_replacement =
-        |is_v6: bool| names_family(object, is_v6) && remaining.iter().all(|address| address.is_ipv6() != is_v6);
+    let awaits_replacement = |family: IpVersion| {
+        names_family(object, family) && remaining.iter().all(|address| IpVersion::of(*address) != family)
+    };
     let mut former = request.former_addresses.to_vec();
-    former.retain(|address| !is_removed(address) || awaits_replacement(address.is_ipv6()));
+    former.retain(|address| !is_removed(address) || awaits_replacement(IpVersion::of(*address)));
     request.former_addresses = former.into();
 }
 
@@ -99,6 +101,6 @@ impl ServiceCache {
         // Nor does it choose an address outside the pool. That one has come with another cluster's export.
         let mut successors = record.addresses.iter().filter(|new| new.is_ipv6() == former.is_ipv6());
         let is_imported = successors.any(|new| self.is_out_of_bounds(name, *new));
-        !is_imported && !record.pins_family(former.is_ipv6()) && !self.admission.pool.offers(namespace, former)
+        !is_imported && !record.pins_family(IpVersion::of(former)) && !self.admission.pool.offers(namespace, former)
     }
 }

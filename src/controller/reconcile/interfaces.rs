@@ -10,6 +10,7 @@ use super::advertised::{Advertisements, PoolObjects, is_internal};
 use super::services::ServiceTable;
 use super::serving::ServiceContext;
 use super::{Dirty, HostState};
+use crate::base::ip_version::IpVersion;
 use crate::base::keyed::Set;
 use crate::base::vip::{Claim, Interface};
 
@@ -80,8 +81,8 @@ impl Interfaces {
     }
 
     /// Whether an interface has a subnet of an IP family.
-    pub(super) fn is_numbered(&self, interface: &str, is_v6: bool) -> bool {
-        self.attachments.iter().any(|(subnet, name)| **name == *interface && subnet.is_ipv6() == is_v6)
+    pub(super) fn is_numbered(&self, interface: &str, family: IpVersion) -> bool {
+        self.attachments.iter().any(|(subnet, name)| **name == *interface && IpVersion::of(subnet.ip()) == family)
     }
 
     /// The interface on which this node binds an address, or answers for it.

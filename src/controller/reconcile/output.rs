@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use super::UnservedReason;
 use crate::base::findings::Finding;
+use crate::base::ip_version::IpVersion;
 use crate::base::keyed::{Map, Set};
 use crate::base::message::Message;
 use crate::base::vip::{Claim, Interface, Nodes, ObjectName, Owner, ServiceClaims, Vip};
@@ -216,7 +217,7 @@ impl ServiceVerdict {
         marks.extend(self.request.marks.iter().filter(|mark| !self.addresses.contains(&mark.address())));
         let listed = marks.iter().copied().find(|mark| matches!(mark, Mark::Listed(_)));
         marks.retain(|mark| ingress.contains(&mark.address()) && !matches!(mark, Mark::Confirmed(_)));
-        marks.extend([false, true].into_iter().filter_map(|is_v6| self.confirmation(is_v6, ingress)));
+        marks.extend(IpVersion::ALL.into_iter().filter_map(|family| self.confirmation(family, ingress)));
         // With MetalLB's objects, one mark outlasts a node list. Nothing else shows that the finalizer is ServiceLB's.
         if self.pool_request.is_some() && self.request.has_cleanup_finalizer {
             marks.extend(listed);
@@ -225,8 +226,8 @@ impl ServiceVerdict {
     }
 
     /// The mark that stands in for the allocated address of a family while `ingress` lacks it.
-    fn confirmation(&self, is_v6: bool, ingress: &[IpAddr]) -> Option<Mark> {
-        let is_of_family = |address: &IpAddr| address.is_ipv6() == is_v6;
+    fn confirmation(&self, family: IpVersion, ingress: &[IpAddr]) -> Option<Mark> {
+        let is_of_family = |address: &IpAddr| IpVersion::of(*address) == family;
         // Another controller's addresses are no evidence.
         let is_own = |address: &IpAddr| self.request.is_status_ours || self.addresses.contains(address);
         if ingress.iter().any(|address| is_of_family(address) && is_own(address)) {

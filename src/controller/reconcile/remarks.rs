@@ -9,6 +9,7 @@ use super::serving::ServiceContext;
 use super::{ServiceCache, UnservedReason};
 use crate::base::annotations::{ADDRESSES, INTERFACE, PREFERRED_NODES};
 use crate::base::findings::{Finding, Kind, Severity};
+use crate::base::ip_version::IpVersion;
 use crate::base::message::Message;
 use crate::base::vip::{Interface, ObjectName};
 use crate::controller::findings::{
@@ -138,7 +139,7 @@ impl ServiceCache {
         };
 
         // An interface without a subnet of this family may be on any network.
-        let is_numbered = self.interfaces.is_numbered(&interface, address.is_ipv6());
+        let is_numbered = self.interfaces.is_numbered(&interface, IpVersion::of(address));
         if !is_numbered || self.interfaces.attached(address, |name| *name == *interface).is_some() {
             return None;
         }

@@ -11,6 +11,7 @@ use super::advertised::Advertisements;
 use super::results::EligibleNodes;
 use super::{ServiceCache, UnservedReason};
 use crate::base::annotations::{ADDRESSES, ANY_NODE, OPTIONS, VLAN};
+use crate::base::ip_version::IpVersion;
 use crate::base::message::Message;
 use crate::base::vip::{Claim, Interface, Nodes, ObjectName, Owner, Via, Vip};
 use crate::controller::findings::{INVALID_REQUEST, NO_ADDRESS, NO_ELIGIBLE_NODE};
@@ -213,7 +214,7 @@ impl ServiceCache {
             return None;
         }
         // A node with only terminating endpoints needs a weight too, or routers ignore those of all nodes.
-        let count = self.endpoints.ready_count(service.name, address.is_ipv6(), &self.host.node);
+        let count = self.endpoints.ready_count(service.name, IpVersion::of(address), &self.host.node);
         Some(NonZeroU32::new(count).unwrap_or(NonZeroU32::MIN))
     }
 
@@ -247,7 +248,7 @@ impl ServiceCache {
         }
         let needs_endpoints = request.is_local || !request.allows_no_endpoints;
         if !is_denied && needs_endpoints && !readiness.has_endpoints() {
-            return Some(UnservedReason::NoEndpoints { is_v6: address.is_ipv6() });
+            return Some(UnservedReason::NoEndpoints { family: IpVersion::of(address) });
         }
         if request.is_local && readiness.nodes().is_empty() {
             return Some(UnservedReason::everywhere(

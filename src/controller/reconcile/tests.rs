@@ -223,8 +223,8 @@ fn an_identical_list_changes_nothing() {
 fn each_family_depends_on_its_own_endpoints() {
     let both = with(&object("web", 1, 1, 80, "Cluster"), ADDRESSES, "10.0.0.1,fd00::1");
     let mut services = services(Election::None, &[both], &[]);
-    let mut see = |slice: &str, is_v6| {
-        let mut readiness = Readiness { is_v6, ..Readiness::default() };
+    let mut see = |slice: &str, family| {
+        let mut readiness = Readiness { family, ..Readiness::default() };
         readiness.add_endpoint(Some("n2"), true, true);
         services.apply_endpoints(name("web"), slice.to_owned(), Some(readiness));
         let desired = services.desired_for(&host());
@@ -232,8 +232,8 @@ fn each_family_depends_on_its_own_endpoints() {
         (served.join(","), unserved_reason.first().cloned().flatten())
     };
     let no_six = Some("no ready IPv6 endpoints".to_owned());
-    assert_eq!(see("four", Some(false)), ("10.0.0.1/32".to_owned(), no_six));
-    assert_eq!(see("six", Some(true)), ("10.0.0.1/32,fd00::1/128".to_owned(), None));
+    assert_eq!(see("four", Some(IpVersion::V4)), ("10.0.0.1/32".to_owned(), no_six));
+    assert_eq!(see("six", Some(IpVersion::V6)), ("10.0.0.1/32,fd00::1/128".to_owned(), None));
     // Endpoints list one family, whatever the Service has.
     services.replace_endpoints(std::iter::empty());
     let mut endpoints = Readiness::default();

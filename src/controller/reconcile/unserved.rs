@@ -4,10 +4,10 @@ use std::fmt;
 
 use crate::base::annotations::OPTIONS;
 use crate::base::findings::{Code, Finding};
+use crate::base::ip_version::IpVersion;
 use crate::base::message::Message;
 use crate::base::vip::ObjectName;
 use crate::controller::findings::{NO_ENDPOINTS, service_error};
-use crate::controller::request::family_name;
 
 /// Why this node does not serve an address. The variant decides who reports it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -16,7 +16,7 @@ pub(crate) enum UnservedReason {
     /// No node can. Every verdict has room for a reason, so the largest is boxed.
     Everywhere(Box<(Code, Message)>),
     NoEndpoints {
-        is_v6: bool,
+        family: IpVersion,
     },
     /// The Service has no usable address.
     NoAddress(&'static str),
@@ -74,7 +74,7 @@ impl fmt::Display for UnservedReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Everywhere(reason) => write!(f, "{}", reason.1),
-            Self::NoEndpoints { is_v6 } => write!(f, "no ready {} endpoints", family_name(*is_v6)),
+            Self::NoEndpoints { family } => write!(f, "no ready {family} endpoints"),
             Self::NoAddress(reason) => f.write_str(reason),
             Self::InvalidOptions => write!(f, "annotation {OPTIONS} is invalid"),
             Self::Ineligible(reason) | Self::NodeLocal(reason) => f.write_str(reason),

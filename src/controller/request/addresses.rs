@@ -6,19 +6,23 @@
 use std::net::IpAddr;
 
 use super::record::Record;
-use super::{AddressSource, DhcpRequest, LEASED, MAX_ADDRESSES, ServiceObject, family_name, has_family};
+use super::{AddressSource, DhcpRequest, LEASED, MAX_ADDRESSES, ServiceObject, has_family};
 use crate::base::annotations::{ADDRESSES, ALLOCATED};
+use crate::base::ip_version::IpVersion;
 use crate::base::message::Message;
 use crate::settings::{is_valid_vip, listed, shortened, virtual_ip};
 
 /// A warning if a Service that requires both IP families requests only one.
 pub(super) fn missing_family_warning(addresses: &[IpAddr], dhcp_requests: &[DhcpRequest]) -> Option<Message> {
-    let has_v4 = addresses.iter().any(IpAddr::is_ipv4) || dhcp_requests.iter().any(|request| !request.is_v6);
-    let has_v6 = addresses.iter().any(IpAddr::is_ipv6) || dhcp_requests.iter().any(|request| request.is_v6);
-    if has_v4 == has_v6 {
-        return None;
-    }
-    let missing = family_name(!has_v6);
+    let is_requested = |family: IpVersion| {
+        let has_address = addresses.iter().any(|address| IpVersion::of(*address) == family);
+        has_address || dhcp_requests.iter().any(|request| request.family == family)
+    };
+    let missing = match IpVersion::ALL.map(is_requested) {
+        [true, false] => IpVersion::V6,
+        [false, true] => IpVersion::V4,
+        [true, true] | [false, false] => return None,
+    };
     Some(Message::new(
         format!("ipFamilyPolicy is RequireDualStack but no {missing} address is requested"),
         format!("add one to {ADDRESSES}"),
@@ -75,8 +79,8 @@ pub(super) fn address_texts(
     (texts, address_source)
 }
 
-/// The distinct valid addresses among `texts`. In `families`, `true` stands for IPv6.
-pub(super) fn parse_addresses(texts: &[String], families: &[bool], errors: &mut Vec<Message>) -> Vec<IpAddr> {
+/// The distinct valid addresses among `texts`.
+pub(super) fn parse_addresses(texts: &[String], families: &[IpVersion], errors: &mut Vec<Message>) -> Vec<IpAddr> {
     let mut addresses = Vec::with_capacity(texts.len().min(MAX_ADDRESSES));
     for text in texts.iter().take(MAX_ADDRESSES) {
         let shown = shortened(text);
@@ -89,7 +93,7 @@ pub(super) fn parse_addresses(texts: &[String], families: &[bool], errors: &mut 
         };
 
         if !has_family(families, address) {
-            let family = family_name(address.is_ipv6());
+            let family = IpVersion::of(address);
             errors.push(Message::plain(format!(
                 "{shown} is an {family} address, but spec.ipFamilies does not include that family"
             )));
@@ -107,22 +111,22 @@ pub(super) fn parse_addresses(texts: &[String], families: &[bool], errors: &mut 
 }
 
 /// Whether an entry of the request looks like an address of this family, even if it is invalid.
-pub(in crate::controller) fn names_family(object: &ServiceObject, is_v6: bool) -> bool {
+pub(in crate::controller) fn names_family(object: &ServiceObject, family: IpVersion) -> bool {
     let text = object.annotation(ADDRESSES).or_else(|| object.spec.requested_address());
     let looks_like_v6 = |entry: &str| entry.contains(':') && !entry.contains('.');
-    listed(text.unwrap_or_default()).any(|entry| looks_like_v6(entry) == is_v6)
+    listed(text.unwrap_or_default()).any(|entry| looks_like_v6(entry) == family.is_v6())
 }
 
 /// The addresses in the status that the owner has tried to replace with the `requested` ones.
 pub(super) fn former_addresses(object: &ServiceObject, requested: &[IpAddr], record: Option<&Record>) -> Box<[IpAddr]> {
     // Nothing renews a DHCP lease that is no longer requested.
     let leased: Vec<IpAddr> = LEASED.iter().filter_map(|key| object.annotation(key)?.parse().ok()).collect();
-    let is_usable = |address: IpAddr| is_valid_vip(address) && object.spec.has_family(address.is_ipv6());
+    let is_usable = |address: IpAddr| is_valid_vip(address) && object.spec.has_family(IpVersion::of(address));
     // The owner replaces an allocated address by `loadBalancerIP`, or by editing both annotations.
     let is_owners_edit = |address: IpAddr| {
         record.is_none_or(|record| {
             let has_replacement = record.confirmed.iter().any(|new| new.is_ipv6() == address.is_ipv6());
-            has_replacement || record.pins_family(address.is_ipv6())
+            has_replacement || record.pins_family(IpVersion::of(address))
         })
     };
 

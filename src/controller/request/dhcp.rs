@@ -7,6 +7,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use super::{DhcpRequest, LEASED, ServiceObject};
 use crate::base::annotations::{DHCP_HOSTNAME, MAC_ADDRESS, REQUESTED_IP};
+use crate::base::ip_version::IpVersion;
 use crate::base::message::Message;
 use crate::settings::{listed, shortened};
 
@@ -21,10 +22,10 @@ pub(super) fn extract_dhcp_requests(
 ) -> Vec<DhcpRequest> {
     let mut requests = Vec::new();
     for (placeholder, leased_key) in PLACEHOLDERS.into_iter().zip(LEASED) {
-        let is_v6 = placeholder.is_ipv6();
+        let family = IpVersion::of(placeholder);
         let placeholder = placeholder.to_string();
         // A placeholder of the wrong family stays in the list and fails validation.
-        if !object.spec.has_family(is_v6) || !texts.contains(&placeholder) {
+        if !object.spec.has_family(family) || !texts.contains(&placeholder) {
             continue;
         }
         let leased = object.annotation(leased_key);
@@ -32,20 +33,20 @@ pub(super) fn extract_dhcp_requests(
         texts.extend(leased.map(str::to_owned));
 
         requests.push(DhcpRequest {
-            is_v6,
+            family,
             hostname: object.annotation(DHCP_HOSTNAME).unwrap_or(&object.name).to_owned(),
             mac: object.annotation(MAC_ADDRESS).and_then(|text| configured_mac(text, errors)),
-            preferred_address: preferred_address(object, leased, is_v6),
+            preferred_address: preferred_address(object, leased, family),
         });
     }
     requests
 }
 
 /// The address of one family to ask the server for. A `leased` address takes precedence over a requested one.
-fn preferred_address(object: &ServiceObject, leased: Option<&str>, is_v6: bool) -> Option<IpAddr> {
+fn preferred_address(object: &ServiceObject, leased: Option<&str>, family: IpVersion) -> Option<IpAddr> {
     let requested = object.annotation(REQUESTED_IP).into_iter().flat_map(listed);
     let mut candidates = leased.into_iter().chain(requested).filter_map(|text| text.parse::<IpAddr>().ok());
-    candidates.find(|address| address.is_ipv6() == is_v6)
+    candidates.find(|address| IpVersion::of(*address) == family)
 }
 
 /// Parses a MAC address, and adds an error if it is invalid.

@@ -9,11 +9,11 @@ use std::sync::Arc;
 use ipnetwork::IpNetwork;
 
 use super::annotations::{Annotations, Ports};
-use super::family_name;
 use super::needs::Target;
 use crate::base::annotations::{
     ALL_NODES, ALLOWED_NETWORKS, DENIED_NETWORKS, DESTINATION_PORTS, EGRESS, INCLUDES_CLUSTER, IPV6,
 };
+use crate::base::ip_version::IpVersion;
 use crate::base::message::Message;
 
 /// The egress annotations of one Service.
@@ -21,8 +21,8 @@ use crate::base::message::Message;
 pub(crate) struct EgressRequest {
     /// Whether pods on other nodes than the owner are forwarded to it ([`ALL_NODES`]).
     pub(crate) covers_all_nodes: bool,
-    /// Whether the only translated family is IPv6; `None` for both.
-    pub(crate) only_v6: Option<bool>,
+    /// The only translated family; `None` for both.
+    pub(crate) only_family: Option<IpVersion>,
     /// If not empty, only connections to these networks are translated.
     pub(crate) allowed: BTreeSet<IpNetwork>,
     /// Connections to these networks are not translated.
@@ -83,7 +83,7 @@ impl EgressRequest {
         let only_v6 = if annotations.text(IPV6).is_empty() { None } else { annotations.switch(IPV6) };
         Self {
             covers_all_nodes,
-            only_v6,
+            only_family: only_v6.map(|is_on| if is_on { IpVersion::V6 } else { IpVersion::V4 }),
             allowed: annotations.networks(ALLOWED_NETWORKS).unwrap_or_default(),
             denied: annotations.networks(DENIED_NETWORKS).unwrap_or_default(),
             ports: annotations.ports(DESTINATION_PORTS).unwrap_or_default(),
@@ -93,20 +93,20 @@ impl EgressRequest {
     }
 
     /// Whether egress applies to an IP family.
-    pub(crate) fn covers(&self, is_v6: bool) -> bool {
-        self.only_v6.is_none_or(|only_v6| only_v6 == is_v6)
+    pub(crate) fn covers(&self, family: IpVersion) -> bool {
+        self.only_family.is_none_or(|only| only == family)
     }
 
-    /// A warning if the annotations exclude every family of a Service. In `families`, `true` stands for IPv6.
-    pub(crate) fn family_refusal(&self, families: &BTreeSet<bool>) -> Option<Message> {
-        let only_v6 = self.only_v6?;
+    /// A warning if the annotations exclude every family of a Service.
+    pub(crate) fn family_refusal(&self, families: &BTreeSet<IpVersion>) -> Option<Message> {
+        let family = self.only_family?;
         // A Service that has no address yet may still get one of this family.
-        if families.is_empty() || families.contains(&only_v6) {
+        if families.is_empty() || families.contains(&family) {
             return None;
         }
-        let family = family_name(only_v6);
+        let value = family.is_v6();
         Some(Message::new(
-            format!("{IPV6}: \"{only_v6}\" selects {family}, but the Service has no such address"),
+            format!("{IPV6}: \"{value}\" selects {family}, but the Service has no such address"),
             "remove the annotation",
         ))
     }
@@ -144,7 +144,7 @@ mod tests {
         let networks = |texts: &[&str]| texts.iter().map(|text| text.parse().unwrap()).collect();
         let expected = EgressRequest {
             covers_all_nodes: false,
-            only_v6: Some(true),
+            only_family: Some(IpVersion::V6),
             allowed: networks(&["10.0.0.0/8", "fd00::/8"]),
             denied: networks(&["10.0.0.9/32"]),
             ports: [(TCP, 53), (UDP, 53), (SCTP, 2905)].into(),

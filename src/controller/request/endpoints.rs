@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use super::readiness::{API_SERVICE, Readiness};
+use crate::base::ip_version::IpVersion;
 use crate::base::vip::ObjectName;
 
 /// The endpoints of all Services, including those that vipcast does not manage.
@@ -29,7 +30,7 @@ pub(crate) enum EndpointSync {
 #[derive(Clone, Debug)]
 pub(crate) struct SliceSummary {
     pub(crate) name: Box<str>,
-    is_v6: Option<bool>,
+    family: Option<IpVersion>,
     is_ready: bool,
     is_serving: bool,
     /// The nodes with ready endpoints or, if there are none, with serving ones.
@@ -59,7 +60,7 @@ impl SliceSummary {
         let terminating = readiness.serving.difference(readiness.nodes()).map(|node| node.as_str().into());
         Self {
             name: name.into(),
-            is_v6: readiness.is_v6,
+            family: readiness.family,
             is_ready: readiness.is_ready,
             is_serving: readiness.is_serving,
             nodes: nodes.collect(),
@@ -88,11 +89,11 @@ impl EndpointCache {
         }
     }
 
-    /// The readiness of a Service in the IP families that `has_family` accepts. Its argument is true for IPv6.
-    pub(crate) fn readiness(&self, service: &ObjectName, has_family: impl Fn(bool) -> bool) -> Readiness {
+    /// The readiness of a Service in the IP families that `has_family` accepts.
+    pub(crate) fn readiness(&self, service: &ObjectName, has_family: impl Fn(IpVersion) -> bool) -> Readiness {
         let mut joined = Readiness::default();
         for slice in self.slices.get(service).into_iter().flatten() {
-            if slice.is_v6.is_none_or(&has_family) {
+            if slice.family.is_none_or(&has_family) {
                 joined.is_ready |= slice.is_ready;
                 joined.is_serving |= slice.is_serving;
                 let nodes = if slice.is_ready { &mut joined.ready } else { &mut joined.serving };
@@ -112,9 +113,9 @@ impl EndpointCache {
     }
 
     /// The number of ready endpoints of one family that a Service has on a node.
-    pub(crate) fn ready_count(&self, service: &ObjectName, is_v6: bool, node: &str) -> u32 {
+    pub(crate) fn ready_count(&self, service: &ObjectName, family: IpVersion, node: &str) -> u32 {
         let slices = self.slices.get(service).into_iter().flatten();
-        let ready = slices.filter(|slice| slice.is_ready && slice.is_v6.is_none_or(|own| own == is_v6));
+        let ready = slices.filter(|slice| slice.is_ready && slice.family.is_none_or(|own| own == family));
         ready.flat_map(|slice| &slice.nodes).filter(|entry| *entry.node == *node).map(|entry| entry.count).sum()
     }
 

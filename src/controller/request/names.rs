@@ -8,10 +8,11 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use crate::base::annotations::ADDRESSES;
+use crate::base::ip_version::IpVersion;
 use crate::base::message::Message;
 use crate::base::time::Instant;
 use crate::base::vip::ObjectName;
-use crate::controller::request::{MAX_ADDRESSES, ServiceObject, family_name};
+use crate::controller::request::{MAX_ADDRESSES, ServiceObject};
 use crate::settings::{is_dns_subdomain, is_valid_vip, listed, shortened};
 
 /// The maximum number of names in all Services. Each is checked every 3 s.
@@ -85,8 +86,8 @@ impl Names {
             let beyond_limit = Answer::beyond_limit();
             let answer = self.answers.get(&name).unwrap_or(&beyond_limit);
             let mut has_address = false;
-            for &is_v6 in &families {
-                if let Some(chosen) = answer.choose(is_v6, &unused, adoption) {
+            for &family in &families {
+                if let Some(chosen) = answer.choose(family, &unused, adoption) {
                     unused.retain(|address| *address != chosen);
                     texts.push(chosen.to_string());
                     has_address = true;
@@ -96,7 +97,7 @@ impl Names {
             let problem = match &answer.state {
                 LookupState::Failed(reason) => format!("cannot be resolved: {reason}"),
                 LookupState::Resolved if !has_address => {
-                    let names: Vec<&str> = families.iter().copied().map(family_name).collect();
+                    let names: Vec<&str> = families.iter().copied().map(IpVersion::name).collect();
                     format!("has no usable {} address", names.join(" or "))
                 }
                 LookupState::Resolved | LookupState::Pending => continue,
@@ -212,8 +213,8 @@ impl Answer {
     }
 
     /// The address of one family for this name. `in_status` are the addresses in the status that are not used yet.
-    fn choose(&self, is_v6: bool, in_status: &[IpAddr], adoption: Adoption) -> Option<IpAddr> {
-        let mut in_status = in_status.iter().copied().filter(|address| address.is_ipv6() == is_v6);
+    fn choose(&self, family: IpVersion, in_status: &[IpAddr], adoption: Adoption) -> Option<IpAddr> {
+        let mut in_status = in_status.iter().copied().filter(|address| IpVersion::of(*address) == family);
         if let Some(address) = in_status.clone().find(|address| self.addresses.contains(address)) {
             return Some(address);
         }
@@ -223,7 +224,7 @@ impl Answer {
         if follows_status && let Some(address) = in_status.next() {
             return Some(address);
         }
-        self.addresses.iter().copied().find(|address| address.is_ipv6() == is_v6)
+        self.addresses.iter().copied().find(|address| IpVersion::of(*address) == family)
     }
 
     /// Returns whether anything changed. A lookup succeeds if one of its two queries does, so a missing family keeps
@@ -253,8 +254,8 @@ enum LookupState {
 }
 
 /// Whether each IP family of a Service is IPv6, IPv4 first.
-fn families_of(object: &ServiceObject) -> Vec<bool> {
-    [false, true].into_iter().filter(|is_v6| object.spec.has_family(*is_v6)).collect()
+fn families_of(object: &ServiceObject) -> Vec<IpVersion> {
+    IpVersion::ALL.into_iter().filter(|family| object.spec.has_family(*family)).collect()
 }
 
 /// The addresses and names in the annotation. One beyond the limit is kept, so that validation reports the excess.

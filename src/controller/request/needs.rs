@@ -8,7 +8,7 @@
 //! only while a Service uses it.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use super::annotations::Annotations;
@@ -17,6 +17,7 @@ use super::egress::{Assignment, Pods};
 use super::flush::Flush;
 use super::vlan::{MAX_VLANS, Vlan};
 use crate::base::annotations::{EGRESS, VLAN};
+use crate::base::ip_version::IpVersion;
 use crate::base::message::Message;
 use crate::base::vip::{Interface, ObjectName};
 use crate::controller::request::{ServiceObject, ServiceRequest};
@@ -220,20 +221,20 @@ impl FeatureRequests {
     ) -> Vec<Message> {
         let Some(egress) = &self.egress else { return Vec::new() };
         // Egress has one assignment per IP family, even while the Service waits for its address.
-        let mut families: BTreeSet<bool> = request.addresses.iter().map(IpAddr::is_ipv6).collect();
+        let mut families: BTreeSet<IpVersion> = request.addresses.iter().copied().map(IpVersion::of).collect();
         let mut warnings = Vec::from_iter(egress.family_refusal(&families));
         if request.addresses.is_empty() {
             families.extend(&request.families);
         }
 
         let mut has_several_holders = false;
-        for is_v6 in families.into_iter().filter(|is_v6| egress.covers(*is_v6)) {
-            let address = egress_address(addresses, is_v6);
+        for family in families.into_iter().filter(|family| egress.covers(*family)) {
+            let address = egress_address(addresses, family);
             let target = Target { service: service.clone(), address, holder: holder(address) };
             has_several_holders |= target.holder == Holder::Several;
 
             let mut pods = pods.clone();
-            pods.retain(|pod, _| pod.is_ipv6() == is_v6);
+            pods.retain(|pod, _| IpVersion::of(*pod) == family);
             needs.egress.push(Assignment { target, request: egress.clone(), pods });
         }
         if has_several_holders {
@@ -245,9 +246,8 @@ impl FeatureRequests {
 }
 
 /// The first address of a family, or the unspecified one if the Service has none yet.
-fn egress_address(addresses: &[IpAddr], is_v6: bool) -> IpAddr {
-    let unspecified = if is_v6 { Ipv6Addr::UNSPECIFIED.into() } else { Ipv4Addr::UNSPECIFIED.into() };
-    addresses.iter().copied().find(|address| address.is_ipv6() == is_v6).unwrap_or(unspecified)
+fn egress_address(addresses: &[IpAddr], family: IpVersion) -> IpAddr {
+    addresses.iter().copied().find(|address| IpVersion::of(*address) == family).unwrap_or(family.unspecified())
 }
 
 /// Collects the needs of all Services.

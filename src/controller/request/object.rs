@@ -5,7 +5,8 @@ use std::net::IpAddr;
 
 use serde::{Deserialize, Deserializer};
 
-use super::{ASSIGNED, family_name};
+use super::ASSIGNED;
+use crate::base::ip_version::IpVersion;
 use crate::base::vip::ObjectName;
 
 /// The protocols that have ports, with their IANA numbers.
@@ -124,8 +125,8 @@ impl ServiceSpec {
     }
 
     /// Whether the Service can use an IP family. One that lists none can use both.
-    pub(in crate::controller) fn has_family(&self, is_v6: bool) -> bool {
-        self.ip_families.is_empty() || self.ip_families.iter().any(|family| family == family_name(is_v6))
+    pub(in crate::controller) fn has_family(&self, family: IpVersion) -> bool {
+        self.ip_families.is_empty() || self.ip_families.iter().any(|name| name == family.name())
     }
 
     /// The trimmed `loadBalancerIP`, unless it is empty.

@@ -4,11 +4,12 @@ use std::net::IpAddr;
 
 use super::evidence::Mark;
 use super::record::IMPLEMENTATION;
-use super::{AddressSource, ServiceObject, ServiceRequest, ServiceStatus, family_name, has_family};
+use super::{AddressSource, ServiceObject, ServiceRequest, ServiceStatus, has_family};
 use crate::base::annotations::{
     ADDRESSES, ALLOCATED, ALLOCATED_FROM, IGNORE, OPTIONS, POOL_LABELS, REQUESTED_ADDRESSES, REQUESTED_POOL,
     SHARING_KEY,
 };
+use crate::base::ip_version::IpVersion;
 use crate::base::labels::Labels;
 use crate::base::message::Message;
 use crate::settings::{ServicesConfig, is_valid_vip, listed, shortened, virtual_ip};
@@ -113,7 +114,7 @@ pub(in crate::controller) fn read(
 }
 
 /// The addresses in a status that the Service can be served at.
-fn usable_addresses(ingress: &[IpAddr], families: &[bool]) -> Vec<IpAddr> {
+fn usable_addresses(ingress: &[IpAddr], families: &[IpVersion]) -> Vec<IpAddr> {
     let mut addresses = Vec::with_capacity(ingress.len());
     for address in ingress.iter().take(super::MAX_ADDRESSES) {
         let is_valid = has_family(families, *address) && is_valid_vip(*address);
@@ -185,14 +186,14 @@ fn requested_addresses(
         addresses.push(vip.address());
     }
 
-    let mut families: Vec<bool> = addresses.iter().map(IpAddr::is_ipv6).collect();
+    let mut families: Vec<IpVersion> = addresses.iter().copied().map(IpVersion::of).collect();
     families.sort_unstable();
     let mut expected = request.families.clone();
     expected.sort_unstable();
     // A Service that lists no family may request one address of either.
     let is_single_of_any_family = expected.is_empty() && families.len() == 1;
     if families != expected && !is_single_of_any_family {
-        let names: Vec<&str> = expected.into_iter().map(family_name).collect();
+        let names: Vec<&str> = expected.into_iter().map(IpVersion::name).collect();
         return Err(RequestError::FamilyMismatch { field, text: text.to_owned(), expected: names.join(" and ") });
     }
     let would_renumber = request.addresses.iter().any(|address| !addresses.contains(address));

@@ -3,6 +3,8 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
+use crate::base::ip_version::IpVersion;
+
 /// The maximum number of nodes that a message names.
 const MAX_NAMED_NODES: usize = 3;
 /// The namespace and name of the Service whose endpoints are the API servers.
@@ -11,8 +13,8 @@ pub(crate) const API_SERVICE: (&str, &str) = ("default", "kubernetes");
 /// A summary of one EndpointSlice or Endpoints object.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Readiness {
-    /// Whether the endpoints are IPv6. `None` counts for both families, because Endpoints list only the primary one.
-    pub is_v6: Option<bool>,
+    /// The IP family of the endpoints. `None` counts for both families, because Endpoints list only the primary one.
+    pub family: Option<IpVersion>,
     /// Whether any endpoint is ready, wherever it is.
     pub is_ready: bool,
     /// Whether any endpoint is serving, including terminating ones.

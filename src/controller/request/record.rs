@@ -3,6 +3,7 @@
 use std::net::IpAddr;
 
 use crate::base::annotations::{ADDRESSES, ALLOCATED, PINNED, REPLACED};
+use crate::base::ip_version::IpVersion;
 use crate::controller::request::evidence::Mark;
 use crate::controller::request::{ServiceObject, ServiceRequest, has_family};
 use crate::settings::{listed, virtual_ip};
@@ -93,12 +94,12 @@ impl Record {
     }
 
     /// Whether the owner requests the address of this family in `spec.loadBalancerIP`.
-    pub(crate) fn pins_family(&self, is_v6: bool) -> bool {
-        self.pinned.is_some_and(|pinned| pinned.is_ipv6() == is_v6)
+    pub(crate) fn pins_family(&self, family: IpVersion) -> bool {
+        self.pinned.is_some_and(|pinned| IpVersion::of(pinned) == family)
     }
 
     /// The addresses after applying `spec.loadBalancerIP` and `spec.ipFamilies`.
-    pub(crate) fn effective(&self, families: &[bool]) -> Vec<IpAddr> {
+    pub(crate) fn effective(&self, families: &[IpVersion]) -> Vec<IpAddr> {
         let mut addresses = self.addresses.clone();
         if let Some(pinned) = self.pinned {
             match addresses.iter_mut().find(|address| address.is_ipv6() == pinned.is_ipv6()) {

@@ -137,7 +137,7 @@ fn a_dhcp_request_uses_the_leased_address() {
         (addresses.join(","), wanted.dhcp_requests, wanted.errors)
     };
     let dhcp_request = |host: &str, mac, known: Option<&str>| DhcpRequest {
-        is_v6: false,
+        family: IpVersion::V4,
         hostname: host.to_owned(),
         mac,
         preferred_address: known.map(|ip| ip.parse().unwrap()),

@@ -16,7 +16,6 @@ use rtnetlink::sys::Socket;
 use rtnetlink::sys::protocols::NETLINK_ROUTE;
 use socket2::SockRef;
 
-use super::ip_version::IpVersion;
 use super::listed::AddressEntry;
 use super::local_route::LocalRoute;
 use super::mark::{
@@ -24,6 +23,7 @@ use super::mark::{
 };
 use super::monitor::{Match, filter_accepting};
 use super::{ANCHOR, Error, dump};
+use crate::base::ip_version::IpVersion;
 
 /// Each notification is a datagram of a few hundred bytes.
 const BUFFER_SIZE: usize = 4096;

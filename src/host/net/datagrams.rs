@@ -10,6 +10,7 @@ use tokio::io::unix::AsyncFd;
 use super::Mac;
 use super::bpf::{ACCEPT, DROP, READ_IPV4_HEADER_LENGTH, load_u8, load_u16, load_u16_after_header, skip_unless_equal};
 use super::packet_socket::{link_address, receive_batch, register};
+use crate::base::ip_version::IpVersion;
 use crate::wire::udp::{Datagram, UDP};
 
 /// ETH_P_IP and ETH_P_IPV6.
@@ -35,11 +36,11 @@ impl Datagrams {
     ///
     /// # Errors
     /// If CAP_NET_RAW is missing or the interface no longer exists.
-    pub fn open(index: u32, is_v6: bool, port: u16) -> io::Result<Self> {
-        let ethertype = if is_v6 { IPV6 } else { IPV4 };
+    pub fn open(index: u32, family: IpVersion, port: u16) -> io::Result<Self> {
+        let ethertype = if family.is_v6() { IPV6 } else { IPV4 };
         let socket = Socket::new(Domain::PACKET, Type::DGRAM.nonblocking().cloexec(), None)?;
         // The socket receives nothing until it is bound, so no packet bypasses the filter.
-        socket.attach_filter(&port_filter(port, is_v6))?;
+        socket.attach_filter(&port_filter(port, family))?;
         socket.bind(&link_address(ethertype, index, Mac::UNKNOWN))?;
         Ok(Self { index, ethertype, socket: register(socket)? })
     }
@@ -83,9 +84,9 @@ fn destination_mac(address: IpAddr) -> Mac {
 }
 
 /// A BPF program that accepts only UDP packets to `port`.
-fn port_filter(port: u16, is_v6: bool) -> Vec<SockFilter> {
+fn port_filter(port: u16, family: IpVersion) -> Vec<SockFilter> {
     // Each failed comparison jumps to DROP.
-    if is_v6 {
+    if family.is_v6() {
         vec![
             load_u8(IPV6_NEXT_HEADER_OFFSET),
             skip_unless_equal(UDP.into(), 3),

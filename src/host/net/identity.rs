@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 
-use super::IpVersion;
+use crate::base::ip_version::IpVersion;
 use crate::base::peer::BGP_PORT;
 
 /// Documentation addresses (RFC 5737, RFC 3849), which only a default route matches. Nothing is sent to them.

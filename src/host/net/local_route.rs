@@ -8,10 +8,11 @@ use rtnetlink::packet_route::route::{RouteAttribute, RouteMessage, RouteProtocol
 
 use super::anchor::Anchor;
 use super::interface::LOOPBACK;
-use super::ip_version::IpVersion;
 use super::mark::PROTOCOL;
+use super::netlink::kernel_family;
 use super::routes::{destination, host_route};
 use super::{Error, dump};
+use crate::base::ip_version::IpVersion;
 
 /// The lifetime of an IPv6 route in seconds. The announcer refreshes the route whenever it verifies its VIPs, and this
 /// covers two such intervals. The route may outlive the lease, because the kernel answers no Neighbor Solicitation for
@@ -30,7 +31,7 @@ impl LocalRoute {
     /// Lists the routes of all vipcast processes in one family.
     pub(super) async fn list(version: IpVersion) -> Result<Vec<Self>, Error> {
         let mut filter = RouteMessage::default();
-        filter.header.address_family = version.family();
+        filter.header.address_family = kernel_family(version);
         filter.header.table = libc::RT_TABLE_LOCAL;
         filter.header.protocol = RouteProtocol::from(PROTOCOL);
         dump::routes(filter, version.host_prefix_length(), |route| Self::read(&route)).await

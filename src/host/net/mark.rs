@@ -10,8 +10,8 @@ use rtnetlink::packet_route::address::{
 };
 
 use super::identity::is_global;
-use super::ip_version::IpVersion;
 use super::owner::Owner;
+use crate::base::ip_version::IpVersion;
 use crate::base::time::FOREVER;
 
 /// The protocol number that marks vipcast's addresses, routes and policy rules; `ip -d address` shows `proto 0x76`.

@@ -10,9 +10,11 @@ use rtnetlink::packet_core::{
     NLM_F_REQUEST, NLMSG_DONE, NLMSG_ERROR, NetlinkBuffer, NetlinkHeader, NetlinkMessage, NetlinkPayload,
     NetlinkSerializable, Parseable,
 };
+use rtnetlink::packet_route::AddressFamily;
 use socket2::SockRef;
 
 use super::error::{Error, refused};
+use crate::base::ip_version::IpVersion;
 
 /// The kernel sends dumps in datagrams of up to 32 KiB, unless a single message is larger.
 const BUFFER_SIZE: usize = 1 << 16;
@@ -150,6 +152,14 @@ impl Reply {
     fn finish(&mut self, code: i32) -> io::Result<()> {
         self.is_complete = true;
         if code < 0 { Err(io::Error::from_raw_os_error(code.saturating_neg())) } else { Ok(()) }
+    }
+}
+
+/// The address family by which netlink messages name an IP version.
+pub(super) const fn kernel_family(version: IpVersion) -> AddressFamily {
+    match version {
+        IpVersion::V4 => AddressFamily::Inet,
+        IpVersion::V6 => AddressFamily::Inet6,
     }
 }
 

@@ -30,9 +30,9 @@ use self::rules::synchronize_rules;
 use self::slot::Claim;
 pub(super) use self::slot::Slot;
 use self::valid_mark::synchronize_valid_mark;
-pub(crate) use super::ip_version::IpVersion;
 use super::netlink::Socket;
 use super::{Firewall, MarkMask, StepError};
+use crate::base::ip_version::IpVersion;
 
 /// What the kernel needs for the nftables rules, as shown in errors.
 const NFTABLES: &str = "to be Linux 5.12 or later, with the modules nf_tables, nft_ct and nft_fib_inet";

@@ -11,9 +11,10 @@ use rtnetlink::packet_route::route::{
 
 use super::address::Addresses;
 use super::error::ESRCH;
-use super::ip_version::IpVersion;
 use super::mark::host_prefix_length;
+use super::netlink::kernel_family;
 use super::{Error, dump};
+use crate::base::ip_version::IpVersion;
 
 /// A kernel routing table and the attributes of vipcast's routes in it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -36,7 +37,8 @@ impl Table {
         for version in IpVersion::ALL {
             let table = self.clone();
             let select = move |route| if table.is_ours(&route) { destination(&route) } else { None };
-            let result = dump::routes(self.dump_filter(version.family()), version.host_prefix_length(), select).await;
+            let result =
+                dump::routes(self.dump_filter(kernel_family(version)), version.host_prefix_length(), select).await;
             let addresses = result.map_err(|error| host.failures().record(error))?;
             destinations.extend(addresses);
         }

@@ -13,9 +13,10 @@ use rtnetlink::packet_route::AddressFamily;
 use rtnetlink::packet_route::route::{RouteAddress, RouteAttribute, RouteFlags, RouteHeader, RouteMessage, RouteType};
 
 use super::address::open_handle;
-use super::ip_version::IpVersion;
 use super::mark::{address_of, host_prefix_length};
+use super::netlink::kernel_family;
 use super::{Error, dump};
+use crate::base::ip_version::IpVersion;
 
 pub(super) const DEFAULT_ROUTE_PREFIX_LENGTH: u8 = 0;
 
@@ -105,7 +106,7 @@ async fn find_route(handle: &Handle, destination: IpAddr) -> Option<RouteMessage
 /// The request behind `ip route get`.
 pub(super) fn route_lookup(address: IpAddr) -> RouteMessage {
     let mut request = RouteMessage::default();
-    request.header.address_family = IpVersion::of(address).family();
+    request.header.address_family = kernel_family(IpVersion::of(address));
     request.header.destination_prefix_length = host_prefix_length(address);
     request.attributes.push(RouteAttribute::Destination(address.into()));
     request
@@ -155,7 +156,7 @@ pub(super) fn routers_of(routes: &[RouteMessage]) -> BTreeSet<IpAddr> {
 /// The interfaces whose subnet contains the first VIP, longest prefix first.
 pub(super) async fn links_in_subnet(vips: &[IpAddr]) -> Result<Vec<u32>, Error> {
     let Some(vip) = vips.first() else { return Ok(Vec::new()) };
-    let mut addresses = dump::addresses(IpVersion::of(*vip).family()).await?;
+    let mut addresses = dump::addresses(kernel_family(IpVersion::of(*vip))).await?;
     addresses.sort_by_key(|message| Reverse(message.header.prefix_len));
 
     let mut candidates = Vec::new();

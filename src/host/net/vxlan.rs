@@ -20,10 +20,10 @@ use rtnetlink::packet_route::route::{
 
 pub(super) use self::gate::ADMITTED;
 use super::interface::{link_lookup, set_ipv4_option};
-use super::ip_version::IpVersion;
 use super::mark::PROTOCOL;
-use super::netlink::Socket;
+use super::netlink::{Socket, kernel_family};
 use super::step::ignore_missing;
+use crate::base::ip_version::IpVersion;
 
 /// What the kernel needs for a tunnel, as shown in errors.
 pub(super) const REQUIRES: &str = "CONFIG_LWTUNNEL and the modules vxlan, sch_ingress and cls_bpf";
@@ -172,7 +172,7 @@ pub(super) struct RouteKey {
 
 fn route_to(destination: IpNetwork) -> RouteMessage {
     let mut route = RouteMessage::default();
-    route.header.address_family = IpVersion::of(destination.ip()).family();
+    route.header.address_family = kernel_family(IpVersion::of(destination.ip()));
     route.header.destination_prefix_length = destination.prefix();
     route.attributes.push(RouteAttribute::Destination(destination.ip().into()));
     route

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 
 use socket2::{MaybeUninitSlice, MsgHdrMut, SockAddr, Socket};
 
-use crate::host::net::IpVersion;
+use crate::base::ip_version::IpVersion;
 
 /// The number of leading octets kept from each datagram.
 pub const MAX_LENGTH: usize = 64;

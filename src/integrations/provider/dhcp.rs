@@ -1,24 +1,23 @@
 //! Leases an address by DHCP for each VIP that is given by name (`--ddns`).
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::IpAddr;
 
 use futures::future::join_all;
 
 use super::publisher::Publisher;
 use crate::base::clock::{now, sleep_until};
+use crate::base::ip_version::IpVersion;
 use crate::protocols::dhcp::DhcpClient;
 use crate::settings::NamesConfig;
 
 /// Maintains one lease per name and address family on `interface`. Never returns.
 pub(super) async fn run(config: NamesConfig, interface: Option<String>, publisher: Publisher) {
-    // An unspecified address stands for its family.
-    let families: [IpAddr; 2] = [Ipv4Addr::UNSPECIFIED.into(), Ipv6Addr::UNSPECIFIED.into()];
     let mut leases = Vec::new();
     for name in &config.names {
-        for family in families.into_iter().filter(|family| config.mode.has(*family)) {
+        for family in IpVersion::ALL.into_iter().filter(|family| config.mode.has(family.unspecified())) {
             // The name is both the client's identity and its host name, so every node is given the same address.
             let known_address = None;
-            let dhcp_client = DhcpClient::new(interface.as_deref(), name, name, family.is_ipv6(), known_address);
+            let dhcp_client = DhcpClient::new(interface.as_deref(), name, name, family, known_address);
             let dhcp_client = dhcp_client.with_dns_name(name);
             leases.push(maintain_lease(name, dhcp_client, family, publisher.clone()));
         }
@@ -26,10 +25,8 @@ pub(super) async fn run(config: NamesConfig, interface: Option<String>, publishe
     join_all(leases).await;
 }
 
-/// Publishes the address of one lease. It stays published while no server responds. `family` is the unspecified
-/// address of the lease's family.
-async fn maintain_lease(name: &str, mut dhcp_client: DhcpClient, family: IpAddr, publisher: Publisher) {
-    let family_name = if family.is_ipv6() { "IPv6" } else { "IPv4" };
+/// Publishes the address of one lease. It stays published while no server responds.
+async fn maintain_lease(name: &str, mut dhcp_client: DhcpClient, family: IpVersion, publisher: Publisher) {
     loop {
         let outcome = dhcp_client.ensure_lease().await;
         publisher.change(|reported| {
@@ -44,12 +41,12 @@ async fn maintain_lease(name: &str, mut dhcp_client: DhcpClient, family: IpAddr,
                         remove_family(addresses, family);
                     }
                     errors.push(
-                        format!("failed to obtain or renew the {family_name} DHCP lease for VIP name {name}: {error}")
+                        format!("failed to obtain or renew the {family} DHCP lease for VIP name {name}: {error}")
                             .into(),
                     );
                 }
             }
-            reported.set_errors(&format!("{family_name} by DHCP for {name}"), errors);
+            reported.set_errors(&format!("{family} by DHCP for {name}"), errors);
         });
 
         sleep_until(now() + dhcp_client.next_attempt_in()).await;
@@ -57,13 +54,13 @@ async fn maintain_lease(name: &str, mut dhcp_client: DhcpClient, family: IpAddr,
 }
 
 /// Replaces the address of one family, and keeps the list sorted.
-fn set_address(addresses: &mut Vec<IpAddr>, family: IpAddr, address: IpAddr) {
+fn set_address(addresses: &mut Vec<IpAddr>, family: IpVersion, address: IpAddr) {
     remove_family(addresses, family);
     addresses.push(address);
     addresses.sort_unstable();
 }
 
 /// Both families share a name's list of addresses, so a lease changes only the address of its own family.
-fn remove_family(addresses: &mut Vec<IpAddr>, family: IpAddr) {
-    addresses.retain(|address| address.is_ipv6() != family.is_ipv6());
+fn remove_family(addresses: &mut Vec<IpAddr>, family: IpVersion) {
+    addresses.retain(|address| IpVersion::of(*address) != family);
 }

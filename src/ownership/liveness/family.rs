@@ -7,10 +7,11 @@ use std::collections::BTreeMap;
 
 use super::contact::Key;
 use super::evidence::Interest;
+use crate::base::ip_version::IpVersion;
 
 /// Whether the process `own`, which uses the other family and now has an address of the preferred one, should change.
 /// `has_successors` is whether one of its Leases names any.
-pub(super) fn should_change(own: Key, prefers_v6: bool, interest: &Interest, has_successors: bool) -> bool {
+pub(super) fn should_change(own: Key, preferred: IpVersion, interest: &Interest, has_successors: bool) -> bool {
     // A Lease relies on these heartbeats, so they work.
     let is_successor = interest.groups.iter().any(|group| group.rank(own).is_some());
     if has_successors || is_successor {
@@ -19,11 +20,11 @@ pub(super) fn should_change(own: Key, prefers_v6: bool, interest: &Interest, has
 
     // A process can be listed once for each election.
     let others = interest.peers.iter().filter(|peer| peer.key != own);
-    let families: BTreeMap<Key, bool> = others.map(|peer| (peer.key, peer.address.is_ipv6())).collect();
-    let with_v6 = families.values().filter(|is_v6| **is_v6).count();
+    let families: BTreeMap<Key, IpVersion> = others.map(|peer| (peer.key, IpVersion::of(peer.address.ip()))).collect();
+    let with_v6 = families.values().filter(|family| family.is_v6()).count();
     let with_v4 = families.len() - with_v6;
     // Some nodes may never get an IPv6 address, and they must not be left alone.
-    if prefers_v6 { with_v6 > with_v4 } else { with_v4 > 0 }
+    if preferred.is_v6() { with_v6 > with_v4 } else { with_v4 > 0 }
 }
 
 #[cfg(test)]
@@ -46,14 +47,14 @@ mod tests {
 
     #[test]
     fn a_node_changes_to_ipv4_once_another_uses_it() {
-        let changes = |addresses| should_change(OWN, false, &with_peers(addresses), false);
+        let changes = |addresses| should_change(OWN, IpVersion::V4, &with_peers(addresses), false);
         assert_eq!([changes(&[V4, V4]), changes(&[V4]), changes(&[V6, V6, V4])], [true; 3]);
         assert_eq!([changes(&[]), changes(&[V6, V6])], [false; 2]);
     }
 
     #[test]
     fn a_node_changes_to_ipv6_only_if_most_others_use_it() {
-        let changes = |addresses| should_change(OWN, true, &with_peers(addresses), false);
+        let changes = |addresses| should_change(OWN, IpVersion::V6, &with_peers(addresses), false);
         assert_eq!([changes(&[V6, V6]), changes(&[V6]), changes(&[V6, V6, V4])], [true; 3]);
         assert_eq!([changes(&[]), changes(&[V4, V4]), changes(&[V4, V6])], [false; 3]);
     }
@@ -62,18 +63,18 @@ mod tests {
     fn each_other_process_counts_once() {
         let mut interest = with_peers(&[V4, V6]);
         interest.peers.extend([contact(2, V6), contact(0, V6)]);
-        assert!(!should_change(OWN, true, &interest, false));
+        assert!(!should_change(OWN, IpVersion::V6, &interest, false));
     }
 
     #[test]
     fn heartbeats_on_which_a_lease_relies_keep_their_family() {
         let mut interest = with_peers(&[V6, V4]);
-        assert!(!should_change(OWN, false, &interest, true));
+        assert!(!should_change(OWN, IpVersion::V4, &interest, true));
 
         let group = |successor| Group { leader: contact(1, V6), successors: vec![contact(successor, V6)], arp: true };
         interest.groups = vec![group(3)];
-        assert!(should_change(OWN, false, &interest, false));
+        assert!(should_change(OWN, IpVersion::V4, &interest, false));
         interest.groups = vec![group(0)];
-        assert!(!should_change(OWN, false, &interest, false));
+        assert!(!should_change(OWN, IpVersion::V4, &interest, false));
     }
 }

@@ -24,6 +24,7 @@ use super::contact::MAX_ADDRESSES;
 use super::evidence::Unreachable;
 use super::family;
 use super::rack::Rack;
+use crate::base::ip_version::IpVersion;
 use crate::base::publish::{Receiver, Sender};
 use crate::host::net::{BEYOND_THE_GATEWAY, Identity, Link, Links, is_routable};
 use crate::ownership::peering::is_on_this_host;
@@ -60,9 +61,9 @@ pub(super) struct DataPath {
 }
 
 impl DataPath {
-    /// In ARP mode, whether heartbeats use IPv6. The witnesses remember that while the node has no address.
-    fn is_v6(&self) -> Option<bool> {
-        self.witnesses.first().map(IpAddr::is_ipv6)
+    /// In ARP mode, the IP family of the heartbeats. The witnesses remember that while the node has no address.
+    fn family(&self) -> Option<IpVersion> {
+        self.witnesses.first().copied().map(IpVersion::of)
     }
 }
 
@@ -70,8 +71,8 @@ impl DataPath {
 pub(super) struct PathFinder {
     /// The interface of the VIPs, in ARP mode.
     lan_interface: Option<String>,
-    /// Whether the first VIP is IPv6. In ARP mode, heartbeats use its family if the node has such an address.
-    prefers_v6: bool,
+    /// The family of the first VIP. In ARP mode, heartbeats use it if the node has such an address.
+    preferred_family: IpVersion,
     /// The VIPs move between nodes, so none of them can be this node's address.
     vips: Vec<IpAddr>,
     links: Receiver<Links>,
@@ -84,7 +85,7 @@ impl PathFinder {
         let lan_interface = if AnnounceMode::of(config).uses_arp() { Some(interface.to_owned()) } else { None };
         Self {
             lan_interface,
-            prefers_v6: config.vips.first().is_some_and(|vip| vip.address().is_ipv6()),
+            preferred_family: config.vips.first().map_or(IpVersion::V4, |vip| IpVersion::of(vip.address())),
             vips: config.vip_addresses(),
             links,
             peers,
@@ -94,7 +95,7 @@ impl PathFinder {
     /// The current path. It keeps as much of the `previous` one as it can, because other nodes know those addresses.
     pub(super) fn find(&self, previous: Option<&DataPath>) -> DataPath {
         if let Some(name) = &self.lan_interface {
-            return lan_path(&self.links.get(), name, self.prefers_v6, previous);
+            return lan_path(&self.links.get(), name, self.preferred_family, previous);
         }
         // Without peers and further addresses to choose from, this yields the source address of the default route.
         let default_source = Identity::find(&[], &BTreeSet::new(), &self.vips);
@@ -104,11 +105,11 @@ impl PathFinder {
     /// The path in the preferred family, if `current` is in the other one although the node has both now.
     fn preferred_path(&self, current: &DataPath) -> Option<DataPath> {
         let name = self.lan_interface.as_ref()?;
-        if current.is_v6()? == self.prefers_v6 {
+        if current.family()? == self.preferred_family {
             return None;
         }
-        let fresh = lan_path(&self.links.get(), name, self.prefers_v6, None);
-        (fresh.is_v6()? == self.prefers_v6).then_some(fresh)
+        let fresh = lan_path(&self.links.get(), name, self.preferred_family, None);
+        (fresh.family()? == self.preferred_family).then_some(fresh)
     }
 
     fn should_change_family(&self, liveness: &Liveness) -> bool {
@@ -117,7 +118,7 @@ impl PathFinder {
             return true;
         };
         let has_successors = liveness.summary().get().leases.values().any(|lease| !lease.successors.is_empty());
-        family::should_change(own, self.prefers_v6, &liveness.interest(), has_successors)
+        family::should_change(own, self.preferred_family, &liveness.interest(), has_successors)
     }
 
     /// Publishes the path whenever the links or the sessions change.
@@ -129,7 +130,7 @@ impl PathFinder {
             if let Some(preferred) = preferred
                 && self.should_change_family(&liveness)
             {
-                let family = if self.prefers_v6 { "IPv6" } else { "IPv4" };
+                let family = self.preferred_family;
                 tracing::info!(event = "heartbeat_family_changed", "heartbeats now use this node's {family} address");
                 path.set(preferred);
                 continue;
@@ -276,25 +277,25 @@ fn is_point_to_point(network: IpNetwork) -> bool {
     network.prefix() + POINT_TO_POINT_BITS >= host_prefix
 }
 
-/// The path over the interface `name`. `prefers_v6` selects the family, unless the `previous` path had one.
-fn lan_path(links: &Links, name: &str, prefers_v6: bool, previous: Option<&DataPath>) -> DataPath {
+/// The path over the interface `name`. It has the preferred family, unless the `previous` path had one.
+fn lan_path(links: &Links, name: &str, preferred_family: IpVersion, previous: Option<&DataPath>) -> DataPath {
     let link = links.iter().find(|(_, link)| link.is_named(name));
     let networks = link.into_iter().flat_map(|(_, link)| link.subnet_addresses());
     let own_addresses: Vec<IpAddr> = networks.map(|network| network.ip()).collect();
 
-    let was_v6 = previous.and_then(DataPath::is_v6);
+    let previous_family = previous.and_then(DataPath::family);
     let previous_address = previous.and_then(|path| path.anchors.first().copied());
-    let address = match (previous_address, was_v6) {
+    let address = match (previous_address, previous_family) {
         // Other nodes know this address.
         (Some(previous_address), _) if own_addresses.contains(&previous_address) => Some(previous_address),
-        (_, Some(was_v6)) => first_of_family(&own_addresses, was_v6),
+        (_, Some(previous_family)) => first_of_family(&own_addresses, previous_family),
         // The node has never had an address, so either family will do.
-        (_, None) => first_of_family(&own_addresses, prefers_v6).or(own_addresses.first().copied()),
+        (_, None) => first_of_family(&own_addresses, preferred_family).or(own_addresses.first().copied()),
     };
 
-    let is_v6 = address.map(|ip| ip.is_ipv6()).or(was_v6);
+    let family = address.map(IpVersion::of).or(previous_family);
     // The witness is the default gateway of that family.
-    let witnesses = BEYOND_THE_GATEWAY.into_iter().filter(|ip| Some(ip.is_ipv6()) == is_v6).collect();
+    let witnesses = BEYOND_THE_GATEWAY.into_iter().filter(|ip| Some(IpVersion::of(*ip)) == family).collect();
     let is_off_lan = link.is_some_and(|(_, link)| link.is_local_only());
     let addresses = match address {
         Some(address) => Ok(vec![address]),
@@ -312,8 +313,8 @@ fn lan_path(links: &Links, name: &str, prefers_v6: bool, previous: Option<&DataP
     }
 }
 
-fn first_of_family(addresses: &[IpAddr], is_v6: bool) -> Option<IpAddr> {
-    addresses.iter().copied().find(|ip| ip.is_ipv6() == is_v6)
+fn first_of_family(addresses: &[IpAddr], family: IpVersion) -> Option<IpAddr> {
+    addresses.iter().copied().find(|ip| IpVersion::of(*ip) == family)
 }
 
 #[cfg(test)]
@@ -413,8 +414,7 @@ mod tests {
         let networks: Vec<IpNetwork> = networks.iter().map(|text| text.parse().unwrap()).collect();
         let has_carrier = true;
         let links = [(INTERFACE_INDEX, Link::new(INTERFACE, has_carrier, &networks))].into();
-        let prefers_v6 = false;
-        lan_path(&links, INTERFACE, prefers_v6, previous)
+        lan_path(&links, INTERFACE, IpVersion::V4, previous)
     }
 
     fn only(address: &str) -> Vec<IpAddr> {
@@ -445,7 +445,7 @@ mod tests {
             let networks: Vec<IpNetwork> = networks.iter().map(|text| text.parse().unwrap()).collect();
             let finder = PathFinder {
                 lan_interface: Some(INTERFACE.to_owned()),
-                prefers_v6: false,
+                preferred_family: IpVersion::V4,
                 vips: Vec::new(),
                 links: constant([(INTERFACE_INDEX, Link::new(INTERFACE, true, &networks))].into()),
                 peers: constant(PeerStatuses::new()),
@@ -465,7 +465,7 @@ mod tests {
     fn no_address_is_advised_for_an_interface_without_a_lan() {
         let links = links(&[("lo", "127.0.0.1/8"), (INTERFACE, "fe80::1/64")]);
         let advice = |name| {
-            let path = lan_path(&links, name, false, None);
+            let path = lan_path(&links, name, IpVersion::V4, None);
             (path.is_off_lan, path.addresses.unwrap_err().message().remedy.is_some())
         };
         assert_eq!(["lo", INTERFACE].map(advice), [(true, false), (false, true)]);

@@ -6,7 +6,7 @@ use std::ops::RangeInclusive;
 
 use socket2::{Domain, Protocol, SockAddr, Socket, Type};
 
-use crate::host::net::IpVersion;
+use crate::base::ip_version::IpVersion;
 use crate::host::sockopt::datagram;
 
 /// RFC 5881 §4.

@@ -23,9 +23,10 @@ use super::next_hops::is_link_local;
 use super::settings::{Connect, LocalEnd, PeerKey, PeerSettings, SpeakerConfig};
 use super::socket::{self, check_password_length};
 use crate::base::clock::{now, sleep_until};
+use crate::base::ip_version::IpVersion;
 use crate::base::publish;
 use crate::base::vip::PeerHost;
-use crate::host::net::{IpVersion, primary_name};
+use crate::host::net::primary_name;
 use crate::host::sockopt;
 use crate::wire::bgp::{MAX_LEN, Notification, Outgoing, Session, encode, error};
 

@@ -21,6 +21,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use crate::base::backoff::Jitter;
+use crate::base::ip_version::IpVersion;
 use crate::base::time::Instant;
 use crate::wire::dhcp::Server;
 use crate::wire::dhcp::message::{Grant, Reply, ReplyKind, Request};
@@ -168,7 +169,7 @@ struct Exchange {
 /// The DHCP client state machine for one address.
 #[derive(Debug)]
 pub(super) struct Machine {
-    is_v6: bool,
+    family: IpVersion,
     state: ClientState,
     /// When the current state or transmission times out.
     deadline: Instant,
@@ -187,9 +188,9 @@ pub(super) struct Machine {
 
 impl Machine {
     /// `seed` determines the transaction IDs and the jitter.
-    pub(super) fn new(is_v6: bool, last_address: Option<IpAddr>, seed: u32, now: Instant) -> Self {
+    pub(super) fn new(family: IpVersion, last_address: Option<IpAddr>, seed: u32, now: Instant) -> Self {
         Self {
-            is_v6,
+            family,
             state: ClientState::Init,
             deadline: now,
             exchange: Exchange { started: now, transmissions: 0, refusal: None },
@@ -244,7 +245,7 @@ impl Machine {
         let ClientState::Probing(offer) = self.state.clone() else { return };
         let next = match probe {
             Probe::Available => ClientState::Requesting { offer, is_conflict: false },
-            Probe::InUse if self.is_v6 => ClientState::Verifying(offer, Query::Discover),
+            Probe::InUse if self.family.is_v6() => ClientState::Verifying(offer, Query::Discover),
             Probe::InUse => ClientState::Verifying(offer, Query::Reboot),
             Probe::Conflict => ClientState::Requesting { offer, is_conflict: true },
         };
@@ -283,7 +284,7 @@ impl Machine {
             ClientState::Selecting(_) => self.fail(Failure::Refused(text), now),
             ClientState::Verifying(offer, _) => {
                 // Only DHCPv4 asks about this very address, so only its refusal shows a conflict.
-                self.begin_exchange(ClientState::Requesting { offer, is_conflict: !self.is_v6 }, now)
+                self.begin_exchange(ClientState::Requesting { offer, is_conflict: self.family == IpVersion::V4 }, now)
             }
             // A refused request starts over only if this attempt has not done so yet.
             ClientState::Requesting { .. } if self.restarts > 0 => self.fail(Failure::Refused(text), now),
@@ -406,7 +407,9 @@ impl Machine {
                 self.deadline =
                     if preference == HIGHEST_PREFERENCE { now } else { self.deadline.min(now + self.collect_time()) };
             }
-            ClientState::Verifying(first_offer, Query::Discover) if !self.is_v6 && first_offer == offer => {
+            ClientState::Verifying(first_offer, Query::Discover)
+                if self.family == IpVersion::V4 && first_offer == offer =>
+            {
                 self.begin_exchange(ClientState::Verifying(first_offer, Query::RebootAgain), now);
             }
             // A different second offer shows that the server has no lease for this client, so there is a conflict.
@@ -484,7 +487,7 @@ impl Machine {
         // RFC 2131, table 5: a DHCPREQUEST continues the transaction of the offer.
         let follows_offer =
             matches!(self.state, ClientState::Selecting(_) | ClientState::Probing(_) | ClientState::Verifying(..));
-        if self.is_v6 || !follows_offer {
+        if self.family.is_v6() || !follows_offer {
             self.xid = self.xid.wrapping_add(1);
         }
         self.state = state;
@@ -492,7 +495,7 @@ impl Machine {
         self.transmit(now);
 
         // DHCPv4 servers do not answer a decline or a release, so sending it completes the exchange.
-        if !self.is_v6 {
+        if self.family == IpVersion::V4 {
             self.finish_decline_or_release(now);
         }
     }
@@ -536,7 +539,7 @@ impl Machine {
     /// A DHCPv4 server unicasts the reply to a renewal to the VIP, which may be on another node. The reply to
     /// INIT-REBOOT is broadcast, so this node can learn from it that the renewal succeeded.
     fn query_renewal(&mut self, now: Instant) {
-        if !self.is_v6
+        if self.family == IpVersion::V4
             && let ClientState::Renewing(lease) | ClientState::Rebinding(lease) = &self.state
         {
             let elapsed = now.saturating_since(self.exchange.started);
@@ -557,7 +560,7 @@ impl Machine {
     fn bind(&mut self, lease: Lease, now: Instant) {
         self.last_address = Some(lease.address);
         // DHCPv4 wakes up halfway to T1 for `ClientState::Checking`.
-        let deadline = if self.is_v6 { lease.t1 } else { now + lease.t1.saturating_since(now) / 2 };
+        let deadline = if self.family.is_v6() { lease.t1 } else { now + lease.t1.saturating_since(now) / 2 };
         self.report(Ok(lease.address), deadline, ClientState::Bound(lease));
     }
 
@@ -587,7 +590,7 @@ impl Machine {
     }
 
     const fn collect_time(&self) -> Duration {
-        if self.is_v6 { COLLECT_TIME_V6 } else { COLLECT_TIME_V4 }
+        if self.family.is_v6() { COLLECT_TIME_V6 } else { COLLECT_TIME_V4 }
     }
 }
 

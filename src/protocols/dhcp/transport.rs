@@ -5,6 +5,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use super::Error;
 use super::machine::PROBE_TIME;
+use crate::base::ip_version::IpVersion;
 use crate::host::net::{Addresses, Datagrams, Lan, Link, LinkWatch};
 use crate::wire::dhcp::message::Request;
 use crate::wire::dhcp::ports;
@@ -30,7 +31,7 @@ pub(super) struct Transport {
 
 impl Transport {
     /// Without a name, uses the interface of the default route.
-    pub(super) async fn open(interface: Option<&str>, is_v6: bool) -> Result<Self, Error> {
+    pub(super) async fn open(interface: Option<&str>, family: IpVersion) -> Result<Self, Error> {
         let host = Addresses::open(interface, &[]).await?;
         let name = host.interface().to_owned();
         let (_, link_rx) = LinkWatch::new().await?;
@@ -40,7 +41,7 @@ impl Transport {
         };
 
         // A DHCPv6 client sends from its link-local address, and a DHCPv4 client from 0.0.0.0 (RFC 2131 §4.1).
-        let source = if is_v6 {
+        let source = if family.is_v6() {
             let mut addresses = link.addresses().into_iter().map(|network| network.ip());
             let link_local = addresses.find(|own| matches!(own, IpAddr::V6(v6) if v6.is_unicast_link_local()));
             link_local.ok_or_else(|| Error::NoIpv6(name.clone()))?
@@ -48,8 +49,8 @@ impl Transport {
             Ipv4Addr::UNSPECIFIED.into()
         };
 
-        let (client_port, _) = ports(is_v6);
-        let datagrams = Datagrams::open(index, is_v6, client_port).map_err(|error| Error::Link(name, error))?;
+        let (client_port, _) = ports(family.is_v6());
+        let datagrams = Datagrams::open(index, family, client_port).map_err(|error| Error::Link(name, error))?;
         Ok(Self { host, index, link: link.clone(), datagrams, source })
     }
 

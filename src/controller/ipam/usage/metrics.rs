@@ -3,8 +3,8 @@
 use prometheus::{GaugeVec, Opts, Registry};
 
 use super::Usages;
+use crate::base::ip_version::IpVersion;
 use crate::base::keyed::Change;
-use crate::controller::request::{IPV4_FAMILY, IPV6_FAMILY};
 
 /// The size of each pool and the number of its assigned addresses.
 struct Gauges {
@@ -77,8 +77,8 @@ impl PoolMetrics {
         for Change { key: name, new, .. } in current.changes_since(before) {
             // A pool that is gone has neither family.
             let usage = new.copied().unwrap_or_default();
-            self.set_family([name, IPV4_FAMILY], usage.assigned_v4, usage.available_v4);
-            self.set_family([name, IPV6_FAMILY], usage.assigned_v6, usage.available_v6);
+            self.set_family([name, IpVersion::V4.name()], usage.assigned_v4, usage.available_v4);
+            self.set_family([name, IpVersion::V6.name()], usage.assigned_v6, usage.available_v6);
         }
     }
 

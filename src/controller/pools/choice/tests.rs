@@ -19,7 +19,8 @@ fn parsed(addresses: &[&str]) -> Vec<IpAddr> {
 impl Case {
     fn new(uid: &str, port: u16) -> Self {
         let ports = [Port { protocol: "TCP".to_owned(), port }].into();
-        let request = ServiceRequest { uid: uid.to_owned(), ports, families: vec![false], ..ServiceRequest::default() };
+        let request =
+            ServiceRequest { uid: uid.to_owned(), ports, families: vec![IpVersion::V4], ..ServiceRequest::default() };
         Self { request, pool_request: PoolRequest::default() }
     }
 
@@ -46,7 +47,7 @@ impl Case {
     }
 
     fn dual_stack(mut self, allows_single_stack: bool) -> Self {
-        self.request.families = vec![true, false];
+        self.request.families = vec![IpVersion::V6, IpVersion::V4];
         self.request.allows_single_stack = allows_single_stack;
         self
     }

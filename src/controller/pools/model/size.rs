@@ -1,14 +1,15 @@
 //! Counts the addresses of a pool without visiting them. The ranges of a ConfigMap's pool may overlap.
 
 use super::{AddressPool, Range, number};
+use crate::base::ip_version::IpVersion;
 
 /// The size of a /24.
 const BLOCK: u128 = 256;
 
 impl AddressPool {
     /// The number of addresses of a family.
-    pub(crate) fn size(&self, is_v6: bool) -> u128 {
-        let ranges = merged(self.ranges_of(is_v6).collect());
+    pub(crate) fn size(&self, family: IpVersion) -> u128 {
+        let ranges = merged(self.ranges_of(family).collect());
         ranges.into_iter().fold(0, |size, range| size.saturating_add(self.size_of(range)))
     }
 
@@ -51,13 +52,13 @@ mod tests {
         for avoids_ends in [false, true] {
             let ranges = ["10.0.0.250-10.0.2.0", "10.0.1.7-10.0.1.9", "10.0.3.255-10.0.3.255", "fd00::-fd00::ff"];
             let pool = AddressPool { avoids_ends, ..pool("lan", &ranges) };
-            for is_v6 in [false, true] {
+            for family in IpVersion::ALL {
                 let mut found = std::collections::BTreeSet::new();
-                while let Some(address) = pool.find(is_v6, |address| !found.contains(&address)) {
+                while let Some(address) = pool.find(family, |address| !found.contains(&address)) {
                     assert!(pool.contains(address));
                     found.insert(address);
                 }
-                assert_eq!(pool.size(is_v6), u128::try_from(found.len()).unwrap());
+                assert_eq!(pool.size(family), u128::try_from(found.len()).unwrap());
             }
         }
     }

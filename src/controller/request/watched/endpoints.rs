@@ -8,11 +8,12 @@ use std::net::IpAddr;
 use kube::api::ObjectMeta;
 use serde::Deserialize;
 
+use crate::base::ip_version::IpVersion;
 use crate::base::vip::ObjectName;
 use crate::controller::request::egress::Pods;
 use crate::controller::request::endpoints::SliceSummary;
 use crate::controller::request::readiness::API_SERVICE;
-use crate::controller::request::{IPV6_FAMILY, Readiness, or_default};
+use crate::controller::request::{Readiness, or_default};
 use crate::integrations::kube::partial::{metadata, resource};
 
 /// The label of a slice that names its Service.
@@ -130,7 +131,7 @@ fn summarize<'a>(name: String, readiness: &Readiness, ready_nodes: impl Iterator
 fn slice_readiness(slice: &Slice) -> Option<NamedReadiness> {
     let meta = &slice.metadata;
     let service = meta.labels.as_ref()?.get(SERVICE_NAME_LABEL)?;
-    let mut readiness = Readiness { is_v6: Some(slice.address_type == IPV6_FAMILY), ..Readiness::default() };
+    let mut readiness = Readiness { family: Some(IpVersion::named(&slice.address_type)), ..Readiness::default() };
     for Endpoint { node_name, conditions, .. } in &slice.endpoints {
         readiness.add_endpoint(node_name.as_deref(), conditions.is_ready(), conditions.is_serving());
     }
@@ -201,9 +202,9 @@ mod tests {
         let meta = r#"{"name": "a", "namespace": "b", "labels": {"kubernetes.io/service-name": "web"}}"#;
         let family = |kind: &str| {
             let text = format!(r#"{{"metadata": {meta}, "addressType": "{kind}", "endpoints": []}}"#);
-            slice_readiness(&serde_json::from_str(&text).unwrap()).unwrap().readiness.is_v6
+            slice_readiness(&serde_json::from_str(&text).unwrap()).unwrap().readiness.family
         };
-        assert_eq!([family("IPv4"), family("IPv6")], [Some(false), Some(true)]);
+        assert_eq!([family("IPv4"), family("IPv6")], [Some(IpVersion::V4), Some(IpVersion::V6)]);
     }
 
     #[test]

@@ -3,6 +3,7 @@
 use std::net::IpAddr;
 
 use super::WatchedService;
+use crate::base::ip_version::IpVersion;
 use crate::base::vip::Attributes;
 use crate::controller::request::evidence::Mark;
 use crate::controller::request::pooled::{self, PoolRequest};
@@ -23,7 +24,7 @@ fn served(addresses: &[&str], vip_host: Option<&str>) -> ServiceRequest {
     let addresses: Vec<IpAddr> = addresses.iter().copied().map(ip).collect();
     ServiceRequest {
         address_source: AddressSource::Explicit,
-        families: addresses.iter().map(IpAddr::is_ipv6).collect(),
+        families: addresses.iter().copied().map(IpVersion::of).collect(),
         allows_single_stack: addresses.len() == 1,
         ports: [Port { protocol: "TCP".to_owned(), port: 80 }].into(),
         attributes: Some(Attributes::default()),
@@ -42,7 +43,12 @@ fn allocated(addresses: &[&str], vip_host: Option<&str>) -> ServiceRequest {
 
 fn leased(address: &str) -> DhcpRequest {
     let address = ip(address);
-    DhcpRequest { is_v6: address.is_ipv6(), hostname: "dhcp".to_owned(), mac: None, preferred_address: Some(address) }
+    DhcpRequest {
+        family: IpVersion::of(address),
+        hostname: "dhcp".to_owned(),
+        mac: None,
+        preferred_address: Some(address),
+    }
 }
 
 #[test]

@@ -13,8 +13,8 @@ use std::net::IpAddr;
 
 use rtnetlink::packet_route::address::AddressScope;
 
+use crate::base::ip_version::IpVersion;
 use crate::host::net::interface::LOOPBACK;
-use crate::host::net::ip_version::IpVersion;
 use crate::host::net::listed::AddressEntry;
 use crate::host::net::routing::Uplinks;
 

@@ -8,10 +8,10 @@ use rtnetlink::packet_route::RouteNetlinkMessage::{DelRule, GetRule, NewRule};
 use rtnetlink::packet_route::route::RouteProtocol;
 use rtnetlink::packet_route::rule::{RuleAction, RuleAttribute, RuleMessage};
 
+use crate::base::ip_version::IpVersion;
 use crate::host::net::fwmark::{EgressMark, Fwmark, MarkMask};
-use crate::host::net::ip_version::IpVersion;
 use crate::host::net::mark::{PROTOCOL, host_prefix_length};
-use crate::host::net::netlink::Socket;
+use crate::host::net::netlink::{Socket, kernel_family};
 use crate::host::net::step::{StepError, ignore_missing};
 
 /// The table with a route to each remote pod. The tables of forwarded addresses follow it.
@@ -62,7 +62,7 @@ impl Rule {
     fn message(self) -> RuleMessage {
         use RuleAttribute::{Priority, Protocol, Source, Table};
         let mut rule = RuleMessage::default();
-        rule.header.family = self.version.family();
+        rule.header.family = kernel_family(self.version);
         rule.header.action = RuleAction::ToTable;
         rule.header.src_len = self.source.map_or(0, host_prefix_length);
         let protocol = Protocol(RouteProtocol::from(PROTOCOL));
@@ -84,7 +84,7 @@ pub(super) fn synchronize(socket: &mut Socket, desired: &BTreeSet<Rule>) -> Resu
 
 fn synchronize_version(socket: &mut Socket, version: IpVersion, desired: &BTreeSet<Rule>) -> Result<(), StepError> {
     let mut filter = RuleMessage::default();
-    filter.header.family = version.family();
+    filter.header.family = kernel_family(version);
     let select = |payload: &[u8]| Rule::parse(version, &RuleMessage::parse(payload).ok()?);
     let installed: BTreeSet<Rule> = match socket.dump(GetRule(filter), select) {
         // A kernel without rules for this version has no leftovers either.

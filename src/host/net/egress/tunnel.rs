@@ -11,11 +11,12 @@ use rtnetlink::sys::protocols::NETLINK_ROUTE;
 
 use super::policy_rules::{self, REPLY_TABLE};
 use super::{Hop, NAME, Plan, Route};
+use crate::base::ip_version::IpVersion;
+use crate::host::net::MarkMask;
 use crate::host::net::netlink::Socket;
 use crate::host::net::routing::DEFAULT_ROUTE_PREFIX_LENGTH;
 use crate::host::net::step::{StepError, ignore_missing};
 use crate::host::net::vxlan::{Device, REQUIRES, RouteKey, encapsulated_route, path_mtu, selector};
-use crate::host::net::{IpVersion, MarkMask};
 
 /// Below this MTU the kernel disables IPv6 on an interface.
 pub(super) const MIN_MTU: u16 = 1280;

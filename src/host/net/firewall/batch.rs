@@ -13,7 +13,7 @@ use netlink_packet_netfilter::none::ControlMessage;
 use netlink_packet_netfilter::{NetfilterHeader, NetfilterMessage, NetfilterProtoFamily, NetfilterSubsystem};
 use rtnetlink::packet_core::{NLM_F_APPEND, NLM_F_CREATE, NLM_F_REQUEST, NetlinkMessage};
 
-use crate::host::net::ip_version::IpVersion;
+use crate::base::ip_version::IpVersion;
 use crate::host::net::netlink::SEQUENCE;
 
 const NFNETLINK_V0: u8 = 0;

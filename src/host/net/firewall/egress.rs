@@ -25,9 +25,9 @@ use super::port_filter::accept_allowed_ports;
 use super::sets::{add_addresses, add_networks, add_ports, family_set_name};
 use super::tunnel::{ACCEPTED, add_gate_chains, admit, drop_forwarded, to_tunnel_port};
 use super::{AFTER_DNAT, Allowed, Firewall, POSTROUTING, PREROUTING};
+use crate::base::ip_version::IpVersion;
 use crate::host::net::egress::{GUARD_LIFETIME, NAME, Plan, Policy, Route, SENDER_LIFETIME};
 use crate::host::net::fwmark::{EgressMark, MarkMask};
-use crate::host::net::ip_version::IpVersion;
 use crate::host::net::netlink::Socket;
 
 /// The first NAT chain that translates a connection wins, and CNI plugins masquerade at the standard priority.

@@ -19,9 +19,9 @@ use super::sets::{add_addresses, family_set_name, port_key, put_address};
 use super::{Allowed, Firewall, Ruleset};
 use crate::base::clock::now;
 use crate::base::findings::{Publisher, Severity};
+use crate::base::ip_version::IpVersion;
 use crate::base::keyed::Set;
 use crate::base::time::Instant;
-use crate::host::net::ip_version::IpVersion;
 
 const CHAIN: &str = "services";
 // The sets.

@@ -10,8 +10,8 @@ use super::batch::{Batch, ChainType};
 use super::expr::{Field, IP_CT_DIR_ORIGINAL, Mark, Statement, arrived_on, in_set, leaves_through, returns_elsewhere};
 use super::sets::{add_addresses, family_set_name};
 use super::{AFTER_DNAT, Firewall, OUTPUT, POSTROUTING, PREROUTING};
+use crate::base::ip_version::IpVersion;
 use crate::host::net::fwmark::{Fwmark, MarkMask};
-use crate::host::net::ip_version::IpVersion;
 use crate::host::net::return_path::{Network, Slot};
 
 /// Runs after rules at the `mangle` priority, which may overwrite the whole mark.

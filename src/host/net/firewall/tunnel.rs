@@ -8,7 +8,7 @@ use netlink_packet_netfilter::nftables::InetHookNumber::{Forward, LocalIn, PreRo
 use super::batch::{Batch, ChainType};
 use super::expr::{Field, Statement, in_set, set_packet_mark, verdict};
 use super::sets::{add_addresses, family_set_name};
-use crate::host::net::ip_version::IpVersion;
+use crate::base::ip_version::IpVersion;
 use crate::host::net::vxlan::ADMITTED;
 use crate::wire::udp::UDP;
 

@@ -11,8 +11,8 @@ use super::expr::{Field, dnat_to, in_set, verdict};
 use super::rules::{BEFORE_KUBE_PROXY, icmp};
 use super::sets::{add_addresses, add_networks, family_set_name, put_address};
 use super::{OUTPUT, PREROUTING};
+use crate::base::ip_version::IpVersion;
 use crate::base::keyed::Set;
-use crate::host::net::ip_version::IpVersion;
 use crate::host::net::relay::echo_request;
 
 const LOOP_GUARD: &str = "loop-guard";

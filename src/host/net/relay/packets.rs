@@ -7,7 +7,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use socket2::{Domain, Protocol, Socket, Type};
 
 use super::{LAST_TTL, Oversize, gateway};
-use crate::host::net::IpVersion;
+use crate::base::ip_version::IpVersion;
 use crate::host::net::vxlan::Hop;
 use crate::wire::udp::{checksum, octets};
 

@@ -10,9 +10,9 @@ use rtnetlink::packet_route::route::{RouteAttribute, RouteMetric};
 use rtnetlink::packet_route::rule::{RuleAction, RuleAttribute, RuleMessage};
 
 use super::{MTU, Plan};
-use crate::host::net::IpVersion;
+use crate::base::ip_version::IpVersion;
 use crate::host::net::mark::PROTOCOL;
-use crate::host::net::netlink::Socket;
+use crate::host::net::netlink::{Socket, kernel_family};
 use crate::host::net::step::ignore_existing;
 use crate::host::net::vxlan::{Hop, RouteKey, encapsulated_route, path_mtu};
 use crate::wire::udp::octets;
@@ -93,7 +93,7 @@ fn policy_rule(family: IpVersion) -> RuleMessage {
 fn any_policy_rule(family: IpVersion) -> RuleMessage {
     use RuleAttribute::{Priority, Protocol, Table};
     let mut rule = RuleMessage::default();
-    rule.header.family = family.family();
+    rule.header.family = kernel_family(family);
     rule.header.action = RuleAction::ToTable;
     rule.attributes = vec![Priority(PRIORITY), Protocol(PROTOCOL.into()), Table(TABLE)];
     rule

@@ -4,9 +4,11 @@ use std::net::IpAddr;
 
 use rtnetlink::packet_route::route::{RouteAddress, RouteAttribute, RouteHeader, RouteMessage, RouteType, RouteVia};
 
+use crate::base::ip_version::IpVersion;
 use crate::host::net::mark::PROTOCOL;
+use crate::host::net::netlink::kernel_family;
 use crate::host::net::routing::DEFAULT_ROUTE_PREFIX_LENGTH;
-use crate::host::net::{Error, IpVersion, dump};
+use crate::host::net::{Error, dump};
 
 /// One next hop of a default route.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,7 +28,7 @@ pub(crate) async fn default_routes() -> Result<Vec<DefaultRoute>, Error> {
     let mut defaults = Vec::new();
     for version in IpVersion::ALL {
         let mut filter = RouteMessage::default();
-        filter.header.address_family = version.family();
+        filter.header.address_family = kernel_family(version);
         filter.header.kind = RouteType::Unicast;
 
         let routes = dump::routes(filter, DEFAULT_ROUTE_PREFIX_LENGTH, move |route| foreign_next_hops(version, &route));
@@ -38,7 +40,7 @@ pub(crate) async fn default_routes() -> Result<Vec<DefaultRoute>, Error> {
 /// The next hops of another program's unicast route. Kernels before 4.20 ignore the dump's filter, so this repeats it.
 fn foreign_next_hops(version: IpVersion, route: &RouteMessage) -> Option<Vec<DefaultRoute>> {
     let RouteHeader { address_family, kind, protocol, .. } = route.header;
-    if address_family != version.family() || kind != RouteType::Unicast || u8::from(protocol) == PROTOCOL {
+    if address_family != kernel_family(version) || kind != RouteType::Unicast || u8::from(protocol) == PROTOCOL {
         return None;
     }
     Some(next_hops(version, route))

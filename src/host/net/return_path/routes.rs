@@ -13,9 +13,11 @@ use super::Network;
 use super::gateways::{DefaultRoute, next_hops};
 use super::pass::SyncPass;
 use super::slot::Slot;
+use crate::base::ip_version::IpVersion;
+use crate::host::net::StepError;
 use crate::host::net::mark::PROTOCOL;
+use crate::host::net::netlink::kernel_family;
 use crate::host::net::routes::table_of;
-use crate::host::net::{IpVersion, StepError};
 
 /// The default route that a network's table should have.
 struct DesiredRoute<'a> {
@@ -91,7 +93,7 @@ fn list_routes(sync: &mut SyncPass<'_>, version: IpVersion) -> Result<Vec<(Slot,
 
 fn parse_own_route(version: IpVersion, payload: &[u8]) -> Option<(Slot, RouteMessage)> {
     let route = RouteMessage::parse(payload).ok()?;
-    if u8::from(route.header.protocol) != PROTOCOL || route.header.address_family != version.family() {
+    if u8::from(route.header.protocol) != PROTOCOL || route.header.address_family != kernel_family(version) {
         return None;
     }
     let table = table_of(&route);
@@ -100,7 +102,7 @@ fn parse_own_route(version: IpVersion, payload: &[u8]) -> Option<(Slot, RouteMes
 
 fn base_route(version: IpVersion) -> RouteMessage {
     let mut route = RouteMessage::default();
-    route.header.address_family = version.family();
+    route.header.address_family = kernel_family(version);
     route.header.protocol = RouteProtocol::from(PROTOCOL);
     route
 }

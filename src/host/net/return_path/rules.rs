@@ -8,9 +8,11 @@ use rtnetlink::packet_route::rule::{RuleAction, RuleAttribute, RuleMessage};
 use super::Network;
 use super::pass::SyncPass;
 use super::slot::Slot;
+use crate::base::ip_version::IpVersion;
 use crate::host::net::fwmark::Fwmark;
 use crate::host::net::mark::PROTOCOL;
-use crate::host::net::{IpVersion, MarkMask, StepError};
+use crate::host::net::netlink::kernel_family;
+use crate::host::net::{MarkMask, StepError};
 
 /// Identifies one of vipcast's rules. The mark distinguishes it from a rule that a process with another mask has left.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -43,7 +45,7 @@ impl RuleKey {
     /// A message that selects this rule for removal.
     pub(super) fn selector(&self, version: IpVersion) -> RuleMessage {
         let mut rule = RuleMessage::default();
-        rule.header.family = version.family();
+        rule.header.family = kernel_family(version);
         rule.attributes =
             vec![RuleAttribute::Priority(self.priority), RuleAttribute::Protocol(RouteProtocol::from(PROTOCOL))];
         rule.attributes.extend(self.interface.clone().map(RuleAttribute::Iifname));
@@ -103,7 +105,7 @@ pub(super) fn synchronize_rules(
 /// The rules of all vipcast processes.
 pub(super) fn list_rules(sync: &mut SyncPass<'_>, version: IpVersion) -> Result<Vec<RuleKey>, StepError> {
     let mut filter = RuleMessage::default();
-    filter.header.family = version.family();
+    filter.header.family = kernel_family(version);
     let select = |payload: &[u8]| RuleKey::of(&RuleMessage::parse(payload).ok()?);
     sync.socket.dump(GetRule(filter), select).map_err(StepError::routing(format!("list the {version} policy rules")))
 }

@@ -14,7 +14,7 @@ use super::Network;
 use super::pass::SyncPass;
 use super::rules::{RuleKey, list_rules};
 use super::slot::{BASE_NUMBER, Slot};
-use crate::host::net::IpVersion::V4;
+use crate::base::ip_version::IpVersion::V4;
 use crate::host::net::StepError;
 use crate::host::net::interface::set_ipv4_option;
 

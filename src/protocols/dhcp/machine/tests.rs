@@ -27,35 +27,35 @@ fn nak() -> ReplyKind {
 }
 
 impl Script {
-    fn new(is_v6: bool, known: Option<u8>) -> Self {
-        Self { machine: Machine::new(is_v6, known.map(ip), 1, START), now: START }
+    fn new(family: IpVersion, known: Option<u8>) -> Self {
+        Self { machine: Machine::new(family, known.map(ip), 1, START), now: START }
     }
 
     /// Server 1 has offered address 9.
-    fn probing(is_v6: bool) -> Self {
-        let mut s = Self::new(is_v6, None);
+    fn probing(family: IpVersion) -> Self {
+        let mut s = Self::new(family, None);
         assert_eq!([s.wait(), s.reply(1, offer(9)), s.wait()], ["Discover(None)", "", "Probe(9)"]);
         s
     }
 
     /// Server 1 has leased address 9.
-    fn bound(is_v6: bool) -> Self {
-        let mut s = Self::new(is_v6, Some(9));
+    fn bound(family: IpVersion) -> Self {
+        let mut s = Self::new(family, Some(9));
         assert_eq!([s.wait(), s.reply(1, ack(9))], ["Reboot(9)", "Ok(9)"]);
         s
     }
 
     /// Address 9 is in use, and INIT-REBOOT got no reply.
     fn unverified() -> Self {
-        let mut s = Self::probing(false);
+        let mut s = Self::probing(IpVersion::V4);
         assert_eq!([s.probe(Probe::InUse), s.wait(), s.wait()], ["Reboot(9)"; 3]);
         assert_eq!(s.wait(), "Discover(None)");
         s
     }
 
-    fn renewing(is_v6: bool) -> Self {
-        let mut s = Self::bound(is_v6);
-        if !is_v6 {
+    fn renewing(family: IpVersion) -> Self {
+        let mut s = Self::bound(family);
+        if family == IpVersion::V4 {
             assert_eq!([s.wait(), s.wait()], ["Reboot(9)", "Ok(9)"]);
         }
         assert_eq!((&*s.wait(), s.seconds()), ("Renew(9, [1])", 100));
@@ -94,18 +94,18 @@ impl Script {
 
 #[test]
 fn a_new_address_is_probed_requested_and_confirmed() {
-    for is_v6 in [false, true] {
-        let mut s = Script::probing(is_v6);
+    for family in IpVersion::ALL {
+        let mut s = Script::probing(family);
         let xid = s.machine.xid();
         assert_eq!(s.probe(Probe::Available), "Select(9, [1])");
-        assert_eq!(s.machine.xid() != xid, is_v6);
+        assert_eq!(s.machine.xid() != xid, family == IpVersion::V6);
         assert_eq!([s.reply(1, ack(9)), s.wait(), s.reply(1, ack(9))], ["", "Reboot(9)", "Ok(9)"]);
     }
 }
 
 #[test]
 fn offers_are_ranked_by_preference_then_server() {
-    let mut s = Script::new(true, None);
+    let mut s = Script::new(IpVersion::V6, None);
     s.wait();
     for (server, preference) in [(1, 0), (3, 7), (2, 7), (4, 7)] {
         s.reply(server, ReplyKind::Offer { address: ip(server), preference });
@@ -115,8 +115,8 @@ fn offers_are_ranked_by_preference_then_server() {
 
 #[test]
 fn an_unanswered_lease_is_renewed_rebound_and_rediscovered_but_not_dropped() {
-    for (is_v6, read_back) in [(false, " Reboot(9)"), (true, "")] {
-        let mut s = Script::renewing(is_v6);
+    for (family, read_back) in [(IpVersion::V4, " Reboot(9)"), (IpVersion::V6, "")] {
+        let mut s = Script::renewing(family);
         let renew = format!("Renew(9, [1]){read_back}");
         let rebind = format!("Rebind(9){read_back}");
         assert_eq!([s.wait(), s.wait(), s.wait()], [&*renew, &renew, "Err(Timeout)"]);
@@ -130,7 +130,7 @@ fn an_unanswered_lease_is_renewed_rebound_and_rediscovered_but_not_dropped() {
 
 #[test]
 fn only_the_leasing_server_can_refuse_a_renewal() {
-    let mut s = Script::renewing(false);
+    let mut s = Script::renewing(IpVersion::V4);
     assert_eq!([s.reply(2, nak()), s.wait()], ["", "Renew(9, [1]) Reboot(9)"]);
     assert_eq!([s.reply(1, nak()), s.wait()], ["Reboot(9)", "Discover(Some(9))"]);
     assert_eq!([s.wait(), s.wait(), s.wait()], ["Discover(Some(9))", "Discover(Some(9))", "Err(Refused(\"no\"))"]);
@@ -138,17 +138,17 @@ fn only_the_leasing_server_can_refuse_a_renewal() {
 
 #[test]
 fn a_lost_binding_is_requested_again_without_a_probe() {
-    assert_eq!(Script::renewing(true).reply(1, ReplyKind::NoBinding(String::new())), "Select(9, [1])");
+    assert_eq!(Script::renewing(IpVersion::V6).reply(1, ReplyKind::NoBinding(String::new())), "Select(9, [1])");
 }
 
 #[test]
 fn a_replacement_address_is_probed() {
-    assert_eq!(Script::renewing(true).reply(1, ack(8)), "Probe(8)");
+    assert_eq!(Script::renewing(IpVersion::V6).reply(1, ack(8)), "Probe(8)");
 }
 
 #[test]
 fn a_node_follows_a_lease_that_another_node_moved() {
-    let mut s = Script::bound(false);
+    let mut s = Script::bound(IpVersion::V4);
     assert_eq!((&*s.wait(), s.seconds()), ("Reboot(9)", 50));
     assert_eq!(
         [s.reply(1, nak()), s.wait(), s.reply(1, offer(8)), s.wait()],
@@ -158,8 +158,8 @@ fn a_node_follows_a_lease_that_another_node_moved() {
 
 #[test]
 fn the_owner_of_the_vip_is_not_a_conflict() {
-    for (is_v6, query, reply) in [(false, "Reboot(9)", ack(9)), (true, "Discover(None)", offer(9))] {
-        let mut s = Script::probing(is_v6);
+    for (family, query, reply) in [(IpVersion::V4, "Reboot(9)", ack(9)), (IpVersion::V6, "Discover(None)", offer(9))] {
+        let mut s = Script::probing(family);
         assert_eq!([s.probe(Probe::InUse), s.reply(1, reply)], [query, "Select(9, [1])"]);
         assert_eq!([s.reply(1, ack(9)), s.wait(), s.reply(1, ack(9))], ["", "Reboot(9)", "Ok(9)"]);
     }
@@ -191,7 +191,7 @@ fn an_occupied_ipv4_address_is_declined_and_discovery_waits_ten_seconds() {
 
 #[test]
 fn an_occupied_ipv6_address_is_declined_until_the_server_replies() {
-    let mut s = Script::probing(true);
+    let mut s = Script::probing(IpVersion::V6);
     assert_eq!([s.probe(Probe::InUse), s.reply(1, offer(8))], ["Discover(None)", "Select(9, [1])"]);
     assert_eq!([s.reply(1, ack(9)), s.wait()], ["Decline(9, [1])"; 2]);
     assert_eq!(s.reply(1, ReplyKind::Empty(String::new())), "Err(Declined(9))");
@@ -199,7 +199,7 @@ fn an_occupied_ipv6_address_is_declined_until_the_server_replies() {
 
 #[test]
 fn a_server_that_keeps_changing_the_address_ends_the_attempt() {
-    let mut s = Script::probing(true);
+    let mut s = Script::probing(IpVersion::V6);
     let results = [1, 2, 3, 4, 5, 6].map(|host| {
         s.probe(Probe::Available);
         s.reply(1, ack(host))
@@ -211,10 +211,10 @@ proptest! {
     /// Address 2 is occupied by another host.
     #[test]
     fn no_replies_lead_to_a_conflicting_address_or_a_stall(
-        is_v6: bool,
+        family in prop::sample::select(IpVersion::ALL.to_vec()),
         steps in prop::collection::vec((0..8, 1..3_u8, 1..3_u8), 0..200),
     ) {
-        let mut s = Script::new(is_v6, None);
+        let mut s = Script::new(family, None);
         for (step, server, host) in steps {
             let actions = match (s.machine.address_to_probe(), step) {
                 (Some(address), _) => s.probe(if address == ip(2) { Probe::Conflict } else { Probe::Available }),

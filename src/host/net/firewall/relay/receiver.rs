@@ -7,6 +7,7 @@ use super::matches::{
     accept, discard, is_among, is_for_address, is_for_any, is_icmp, is_not_tcp, is_too_big, unknown_segments,
     unknown_states,
 };
+use crate::base::ip_version::IpVersion;
 use crate::host::net::firewall::batch::{Batch, ChainType};
 use crate::host::net::firewall::egress::DNAT;
 use crate::host::net::firewall::expr::{
@@ -14,7 +15,6 @@ use crate::host::net::firewall::expr::{
 };
 use crate::host::net::firewall::rules::BEFORE_KUBE_PROXY;
 use crate::host::net::firewall::tunnel::{ACCEPTED, add_gate_chains, admit};
-use crate::host::net::ip_version::IpVersion;
 use crate::host::net::relay::{LAST_TTL, NAME, Oversize, Plan, echo_request, gateway, probe_source};
 use crate::host::net::vxlan::Hop;
 use crate::wire::udp::UDP;

@@ -1,8 +1,6 @@
-//! The IP version, as a key for kernel state that exists once per address family.
+//! The IP version of an address, a Service, a pool or a socket. Performs no I/O.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
-
-use rtnetlink::packet_route::AddressFamily;
 
 /// An IP version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -18,8 +16,25 @@ impl IpVersion {
         if address.is_ipv4() { Self::V4 } else { Self::V6 }
     }
 
+    pub(crate) const fn is_v6(self) -> bool {
+        matches!(self, Self::V6)
+    }
+
+    /// The name in messages, in metrics and in a Service's `spec.ipFamilies`.
+    pub(crate) const fn name(self) -> &'static str {
+        match self {
+            Self::V4 => "IPv4",
+            Self::V6 => "IPv6",
+        }
+    }
+
+    /// The inverse of [`Self::name`]. Any other name counts as IPv4.
+    pub(crate) fn named(name: &str) -> Self {
+        if name == Self::V6.name() { Self::V6 } else { Self::V4 }
+    }
+
     /// The prefix length of a single address.
-    pub(super) const fn host_prefix_length(self) -> u8 {
+    pub(crate) const fn host_prefix_length(self) -> u8 {
         match self {
             Self::V4 => 32,
             Self::V6 => 128,
@@ -35,23 +50,16 @@ impl IpVersion {
     }
 
     /// The length of an IP header without options or extension headers.
-    pub(super) const fn header_length(self) -> u16 {
+    pub(crate) const fn header_length(self) -> u16 {
         match self {
             Self::V4 => 20,
             Self::V6 => 40,
-        }
-    }
-
-    pub(super) const fn family(self) -> AddressFamily {
-        match self {
-            Self::V4 => AddressFamily::Inet,
-            Self::V6 => AddressFamily::Inet6,
         }
     }
 }
 
 impl std::fmt::Display for IpVersion {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(if *self == Self::V4 { "IPv4" } else { "IPv6" })
+        f.write_str(self.name())
     }
 }
