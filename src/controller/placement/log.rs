@@ -111,7 +111,7 @@ pub(super) fn problem(agent: &Agent) -> Option<Message> {
     }
     let reason = match agent.failure()? {
         RequestFailure::Denied(reason) => Message::plain(reason),
-        RequestFailure::Unavailable(reason) => Message::plain(reason),
+        RequestFailure::Unavailable(reason) => reason.clone(),
         RequestFailure::Conflict => return None,
     };
     Some(reason.prefixed("Service placement: "))

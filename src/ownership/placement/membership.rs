@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use super::report::{Epoch, Impairment, MemberState, Profile, Progress, Report};
 use super::succession::{Cell, CellReport};
+use crate::base::message::Message;
 use crate::base::time::Instant;
 use crate::ownership::election::candidates::{self, GONE_AFTER};
 use crate::ownership::election::elector::Moment;
@@ -100,7 +101,7 @@ pub(crate) enum RequestFailure {
     /// The API rejects the request, for this reason.
     Denied(String),
     /// No API server responded. A write may have been applied.
-    Unavailable(String),
+    Unavailable(Message),
 }
 
 /// What this node wants to publish.

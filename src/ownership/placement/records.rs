@@ -460,7 +460,7 @@ pub(crate) fn classify_error(error: CallError) -> RequestFailure {
         ) => RequestFailure::Conflict,
         CallError::Rejected(_) | CallError::Forbidden(_) => RequestFailure::Denied(error.to_string()),
         // The server has failed or has not responded.
-        CallError::Unavailable(failure) => RequestFailure::Unavailable(failure.to_string()),
+        CallError::Unavailable(failure) => RequestFailure::Unavailable(failure.message),
     }
 }
 

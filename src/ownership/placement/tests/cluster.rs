@@ -502,7 +502,7 @@ impl Cluster {
     fn serve(&mut self, message: Message, index: usize) -> Message {
         let is_cut_off = self.nodes[index].is_cut_off;
         self.load.0 += 1;
-        let unavailable = || RequestFailure::Unavailable("timed out".to_owned());
+        let unavailable = || RequestFailure::Unavailable("timed out".into());
         match message {
             Message::Request(..) if is_cut_off => Message::Response(Response::Failed(unavailable())),
             Message::Request(..) if self.nodes[index].is_denied => {
