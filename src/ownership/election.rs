@@ -64,6 +64,7 @@ pub(crate) use lease::{ElectionInputs, LeaseElection, Releaser, Report, Shutdown
 
 use crate::base::time::Instant;
 use crate::base::vip::Condition;
+use crate::base::vip::FenceAttributes;
 
 /// Builds an instance ID from the lowercase node name and a random nonce.
 #[must_use]
@@ -122,8 +123,8 @@ pub enum Leadership {
         until: Instant,
         /// Higher in every later term, across nodes.
         term: u64,
-        /// The AS prepend count: see [`fence`].
-        prepend: u8,
+        /// The attributes of this node's routes: see [`fence`].
+        attributes: FenceAttributes,
         /// The successor during a handover. This node announces until the successor does.
         successor: Option<String>,
     },

@@ -16,7 +16,7 @@ const RESTING_LOCAL_PREF: u32 = 100;
 
 /// The attributes by which an owner's route beats stale ones. They are ordered as routers do: the lower value wins.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub(crate) struct FenceAttributes {
+pub struct FenceAttributes {
     /// The number of AS path prepends in addition to the configured ones.
     pub(crate) prepend: u8,
     pub(crate) origin: Origin,

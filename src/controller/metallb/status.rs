@@ -251,7 +251,8 @@ impl StatusClient {
             async move { api.delete(&name, &params).await.map(drop) }
         });
         match deletion.await {
-            // A 409 means that the UID differs, so the object is gone already. It is `Doubled` for a hedged request.
+            // A 409 means that the UID differs, so the object is gone already. For a hedged request, it is
+            // `OutcomeUnknown`.
             Ok(_) | Err(CallError::Rejected(Rejection::Conflict | Rejection::OutcomeUnknown)) => Ok(()),
             Err(error) => Err(error),
         }
@@ -260,7 +261,7 @@ impl StatusClient {
     /// Creates an object. If an earlier owner has left one of the same name, that is deleted first.
     async fn create(&mut self, key: &StatusKey, object: Value) -> Result<(), CallError> {
         match self.post(key.kind, &object).await {
-            // `Doubled` is the same 409 for a hedged request.
+            // `OutcomeUnknown` is the same 409 for a hedged request.
             Err(CallError::Rejected(Rejection::AlreadyExists | Rejection::OutcomeUnknown)) => {
                 self.delete(key, None).await?;
                 self.post(key.kind, &object).await

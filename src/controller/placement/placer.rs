@@ -357,6 +357,7 @@ mod tests {
 
     use super::*;
     use crate::base::time::Until;
+    use crate::base::vip::FenceAttributes;
     use crate::controller::placement::proxy::Proxy;
     use crate::host::net::Link;
     use crate::integrations::kube::inventory::NodeInfo;
@@ -463,7 +464,7 @@ mod tests {
     #[test]
     fn a_holder_that_hands_the_services_lease_over_is_no_coordinator() {
         let terms = [None, Some("n2".to_owned())].map(|successor| {
-            let leadership = Leadership::Held { until: NOW, term: 7, prepend: 0, successor };
+            let leadership = Leadership::Held { until: NOW, term: 7, attributes: FenceAttributes::BEST, successor };
             ServicesLease::new(&leadership, Holder::Placing).term
         });
         assert_eq!(terms, [Some(7), None]);

@@ -54,6 +54,7 @@ fn uncontested_lease(snapshot: &Snapshot) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::base::vip::FenceAttributes;
     use crate::base::vip::{Condition, ObjectName};
     use crate::ownership::election::OtherNode;
     use crate::ownership::election::groups::ElectionState;
@@ -73,7 +74,7 @@ mod tests {
                 check.check(at(*seconds), &config, &snapshot, api_servers).is_some_and(|finding| finding.is_advice())
             })
         };
-        let held = Leadership::Held { until: at(99), term: 1, prepend: 0, successor: None };
+        let held = Leadership::Held { until: at(99), term: 1, attributes: FenceAttributes::BEST, successor: None };
         let other = OtherNode { node: "n2".to_owned(), condition: Condition::default(), page: None };
         assert_eq!(first_advice(&held, Vec::new(), 2), Some(20));
         assert_eq!(first_advice(&held, Vec::new(), 1), None);

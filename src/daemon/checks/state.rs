@@ -346,6 +346,7 @@ mod tests {
     use super::*;
     use crate::base::findings::AuthFailure;
     use crate::base::observed::BindFailure;
+    use crate::base::vip::FenceAttributes;
     use crate::base::vip::{Condition, NodeHealth, ObjectName, Vip};
     use crate::daemon::reload::Rejection;
     use crate::ownership::election::groups::ElectionState;
@@ -484,7 +485,7 @@ mod tests {
             snapshot.elections.main = Some(lease);
             codes(check_members(&snapshot, &["n3: timed out".to_owned()]))
         };
-        let held = Leadership::Held { until: NOW, term: 1, prepend: 0, successor: None };
+        let held = Leadership::Held { until: NOW, term: 1, attributes: FenceAttributes::BEST, successor: None };
         assert_eq!(check(held), [(Severity::Warning, LEASE_FAILING)]);
         assert_eq!(check(Leadership::UNKNOWN), []);
     }

@@ -327,6 +327,7 @@ mod tests {
 
     use super::*;
     use crate::base::time::Instant;
+    use crate::base::vip::FenceAttributes;
     use crate::base::vip::ObjectName;
     use crate::daemon::status::events::Events;
     use crate::ownership::drain::ManualDrain;
@@ -361,7 +362,12 @@ mod tests {
     }
 
     fn holds(term: u64, successor: Option<&str>) -> Leadership {
-        Leadership::Held { until: at(9), term, prepend: 0, successor: successor.map(str::to_owned) }
+        Leadership::Held {
+            until: at(9),
+            term,
+            attributes: FenceAttributes::BEST,
+            successor: successor.map(str::to_owned),
+        }
     }
 
     fn follower(holder: Option<&str>) -> Observation {

@@ -270,6 +270,7 @@ mod tests {
 
     use super::*;
     use crate::base::vip::Condition;
+    use crate::base::vip::FenceAttributes;
     use crate::integrations::kube::events::Subject;
     use crate::ownership::election::groups::Elections;
     use crate::ownership::election::history::History;
@@ -287,7 +288,7 @@ mod tests {
             Observation { elections: Elections { is_enabled: true, main: None, all }, ..Observation::default() }
         };
         let follows = |holder: &str| Leadership::Follower { holder: Some(holder.to_owned()), standby_until: None };
-        let held = |successor| Leadership::Held { until: at(9), term: 7, prepend: 0, successor };
+        let held = |successor| Leadership::Held { until: at(9), term: 7, attributes: FenceAttributes::BEST, successor };
         let notices = |before, after| -> Vec<Notice> {
             derive_notices(&observation(before), &observation(after), "n1")
                 .into_iter()

@@ -497,7 +497,7 @@ impl Writer {
     /// Logs a new rejection. The store logs transport errors, and conflicts are expected.
     fn log_rejection(&mut self, candidacy: &Candidacy, error: CallError) {
         let CallError::Rejected(rejection) = error else { return };
-        // `Doubled` is a conflict after a request was sent to several servers.
+        // `OutcomeUnknown` is a conflict after a request was sent to several servers.
         let is_conflict =
             matches!(rejection, Rejection::Conflict | Rejection::AlreadyExists | Rejection::OutcomeUnknown);
         if !is_conflict && self.rejection.as_ref() != Some(&rejection) {

@@ -238,8 +238,8 @@ impl Elector {
             && now < overlap.until
         {
             let successor = Some(overlap.to.node.clone());
-            let prepend = self.fence.attributes().prepend;
-            return Leadership::Held { until: overlap.until, term: overlap.term, prepend, successor };
+            let attributes = self.fence.attributes();
+            return Leadership::Held { until: overlap.until, term: overlap.term, attributes, successor };
         }
 
         match &self.view {
@@ -258,12 +258,9 @@ impl Elector {
     fn own_leadership(&self, now: Instant, holding: &Holding) -> Leadership {
         let is_withdrawing = holding.release_at.is_some() || self.shutdown.has_withdrawn();
         match self.session.until() {
-            Some(until) if now < until && !is_withdrawing => Leadership::Held {
-                until,
-                term: holding.term,
-                prepend: self.fence.attributes().prepend,
-                successor: None,
-            },
+            Some(until) if now < until && !is_withdrawing => {
+                Leadership::Held { until, term: holding.term, attributes: self.fence.attributes(), successor: None }
+            }
             Some(_) | None => Leadership::UNKNOWN,
         }
     }

@@ -18,7 +18,7 @@ use super::record::{FenceAnnotations, Record};
 use crate::base::time::Instant;
 use crate::base::vip::FenceAttributes;
 #[cfg(feature = "daemon")]
-use crate::base::vip::{Grant, Preference};
+use crate::base::vip::Grant;
 #[cfg(feature = "daemon")]
 use crate::ownership::session::standby_prepend;
 use crate::ownership::session::{Fences, REST_DELAY, SPREAD_TIME};
@@ -404,16 +404,14 @@ impl Fence {
         self.own_term.as_ref().map_or(FenceAttributes::BEST, |own_term| own_term.route.attributes)
     }
 
-    /// Completes the attributes of a grant: a leader's, or a standby path that is longer than the leader's.
+    /// Keeps the path of a standby route longer than the leader's.
     #[cfg(feature = "daemon")]
     pub(crate) fn apply(&self, mut grant: Grant) -> Grant {
-        match &mut grant {
-            Grant::Advertise { term: Some(_), preference, .. } => *preference = Preference::of(self.attributes()),
-            // Another node may prepend although this one has no step configured.
-            Grant::Advertise { term: None, preference, .. } if self.is_any_route_prepended() => {
-                preference.prepend = standby_prepend(self.fences.step);
-            }
-            Grant::Advertise { .. } | Grant::Bind { .. } | Grant::Withdraw(_) => {}
+        // Another node may prepend although this one has no step configured.
+        if let Grant::Advertise { term: None, preference, .. } = &mut grant
+            && self.is_any_route_prepended()
+        {
+            preference.prepend = standby_prepend(self.fences.step);
         }
         grant
     }

@@ -52,12 +52,11 @@ impl AnnounceRule {
     pub(crate) fn grant(&mut self, now: Instant, leadership: &Leadership, health: NodeHealth, access: Access) -> Grant {
         let bootstrap_until = self.update_bootstrap(now, health, access);
         match leadership {
-            Leadership::Held { until, term, prepend, .. } => Grant::Advertise {
+            Leadership::Held { until, term, attributes, .. } => Grant::Advertise {
                 until: Until::At(*until),
                 term: Some(*term),
                 tenure: Tenure::Settled,
-                // The released `Leadership` has no other attribute: see `Fence::apply`.
-                preference: Preference { prepend: *prepend, ..Preference::default() },
+                preference: Preference::of(*attributes),
             },
             // Another process on this node holds the lease, so the bound addresses are its own.
             Leadership::Follower { holder: Some(holder), .. } if *holder == self.node => {
@@ -134,6 +133,7 @@ pub(crate) const fn grant_without_election(health: NodeHealth, fail_open: bool) 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::base::vip::FenceAttributes;
 
     const HEALTH_STATES: [NodeHealth; 6] = [
         NodeHealth::Unknown,
@@ -162,13 +162,14 @@ mod tests {
 
     #[test]
     fn leader_announces_in_its_term_and_a_follower_does_not() {
-        let held = Leadership::Held { until: at(9), term: 7, prepend: 2, successor: None };
+        let attributes = FenceAttributes { prepend: 2, origin: Origin::Egp, med: None };
+        let held = Leadership::Held { until: at(9), term: 7, attributes, successor: None };
         let grant = |leadership: &Leadership| rule(None).grant(at(0), leadership, NodeHealth::Healthy, Access::Granted);
         let advertises = Grant::Advertise {
             until: Until::At(at(9)),
             term: Some(7),
             tenure: Tenure::Settled,
-            preference: Preference { prepend: 2, ..Preference::default() },
+            preference: Preference { prepend: 2, origin: Origin::Egp, ..Preference::default() },
         };
         assert_eq!(grant(&held), advertises);
         // Only a holder with this node's name is a duplicate.

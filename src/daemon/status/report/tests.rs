@@ -9,8 +9,8 @@ use crate::base::keyed::{Map, Set};
 use crate::base::observed::{AnnouncerState, BindFailure};
 use crate::base::time::Until;
 use crate::base::vip::{
-    Claim, Condition, Facts, Grant, Interface, Leftovers, NodeHealth, Nodes, ObjectName, Owner, Preference, Route,
-    Tenure, Via, Vip,
+    Claim, Condition, Facts, FenceAttributes, Grant, Interface, Leftovers, NodeHealth, Nodes, ObjectName, Owner,
+    Preference, Route, Tenure, Via, Vip,
 };
 use crate::controller::reconcile::UnservedReason;
 use crate::controller::request::ServiceRequest;
@@ -109,7 +109,7 @@ fn advertise(until: Until, term: Option<u64>) -> Grant {
 fn holder() -> Snapshot {
     let until = Instant::from_boot(Duration::from_millis(502_300));
     let term = 7;
-    let leadership = Leadership::Held { until, term, prepend: 0, successor: None };
+    let leadership = Leadership::Held { until, term, attributes: FenceAttributes::BEST, successor: None };
     node(advertise(Until::At(until), Some(term)), Some(leadership))
 }
 
@@ -215,7 +215,7 @@ fn the_last_holder_and_the_handover_are_reported() {
     let held = |successor: Option<&str>| Leadership::Held {
         until: at(600),
         term: 7,
-        prepend: 0,
+        attributes: FenceAttributes::BEST,
         successor: successor.map(str::to_owned),
     };
     let unfenced = || Some(LastHolder { node: "n2".to_owned(), fenced: false });

@@ -6,6 +6,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use super::*;
+use crate::base::vip::FenceAttributes;
 use crate::base::vip::NodeHealth;
 use crate::integrations::kube::Endpoints;
 use crate::integrations::kube::mock::{Etcd, ServerMode};
@@ -245,7 +246,12 @@ async fn in_a_large_cluster_a_follower_watches_the_holder_and_the_holder_watches
     node.wait_for_only("w7").await;
     assert_eq!(node.full_lists(), 1);
 
-    node.set(Leadership::Held { until: clock::now() + SOON, term: 1, prepend: 0, successor: None });
+    node.set(Leadership::Held {
+        until: clock::now() + SOON,
+        term: 1,
+        attributes: FenceAttributes::BEST,
+        successor: None,
+    });
     node.wait_for_count(30).await;
 
     // The next write of any candidate ends the former holder's watch.

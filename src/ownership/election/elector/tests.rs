@@ -11,6 +11,7 @@ mod yielding;
 use std::time::Duration;
 
 use super::*;
+use crate::base::vip::FenceAttributes;
 use crate::base::vip::HealthImpairment;
 use crate::ownership::election::record::{
     ACKNOWLEDGED, FROM, INSTANCE, LAST_TERM, MicroTime, OFFER, RESUMED, Spec, TERM,
@@ -193,7 +194,7 @@ fn no_leader() -> Leadership {
 }
 
 fn held(until: u64, term: u64) -> Leadership {
-    Leadership::Held { until: ms(until), term, prepend: 0, successor: None }
+    Leadership::Held { until: ms(until), term, attributes: FenceAttributes::BEST, successor: None }
 }
 
 /// A holder since 1.0 s, object version 10, transitions 0; the write was sent at 1.0 s and answered at 1.2 s.

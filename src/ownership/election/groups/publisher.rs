@@ -47,8 +47,8 @@ impl Publisher {
 /// Replaces the fields that change with every request by constants. The result is only for comparing two states.
 fn without_timestamps(state: ElectionState) -> ElectionState {
     let leadership = match state.leadership {
-        Leadership::Held { until: _, term, prepend, successor } => {
-            Leadership::Held { until: Instant::from_boot(Duration::ZERO), term, prepend, successor }
+        Leadership::Held { until: _, term, attributes, successor } => {
+            Leadership::Held { until: Instant::from_boot(Duration::ZERO), term, attributes, successor }
         }
         Leadership::Follower { holder, standby_until: _ } => Leadership::Follower { holder, standby_until: None },
     };
@@ -71,6 +71,7 @@ fn log_bootstrap(before: Grant, grant: Grant) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::base::vip::FenceAttributes;
     use crate::ownership::election::record::{Record, Spec};
 
     #[test]
@@ -81,7 +82,7 @@ mod tests {
             let mut history = History::default();
             let spec = Spec { holder: Some("n1".to_owned()), ..Spec::default() };
             history.observe(now, &Record { spec, ..Record::default() });
-            let leadership = Leadership::Held { until, term, prepend: 0, successor: None };
+            let leadership = Leadership::Held { until, term, attributes: FenceAttributes::BEST, successor: None };
             without_timestamps(ElectionState { leadership, history, ..ElectionState::default() })
         };
         assert_eq!(held(7, 1), held(7, 2));

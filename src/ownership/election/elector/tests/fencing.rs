@@ -22,7 +22,8 @@ fn with_fence(mut record: Record, prepend: u8, stale: u64) -> Record {
 }
 
 fn leading(until: u64, term: u64, prepend: u8) -> Leadership {
-    Leadership::Held { until: ms(until), term, prepend, successor: None }
+    let attributes = FenceAttributes { prepend, ..FenceAttributes::BEST };
+    Leadership::Held { until: ms(until), term, attributes, successor: None }
 }
 
 /// A record of node-b, with the AS-path fence.
@@ -78,7 +79,7 @@ fn margin_is_restored_by_a_timer_and_recorded_later() {
             }
         }
         let path = match e.leadership(ms(now)) {
-            Leadership::Held { prepend, .. } => prepend,
+            Leadership::Held { attributes, .. } => attributes.prepend,
             Leadership::Follower { .. } => panic!("lost the lease at {now}"),
         };
         assert_eq!(path, if now < 33_100 { 9 } else { 12 }, "at {now}");
@@ -106,7 +107,10 @@ fn old_leader_keeps_its_path_during_a_handover() {
     taken.annotations.insert(FROM.to_owned(), format!("{} a1", EPOCH + 15));
     handle(&mut e, 16_300, watch_event(taken));
     let speaking = e.leadership(ms(16_300));
-    assert!(matches!(speaking, Leadership::Held { prepend: 9, successor: Some(_), .. }), "{speaking:?}");
+    assert!(
+        matches!(speaking, Leadership::Held { attributes: FenceAttributes { prepend: 9, .. }, successor: Some(_), .. }),
+        "{speaking:?}"
+    );
 }
 
 #[test]
