@@ -164,7 +164,19 @@ pub(crate) fn api_port_closed(url: &str, vip: SocketAddr) -> Finding {
 
 #[cfg(test)]
 mod tests {
+    use rustix::thread::CapabilitySet;
+
     use super::*;
+    use crate::host::namespace::set_capability;
+
+    #[test]
+    fn a_capability_has_the_bit_of_its_number() {
+        const NET_ADMIN: u64 = 1 << 12;
+        for (is_effective, expected) in [(false, 0), (true, NET_ADMIN)] {
+            set_capability(CapabilitySet::NET_ADMIN, is_effective);
+            assert_eq!(effective_capabilities().unwrap() & NET_ADMIN, expected);
+        }
+    }
 
     #[test]
     fn kernel_versions_are_parsed() {

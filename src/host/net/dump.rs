@@ -89,3 +89,20 @@ async fn run_dump<T: Send + 'static>(
         Err(error) => Err(refused("list", objects, &error)),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::host::namespace::{ip, isolate};
+
+    #[test]
+    fn the_names_of_all_links_precede_the_altnames() {
+        isolate();
+        ip("link add eth0 type veth peer name eth1");
+        ip("link property add dev lo altname local");
+        let mut names = link_names().unwrap();
+        // The kernel may create the fallback devices of tunnels in each namespace.
+        names.retain(|name| name.starts_with("lo") || name == "eth0");
+        assert_eq!(names, ["lo", "eth0", "local"]);
+    }
+}
