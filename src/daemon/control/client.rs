@@ -7,11 +7,10 @@ use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::Duration;
 
-use serde::Serialize;
 use socket2::{Domain, SockAddr, Socket, Type};
 
 use super::location;
-use super::protocol::{Command, MAX_RESPONSE_BYTES, Probe, Request, Response};
+use super::protocol::{Command, MAX_RESPONSE_BYTES, Request, Response};
 use crate::base::clock::now;
 use crate::daemon::status::document::{DrainCheck, NodeStatus, Role, VERSION};
 
@@ -85,14 +84,14 @@ pub(crate) fn send(path: &Path, request: &Request) -> Result<NodeStatus, Error> 
 
 /// Why the node is not ready, or `None` if it is. The cost does not depend on the number of Services.
 pub(crate) fn unready_reason(path: &Path) -> Result<Option<String>, Error> {
-    match call(path, &Probe::Readiness { version: VERSION })? {
+    match call(path, &Request::new(Command::Readiness))? {
         Response::Readiness { unready_reason } => Ok(unready_reason),
         Response::Status(_) => Err(invalid_response(path, "no readiness".to_owned())),
         Response::Error(reason) => Err(Error::Refused(reason)),
     }
 }
 
-fn call(path: &Path, request: &impl Serialize) -> Result<Response, Error> {
+fn call(path: &Path, request: &Request) -> Result<Response, Error> {
     let response = exchange(path, request).map_err(|error| classify_io_error(path, error))?;
     if response.is_empty() {
         return Err(invalid_response(path, "empty response".to_owned()));
@@ -198,7 +197,7 @@ fn drain_blocker(status: &NodeStatus) -> String {
 }
 
 /// Connects, sends the request as one line, and reads until the daemon closes the connection.
-fn exchange(path: &Path, request: &impl Serialize) -> io::Result<Vec<u8>> {
+fn exchange(path: &Path, request: &Request) -> io::Result<Vec<u8>> {
     let socket = Socket::new(Domain::UNIX, Type::STREAM, None)?;
     socket.set_read_timeout(Some(REQUEST_TIMEOUT))?;
     // This also bounds `connect`, which blocks if a hung daemon's backlog is full.

@@ -39,6 +39,8 @@ pub enum Command {
     Undrain,
     /// Change the log level.
     Log,
+    /// Return only why the node is not ready, which visits no VIP or Service.
+    Readiness,
 }
 
 impl Request {
@@ -49,15 +51,6 @@ impl Request {
     }
 }
 
-/// A request for the node's readiness alone, which visits no VIP or Service. The released [`Command`] cannot gain a
-/// variant.
-#[cfg(feature = "daemon")]
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(tag = "command", rename_all = "lowercase", deny_unknown_fields)]
-pub(crate) enum Probe {
-    Readiness { version: u32 },
-}
-
 /// A response.
 #[cfg(feature = "daemon")]
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -65,7 +58,7 @@ pub(crate) enum Probe {
 pub(crate) enum Response {
     /// The status immediately after the command.
     Status(Box<NodeStatus>),
-    /// The response to a [`Probe`].
+    /// The response to [`Command::Readiness`].
     Readiness { unready_reason: Option<String> },
     /// Why the request failed. The text completes "failed to ".
     Error(String),

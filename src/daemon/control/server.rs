@@ -10,7 +10,7 @@ use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::Mutex;
 use tokio::task::JoinSet;
 
-use super::protocol::{Command, MAX_REQUEST_BYTES, Probe, Request, Response};
+use super::protocol::{Command, MAX_REQUEST_BYTES, Request, Response};
 use super::socket::{BoundSocket, Error};
 use crate::daemon::status::document::{NodeStatus, VERSION};
 use crate::daemon::status::metrics;
@@ -204,16 +204,12 @@ const fn check_version(version: u32) -> Result<(), CommandError> {
 
 /// Parses and applies a request, and returns the line of its response.
 async fn execute<N: Controllable>(line: &[u8], node: Arc<N>, change_lock: ChangeLock) -> Result<Vec<u8>, CommandError> {
-    if let Ok(Probe::Readiness { version }) = serde_json::from_slice(line) {
-        check_version(version)?;
-        return Ok(encode(&Response::Readiness { unready_reason: node.unready_reason() }));
-    }
-
     let request: Request = serde_json::from_slice(line)?;
     check_version(request.version)?;
     match request.command {
         // A status request must not queue behind a change that blocks.
         Command::Status => {}
+        Command::Readiness => return Ok(encode(&Response::Readiness { unready_reason: node.unready_reason() })),
         Command::Drain | Command::Undrain | Command::Log => apply_change(request, node.clone(), change_lock).await?,
     }
     // With thousands of addresses, two requests would otherwise occupy both workers and delay renewals.
@@ -232,7 +228,7 @@ async fn apply_change<N: Controllable>(
     let task = tokio::task::spawn_blocking(move || {
         let _guard = guard;
         match request.command {
-            Command::Status => Ok(()),
+            Command::Status | Command::Readiness => Ok(()),
             Command::Drain => node.drain(request.persistent),
             Command::Undrain => node.undrain(),
             Command::Log => node.set_log_level(request.level.as_deref().unwrap_or_default()),

@@ -612,7 +612,7 @@ mod tests {
     fn a_status_that_is_too_large_to_read_does_not_fail_the_liveness_probe() {
         let dir = Dir::new("too-large");
         let socket = serve(&dir, "a.sock", 5, |request, stream| {
-            if request.is_ok() {
+            if request.unwrap().command == Command::Status {
                 // This ends when the client closes the connection.
                 std::io::copy(&mut std::io::repeat(b' '), stream).unwrap_err();
             } else {

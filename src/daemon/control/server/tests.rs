@@ -228,8 +228,11 @@ fn idle_clients_time_out() {
 fn a_probe_gets_the_readiness_without_the_status() {
     let dir = Dir::new("probe");
     let running = TestServer::start(dir.socket()).wait();
-    let response = running.send(br#"{"version":1,"command":"readiness"}"#);
-    assert_eq!(response.trim_end(), r#"{"readiness":{"unready_reason":"no session"}}"#);
+    let request = serde_json::to_string(&Request::new(Command::Readiness)).unwrap();
+    assert_eq!(request, r#"{"version":1,"command":"readiness"}"#);
+    for request in [&request, r#"{"command":"readiness","version":1}"#] {
+        assert_eq!(running.send(request.as_bytes()).trim_end(), r#"{"readiness":{"unready_reason":"no session"}}"#);
+    }
     assert_eq!(client::unready_reason(&running.path).unwrap().as_deref(), Some("no session"));
     for request in [r#"{"version":2,"command":"readiness"}"#, r#"{"version":1,"command":"readiness","now":true}"#] {
         assert!(running.send(request.as_bytes()).starts_with(r#"{"error":"#), "{request}");
