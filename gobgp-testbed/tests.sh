@@ -188,7 +188,6 @@ run_lint() {
     export CARGO_TARGET_DIR=$target
     check_formatting
     quiet "clippy" check_lints
-    quiet "the pure core" "$cargo" check --locked --package vipcast --lib --no-default-features
     quiet "shellcheck" shellcheck --severity=warning --external-sources --check-sourced \
         gobgp-testbed/{run,debian/*,src/parts/*.sh} .ci/run docs/examples/{*.sh,vipcast-check}
     quiet "gofmt and go vet" check_go "$@"

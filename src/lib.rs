@@ -11,31 +11,24 @@
 //! ```
 //!
 //! Start reading at `daemon/app.rs` and `base/vip.rs`; docs/architecture.md follows a Service and a failover through the
-//! areas. Without the `daemon` feature only the pure modules compile: they use no clock, sockets or async code.
+//! areas.
 //!
 //! No item is a stable interface. The library exports only what `main.rs`, the model checks and the fuzz targets use.
 
-#![cfg_attr(not(feature = "daemon"), allow(dead_code, unused_imports, reason = "the daemon is the core's only caller"))]
-
-#[cfg(feature = "daemon")]
 mod announcer;
 mod base;
-#[cfg(feature = "daemon")]
 mod commands;
 mod controller;
 mod daemon;
-#[cfg(feature = "daemon")]
 mod host;
 mod integrations;
 mod ownership;
 mod protocols;
 mod settings;
 #[cfg(test)]
-#[cfg(feature = "daemon")]
 mod simulation;
 pub mod wire;
 
-#[cfg(feature = "daemon")]
 pub use commands::cli::main;
 
 /// The leader election, for its model check.

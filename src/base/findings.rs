@@ -9,7 +9,6 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use super::keyed::Set;
-#[cfg(feature = "daemon")]
 use super::publish;
 
 /// All current findings, the most severe first.
@@ -210,14 +209,12 @@ pub(crate) fn summarize(items: impl IntoIterator<Item = impl fmt::Display>) -> S
 }
 
 /// Keeps one check's part of the list current. No two publishers may publish equal findings.
-#[cfg(feature = "daemon")]
 #[derive(Debug)]
 pub(crate) struct Publisher {
     list: publish::Sender<Findings>,
     published: Findings,
 }
 
-#[cfg(feature = "daemon")]
 impl Publisher {
     pub(crate) fn new(list: &publish::Sender<Findings>) -> Self {
         Self { list: list.clone(), published: Findings::new() }

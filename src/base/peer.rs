@@ -71,7 +71,6 @@ pub(crate) struct PeerSettings {
     /// The VRF device to which the session is bound.
     pub(crate) vrf: Option<String>,
     /// The declarations that share the session.
-    #[cfg_attr(not(feature = "daemon"), expect(dead_code, reason = "only the daemon reads BGPPeers"))]
     pub(crate) names: PeerNames,
     /// The speaker settings of the declaration that decides the session. `None` if the flags do.
     pub(crate) overrides: Option<SpeakerOverrides>,
@@ -122,13 +121,11 @@ impl PeerSettings {
     }
 
     /// Whether vipcast may offer fewer or other families than `families`.
-    #[cfg(feature = "daemon")]
     pub(crate) const fn chooses_families(&self) -> bool {
         self.has_default_families && !self.require_families && self.overrides.is_none()
     }
 
     /// The family of the peer's address. An unnumbered peer is reached over IPv6.
-    #[cfg(feature = "daemon")]
     pub(crate) fn transport(&self) -> Family {
         self.host.address().map_or(Family::Ipv6Unicast, |address| Family::of(address.into()))
     }
@@ -144,7 +141,6 @@ impl PeerSettings {
     }
 
     /// The configured description, for use as a log field.
-    #[cfg(feature = "daemon")]
     pub(crate) fn description(&self) -> Option<&str> {
         self.description.as_deref()
     }
@@ -157,12 +153,10 @@ pub(crate) type PeerName = Arc<str>;
 pub(crate) type PeerNames = Arc<BTreeSet<PeerName>>;
 
 /// Why the speaker has rejected a declared peer, or does not honour all of its settings.
-#[cfg_attr(not(feature = "daemon"), expect(dead_code, reason = "only the daemon reads BGPPeers"))]
 pub(crate) type PeerProblems = BTreeMap<PeerName, Message>;
 
 /// A peer of this node that an API object declares. It has its own values for what flags set for all peers.
 #[derive(Clone, Debug)]
-#[cfg_attr(not(feature = "daemon"), expect(dead_code, reason = "only the daemon reads BGPPeers"))]
 pub(crate) struct DeclaredPeer {
     pub(crate) name: PeerName,
     pub(crate) settings: PeerSettings,

@@ -40,7 +40,6 @@ pub(crate) fn escape(text: &str) -> String {
 
 /// An equivalent JSON document in which the characters that JSON allows unescaped, such as C1 controls, are escaped
 /// too.
-#[cfg_attr(not(feature = "daemon"), expect(dead_code, reason = "only the daemon prints JSON"))]
 pub(crate) fn escape_json(json: &str) -> String {
     let mut escaped = String::with_capacity(json.len());
     for c in json.chars() {

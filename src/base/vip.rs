@@ -35,7 +35,6 @@ pub(crate) use grant::{Grant, Tenure};
 pub use grant::{Leftovers, WITHDRAW_LEAD};
 pub(crate) use lifetimes::Lifetimes;
 pub(crate) use masks::KubeVipMasks;
-#[cfg(feature = "daemon")]
 pub(crate) use peering::Peering;
 pub(crate) use retention::{Retention, RetentionPolicy};
 pub(crate) use role::{Assignment, Rank, Role, RoleGrant};

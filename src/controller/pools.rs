@@ -1,6 +1,5 @@
 //! The declared pools, and the rules by which a Service gets their addresses. Performs no I/O.
 
-#[cfg_attr(not(feature = "daemon"), expect(dead_code, reason = "only the daemon allocates"))]
 pub(super) mod choice;
 pub(crate) mod config_map;
 pub(crate) mod model;
@@ -14,7 +13,6 @@ use self::model::Model;
 
 /// The declared pools.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[cfg_attr(not(feature = "daemon"), expect(dead_code, reason = "only the daemon allocates addresses"))]
 pub(crate) enum Pools {
     /// kube-vip's ConfigMap. A Service uses the pool of its namespace, and its annotations record the allocation.
     ConfigMap(Arc<Pool>),
@@ -22,7 +20,6 @@ pub(crate) enum Pools {
     Objects(Arc<Model>),
 }
 
-#[cfg(feature = "daemon")]
 impl Pools {
     /// Every valid pool.
     pub(crate) fn all(&self) -> Vec<model::AddressPool> {

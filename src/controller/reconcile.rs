@@ -53,7 +53,6 @@ pub(crate) use self::output::{DesiredServices, Reconciled, ServiceVerdict};
 use self::reserved::{Reservations, Reserved};
 use self::results::Results;
 use self::services::{ServiceOptions, ServiceTable};
-#[cfg(feature = "daemon")]
 pub(super) use self::serving::dedicated_lease;
 use self::titles::Titles;
 pub(crate) use self::unserved::UnservedReason;
@@ -361,7 +360,6 @@ impl ServiceCache {
 }
 
 /// Applies the pools, the host's subnets and the pods of egress Services to the cache.
-#[cfg_attr(not(any(feature = "daemon", test)), expect(dead_code, reason = "only the daemon has these inputs"))]
 impl ServiceCache {
     /// Whether an edit may have changed the result of reconciliation.
     pub(super) fn is_dirty(&self) -> bool {
@@ -420,7 +418,6 @@ impl ServiceCache {
     }
 
     /// Keeps the addresses of endpoints only while a Service has egress. Returns whether they have to be listed again.
-    #[cfg(any(feature = "daemon", test))]
     pub(super) fn update_pod_cache(&mut self) -> bool {
         self.pods.enable(!self.has_services || !self.options.with_egress.is_empty())
     }

@@ -12,9 +12,7 @@ pub(crate) mod evidence;
 pub(super) mod flush;
 pub(super) mod hints;
 pub(super) mod ignored;
-#[cfg_attr(not(feature = "daemon"), expect(dead_code, reason = "only the daemon resolves names"))]
 pub(super) mod names;
-#[cfg_attr(not(feature = "daemon"), expect(dead_code, reason = "only the daemon watches endpoints"))]
 pub(super) mod needs;
 mod object;
 mod options;
@@ -23,7 +21,6 @@ pub(super) mod readiness;
 pub(super) mod record;
 pub(super) mod spelling;
 pub(super) mod vlan;
-#[cfg(feature = "daemon")]
 pub(super) mod watched;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -35,7 +32,6 @@ pub(super) use self::addresses::names_family;
 use self::addresses::{address_texts, former_addresses, missing_family_warning, override_warning, parse_addresses};
 use self::dhcp::extract_dhcp_requests;
 use self::evidence::Mark;
-#[cfg(feature = "daemon")]
 pub(super) use self::object::or_default;
 #[cfg(test)]
 pub(crate) use self::object::{Ingress, StatusCondition};

@@ -3,20 +3,14 @@
 //! Each provider runs until the process exits, and publishes its last valid settings and its current errors.
 
 pub(crate) mod annotations;
-#[cfg(feature = "daemon")]
 mod dhcp;
 pub(crate) mod metal;
-#[cfg(feature = "daemon")]
 mod names;
-#[cfg(feature = "daemon")]
 mod node;
-#[cfg(feature = "daemon")]
 mod publisher;
 
-#[cfg(feature = "daemon")]
 pub use publisher::Reported;
 
-#[cfg(feature = "daemon")]
 use {
     crate::base::publish, crate::integrations::kube::nodes::NodeWatch, crate::settings::Config,
     futures::FutureExt as _, metal::MetalProvider, node::NodeProvider, publisher::Publisher, std::future::Future,
@@ -24,7 +18,6 @@ use {
 };
 
 /// Returns the task that runs the configured providers, and their output. API requests never go through `vips`.
-#[cfg(feature = "daemon")]
 pub(crate) fn watch(
     config: &Config,
     vips: publish::Receiver<Vec<IpAddr>>,

@@ -9,62 +9,40 @@
 //! - `groups` starts and stops these tasks for the control plane and for Services.
 
 pub(crate) mod access;
-#[cfg(feature = "daemon")]
 pub(crate) mod agreement;
-#[cfg(feature = "daemon")]
 mod candidacy;
 pub(crate) mod candidates;
-#[cfg(feature = "daemon")]
 pub(crate) mod directory;
 pub(crate) mod elector;
 pub(crate) mod fence;
 #[cfg(test)]
 mod flapping_tests;
 mod grant;
-#[cfg(feature = "daemon")]
 pub(crate) mod groups;
 pub(crate) mod history;
-#[cfg(feature = "daemon")]
 mod holder;
-#[cfg(feature = "daemon")]
 pub(crate) mod initial_holdover;
-#[cfg(feature = "daemon")]
 mod lapse;
-#[cfg(feature = "daemon")]
 mod lease;
-#[cfg(feature = "daemon")]
 pub(crate) mod names;
-#[cfg(feature = "daemon")]
 pub(crate) mod own_candidate;
-#[cfg(feature = "daemon")]
 pub(crate) mod participant;
-#[cfg(feature = "daemon")]
 pub(crate) mod policy;
-#[cfg(feature = "daemon")]
 pub(crate) mod presence;
-#[cfg_attr(not(feature = "daemon"), expect(dead_code, reason = "only the daemon has priorities"))]
 mod priority;
 pub(crate) mod record;
-#[cfg(feature = "daemon")]
 mod recovery;
-#[cfg(feature = "daemon")]
 pub(crate) mod response;
-#[cfg(feature = "daemon")]
 mod rivalry;
-#[cfg(feature = "daemon")]
 mod state;
-#[cfg(feature = "daemon")]
 pub(crate) mod store;
 
-#[cfg(feature = "daemon")]
 pub(crate) use candidacy::{Candidacy, CandidateOutputs};
 pub(crate) use grant::{AnnounceRule, grant_without_election};
-#[cfg(feature = "daemon")]
 pub(crate) use lease::{ElectionInputs, LeaseElection, Releaser, Report, ShutdownCommand, Withdrawal, moment};
 
 use crate::base::time::Instant;
-use crate::base::vip::Condition;
-use crate::base::vip::FenceAttributes;
+use crate::base::vip::{Condition, FenceAttributes};
 
 /// Builds an instance ID from the lowercase node name and a random nonce.
 #[must_use]

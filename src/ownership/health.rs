@@ -9,36 +9,25 @@
 //!
 //! `Gate`, the trackers and [`condition`] perform no I/O; [`probe`] runs the checks.
 
-#[cfg(feature = "daemon")]
 pub(crate) mod checker;
 mod connectivity;
-#[cfg(feature = "daemon")]
 mod coverage;
 pub(super) mod gate;
-#[cfg(feature = "daemon")]
 pub(crate) mod monitor;
-#[cfg(feature = "daemon")]
 mod path;
-#[cfg(feature = "daemon")]
 mod probe;
 mod serving;
-#[cfg(feature = "daemon")]
 pub(crate) mod timeout;
-#[cfg(feature = "daemon")]
 mod tracker;
-#[cfg(feature = "daemon")]
 pub(crate) mod vip_port;
 
 pub use connectivity::ConnectivityTracker;
 pub(crate) use connectivity::{Connectivity, Sessions};
 pub use gate::{CheckPolicy, CheckResult, Failure, Health, HealthState};
-#[cfg(feature = "daemon")]
 pub(crate) use probe::{HealthCheck, probe};
 pub(crate) use serving::{Coverage, ServingStatus};
 pub use serving::{FAILURE_GRACE, ServingTracker};
-#[cfg(feature = "daemon")]
 pub(crate) use timeout::{SHARED_SILENCE_LIMIT, TimedGate, Timeout};
-#[cfg(feature = "daemon")]
 pub(crate) use tracker::{ConditionTracker, Observation, PathState};
 
 use crate::base::vip::{Condition, HealthCause, NodeHealth};

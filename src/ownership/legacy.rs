@@ -7,18 +7,12 @@
 //! - `spread` and `service_lease` decide which node should hold a per-Service lease.
 //! - `etcd_interlock` keeps the control-plane Lease and kube-vip's etcd election from having two leaders.
 
-#[cfg(feature = "daemon")]
 mod etcd_interlock;
-#[cfg_attr(not(feature = "daemon"), expect(dead_code, reason = "only the daemon places Services"))]
 pub(crate) mod releases;
-#[cfg(feature = "daemon")]
 mod service_lease;
 mod spread;
 
-#[cfg(feature = "daemon")]
 pub(super) use etcd_interlock::Interlock;
-#[cfg(feature = "daemon")]
 pub(crate) use releases::Holder;
-#[cfg(feature = "daemon")]
 pub(super) use service_lease::ServiceLease;
 pub(crate) use spread::LeaseSpread;

@@ -24,51 +24,36 @@
 //! pure, to the daemon.
 
 mod announce_mode;
-#[cfg(feature = "daemon")]
 mod auth;
-#[cfg(feature = "daemon")]
 mod client;
 mod contact;
 pub(crate) mod detector;
 mod evidence;
-#[cfg(feature = "daemon")]
 mod family;
 mod guard;
 mod holdover;
-#[cfg(feature = "daemon")]
 mod incident;
 pub(crate) mod message;
-#[cfg(feature = "daemon")]
 mod neighbor_probe;
-#[cfg(feature = "daemon")]
 mod path;
 mod rack;
-#[cfg(feature = "daemon")]
 mod sockets;
-#[cfg(feature = "daemon")]
 mod startup;
 mod store_health;
 #[cfg(test)]
-#[cfg(feature = "daemon")]
 pub(crate) mod tests;
-#[cfg(feature = "daemon")]
 mod thread;
-#[cfg(feature = "daemon")]
 mod uplink_probe;
 
 pub(crate) use announce_mode::AnnounceMode;
-#[cfg(feature = "daemon")]
 pub(crate) use client::{Client, Liveness, Summary};
 pub(crate) use contact::{Contact, Group, Key};
-#[cfg(feature = "daemon")]
 pub(crate) use evidence::Opinion;
 pub(crate) use evidence::{Evidence, Interest, Path, Pause, PauseCause};
 #[cfg(test)]
 pub(crate) use evidence::{Promise, Quality};
 pub(crate) use guard::{Guard, Protection};
 pub(crate) use holdover::{Extension, Holdover};
-#[cfg(feature = "daemon")]
 pub(crate) use incident::Incident;
-#[cfg(feature = "daemon")]
 pub(crate) use startup::start;
 pub(crate) use store_health::StoreHealth;

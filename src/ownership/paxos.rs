@@ -4,34 +4,21 @@
 //! CASPaxos (Rystsov, arXiv 1802.07000). As in PaxosLease (Trencséni et al., arXiv 1209.4187) nothing is written to
 //! disk: a restarted member abstains until every earlier lease has expired ([`voting`]).
 
-#[cfg(feature = "daemon")]
 mod connection;
-#[cfg(feature = "daemon")]
 mod link;
-#[cfg(feature = "daemon")]
 mod member;
-#[cfg(feature = "daemon")]
 pub(crate) mod message;
-#[cfg(feature = "daemon")]
 pub(crate) mod proposal;
-#[cfg(feature = "daemon")]
 pub(crate) mod replica;
-#[cfg(feature = "daemon")]
 mod secret;
-#[cfg(feature = "daemon")]
 mod server;
-#[cfg(feature = "daemon")]
 pub(crate) mod startup;
-#[cfg(feature = "daemon")]
 pub(crate) mod survey;
 
 pub(crate) mod voting;
 
-#[cfg(feature = "daemon")]
 pub use member::Learned;
-#[cfg(feature = "daemon")]
 pub(crate) use member::Member;
-#[cfg(feature = "daemon")]
 pub(crate) use proposal::ProposalError;
 
 use serde::{Deserialize, Serialize};
@@ -116,7 +103,6 @@ impl<V: Clone> Acceptor<V> {
     }
 
     /// The ballot of the accepted value.
-    #[cfg(feature = "daemon")]
     fn accepted_ballot(&self) -> Option<Ballot> {
         self.accepted.as_ref().map(|(ballot, _)| *ballot)
     }

@@ -24,51 +24,29 @@
 //!
 //! [`agent::Agent`] makes all decisions without I/O; the Services controller connects it to the API and the announcer.
 
-#[cfg(feature = "daemon")]
 pub(crate) mod agent;
-#[cfg(feature = "daemon")]
 pub(crate) mod choice;
 pub(crate) mod demand;
-#[cfg(feature = "daemon")]
 pub(crate) mod duties;
-#[cfg(feature = "daemon")]
 pub(crate) mod eligibility;
-#[cfg(feature = "daemon")]
 pub(crate) mod fencing;
-#[cfg(feature = "daemon")]
 pub(crate) mod grace;
-#[cfg(feature = "daemon")]
 pub(crate) mod heartbeats;
 pub(crate) mod hints;
-#[cfg(feature = "daemon")]
 pub(crate) mod membership;
-#[cfg(feature = "daemon")]
 pub(crate) mod plan;
-#[cfg(feature = "daemon")]
 pub(crate) mod planner;
-#[cfg(feature = "daemon")]
 pub(crate) mod progress;
-#[cfg(feature = "daemon")]
 pub(crate) mod records;
-#[cfg(feature = "daemon")]
 pub(crate) mod recovery;
-#[cfg(feature = "daemon")]
 pub(crate) mod report;
-#[cfg(feature = "daemon")]
 pub(crate) mod roster;
-#[cfg(feature = "daemon")]
 pub(crate) mod shutdown;
-#[cfg(feature = "daemon")]
 pub(crate) mod storage;
-#[cfg(feature = "daemon")]
 pub(crate) mod succession;
-#[cfg(feature = "daemon")]
 pub(crate) mod summary;
 #[cfg(test)]
-#[cfg(feature = "daemon")]
 mod tests;
-#[cfg(feature = "daemon")]
 mod units;
 
-#[cfg(feature = "daemon")]
 pub(crate) use {shutdown::ShutdownHandle, summary::Placements};

@@ -39,11 +39,10 @@ use crate::ownership::liveness::{
 use crate::settings::LeaseConfig;
 
 use absence::AbsenceTracker;
-#[cfg(all(test, feature = "daemon"))]
+#[cfg(test)]
 pub(crate) use fence::MedFence;
 pub use fence::standby_prepend;
 pub(crate) use fence::{BACKUP_PREPEND, Fences, REST_DELAY, SPREAD_TIME};
-#[cfg(feature = "daemon")]
 pub(crate) use fence::{STALE_ROUTE_LIFETIME, configured_standby_prepend};
 pub(crate) use flap_damping::PatienceNotice;
 use flap_damping::{FlapDamping, Heartbeats, RouteDamping, Stake};
@@ -328,7 +327,6 @@ impl Session {
     }
 
     /// What a process needs that may become an owner: promises that precede the first write with successors.
-    #[cfg(feature = "daemon")]
     pub(crate) fn prospective_interest(&self, now: Instant) -> Interest {
         let mut interest = self.interest(now);
         if !self.guard.has_successors() {

@@ -13,18 +13,13 @@
 
 pub(crate) mod session;
 
-#[cfg(feature = "daemon")]
 mod service;
-#[cfg(feature = "daemon")]
 mod socket;
-#[cfg(feature = "daemon")]
 mod thread;
 
-#[cfg(all(test, feature = "daemon"))]
+#[cfg(test)]
 pub(crate) use service::tests::scripted_handle;
-#[cfg(feature = "daemon")]
 pub(crate) use service::{Service, SessionHandle, SessionStatus};
-#[cfg(feature = "daemon")]
 pub use socket::{HopMode, Path};
 
 pub use crate::base::peer::BfdSettings;

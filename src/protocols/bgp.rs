@@ -20,31 +20,18 @@ pub(crate) mod next_hops;
 mod route_set;
 mod settings;
 
-#[cfg(feature = "daemon")]
 mod declared;
-#[cfg(feature = "daemon")]
 mod discovery;
-#[cfg(feature = "daemon")]
 mod error;
-#[cfg(feature = "daemon")]
 mod listener;
-#[cfg(feature = "daemon")]
 mod mismatch;
-#[cfg(feature = "daemon")]
 mod obstacle;
-#[cfg(feature = "daemon")]
 mod other_speaker;
-#[cfg(feature = "daemon")]
 mod peer;
-#[cfg(feature = "daemon")]
 mod reach;
-#[cfg(feature = "daemon")]
 pub(crate) mod socket;
-#[cfg(feature = "daemon")]
 mod speaker;
-#[cfg(feature = "daemon")]
 mod validation;
-#[cfg(feature = "daemon")]
 pub(crate) mod watchdog;
 
 pub use changes::Changes;
@@ -55,24 +42,14 @@ pub(crate) use settings::{PeerSettings, SpeakerConfig};
 
 pub use crate::base::vip::PeerHost;
 
-#[cfg(feature = "daemon")]
 pub use adj_out::Advertised;
-#[cfg(feature = "daemon")]
 pub use error::Error;
-#[cfg(feature = "daemon")]
 pub(crate) use mismatch::Mismatch;
-#[cfg(feature = "daemon")]
 pub(crate) use obstacle::Obstacle;
-#[cfg(feature = "daemon")]
 pub use peer::{Direction, StatusMessage};
-#[cfg(feature = "daemon")]
 pub(crate) use peer::{GracefulRestart, Loading, PeerStatus};
-#[cfg(feature = "daemon")]
 pub(crate) use reach::{Probe, Reach, reach};
-#[cfg(feature = "daemon")]
 pub(crate) use speaker::{Speaker, SpeakerHandle};
-#[cfg(feature = "daemon")]
 pub(crate) use {other_speaker::REMEDY as CONFLICT_REMEDY, reach::connected_speaker};
 
-#[cfg(feature = "daemon")]
 pub(crate) use crate::base::peer::BGP_PORT;

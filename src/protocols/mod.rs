@@ -2,7 +2,5 @@
 
 pub(crate) mod bfd;
 pub(crate) mod bgp;
-#[cfg(feature = "daemon")]
 pub(crate) mod dhcp;
-#[cfg(feature = "daemon")]
 pub(crate) mod dns;

@@ -50,7 +50,6 @@ pub(crate) struct KeepConnectionsConfig {
 
 impl KeepConnectionsConfig {
     /// The limit of a Service that asks for it with `"true"`, if none is configured.
-    #[cfg(any(feature = "daemon", test))]
     pub(crate) const ANNOTATION_LIMIT: Duration = Duration::from_secs(300);
     /// After a day, kube-proxy's conntrack setting has removed an idle connection anyway.
     pub(crate) const MAX_SECONDS: u64 = 86_400;

@@ -128,7 +128,6 @@ impl File {
     }
 
     /// The settings without overrides, then with each override alone, then with all of them.
-    #[cfg(feature = "daemon")]
     pub(crate) fn variants(&self) -> Vec<FileOptions> {
         let count = self.overrides().count();
         let mut variants = vec![self.convert_with_overrides(OverrideFilter::None)];

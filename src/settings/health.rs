@@ -52,7 +52,6 @@ pub(crate) enum HealthTarget {
 
 impl HealthTarget {
     /// The URL of a check that has one. See the `Display` implementation.
-    #[cfg(feature = "daemon")]
     pub(crate) fn url(&self) -> String {
         self.to_string()
     }

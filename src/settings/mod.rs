@@ -11,7 +11,6 @@ mod fence;
 mod file;
 mod finding;
 mod health;
-#[cfg_attr(not(feature = "daemon"), expect(dead_code, reason = "only the daemon runs hooks"))]
 pub(crate) mod hooks;
 mod invisible;
 mod items;
@@ -35,7 +34,6 @@ mod types;
 mod typo;
 
 pub use crate::base::vip::Attributes;
-#[cfg(feature = "daemon")]
 pub(crate) use bfd::{INTERVALS as BFD_INTERVALS, MULTIPLIERS as BFD_MULTIPLIERS};
 pub use capabilities::Capability;
 pub(crate) use check::{Checked, is_valid_vip, virtual_ip};
@@ -47,11 +45,9 @@ pub use finding::{ConfigErrors, Diagnostic};
 pub(crate) use health::{HealthConfig, HealthTarget};
 pub(crate) use invisible::describe_invisible;
 pub use metal::{MetalConfig, MetalDevice, MetalProject};
-#[cfg(feature = "daemon")]
 pub(crate) use option_keys::check_community_limit;
 pub(crate) use outages::outages;
 pub use outages::{Failure, ROUTER_SLACK};
-#[cfg(feature = "daemon")]
 pub(crate) use outages::{advise_on_med, describe_outages, has_unelected_services};
 pub(crate) use password::password_rules;
 pub use password::{FilePassword, password_files};
@@ -59,11 +55,9 @@ pub use peer::asn;
 pub use provided::{Provided, ProvidedPeer, ProviderConfig, RuntimeInputs};
 pub(crate) use quoting::before_colon;
 pub use raw::{Origin, RawConfig};
-#[cfg(feature = "daemon")]
 pub(crate) use redacted::map_passwords;
 pub use redacted::{with_password_file, without_passwords};
 pub use reference::{compatibility, reference};
-#[cfg(feature = "daemon")]
 pub(crate) use scalar::{go_bool, split_host_port};
 pub(crate) use scalar::{is_dns_subdomain, is_interface_name, listed, shortened};
 pub(crate) use services::ServicesConfig;

@@ -9,17 +9,14 @@
 
 mod bgp;
 mod detection;
-#[cfg(feature = "daemon")]
 mod early;
 mod lan;
 
 use std::fmt;
 use std::time::Duration;
 
-#[cfg(feature = "daemon")]
 pub(crate) use bgp::{advise_on_med, has_unelected_services};
 pub(super) use detection::{Detection, node_detection, router_detection};
-#[cfg(feature = "daemon")]
 pub(crate) use early::describe_outages;
 
 use super::{Config, Election, HealthConfig, LeaseConfig};

@@ -71,7 +71,6 @@ fn without_password(item: &str) -> String {
 }
 
 /// Applies `change` to each password in a list of peers, and keeps all other text. The list need not be valid.
-#[cfg(feature = "daemon")]
 pub(crate) fn map_passwords(text: &str, change: impl Fn(&str) -> String) -> String {
     let mut result = String::new();
     let mut rest = text;
@@ -85,7 +84,6 @@ pub(crate) fn map_passwords(text: &str, change: impl Fn(&str) -> String) -> Stri
     result + rest
 }
 
-#[cfg(feature = "daemon")]
 fn map_password(item: &str, change: impl Fn(&str) -> String) -> String {
     let options_start = item.find(LEGACY_MPBGP_START).unwrap_or(item.len());
     let (body, options) = item.split_at(options_start);

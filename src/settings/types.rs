@@ -9,9 +9,9 @@ use std::time::Duration;
 use super::hooks::Hooks;
 use super::scalar::host_port;
 use super::{
-    EgressConfig, HealthConfig, KeepConnectionsConfig, MetalConfig, ProviderConfig, RuntimeInputs, ServicesConfig,
+    EgressConfig, FenceMode, HealthConfig, KeepConnectionsConfig, MetalConfig, OriginSetting, ProviderConfig,
+    RuntimeInputs, ServicesConfig,
 };
-use super::{FenceMode, OriginSetting};
 use crate::base::peer::PeerSettings;
 use crate::base::vip::{Attributes, KubeVipMasks, ObjectName, Vip};
 
@@ -167,7 +167,6 @@ impl Config {
     }
 
     /// Whether the configuration depends on run-time data: a provider, Node labels or VIP host names.
-    #[cfg_attr(not(any(feature = "daemon", test)), expect(dead_code, reason = "only the daemon starts providers"))]
     pub(crate) const fn is_learned(&self) -> bool {
         self.reads_node() || self.names.is_some()
     }

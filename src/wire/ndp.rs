@@ -31,7 +31,6 @@ pub const NEIGHBOR_ADVERTISEMENT: u8 = 136;
 /// The hop limit of all Neighbor Discovery messages, which shows that no router has forwarded them (RFC 4861 §3.1).
 pub(crate) const HOP_LIMIT: u8 = u8::MAX;
 /// The Next Header value of ICMPv6.
-#[cfg(feature = "daemon")]
 pub(crate) const ICMPV6: u8 = 58;
 /// The only valid ICMPv6 code of these messages.
 const CODE: u8 = 0;
@@ -160,7 +159,6 @@ fn advertisement(flags: u8, target: Ipv6Addr, mac: Mac) -> Vec<u8> {
 }
 
 /// A Neighbor Solicitation that was received as an Ethernet frame.
-#[cfg(feature = "daemon")]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Solicitation {
     mac: Mac,
@@ -168,7 +166,6 @@ pub(crate) struct Solicitation {
     pub(crate) target: Ipv6Addr,
 }
 
-#[cfg(feature = "daemon")]
 impl Solicitation {
     /// The EtherType of IPv6, and the version without a traffic class or a flow label.
     const IPV6_START: [u8; 6] = [0x86, 0xdd, 0x60, 0, 0, 0];
@@ -307,7 +304,6 @@ mod tests {
     }
 
     #[test]
-    #[cfg(feature = "daemon")]
     fn solicitations_get_a_unicast_reply_except_for_duplicate_address_detection() {
         let [source, target] = ["fe80::1", "2001:db8::7"].map(|text| text.parse().unwrap());
         let mac = Mac([2, 0, 0, 0, 0, 7]);

@@ -35,7 +35,6 @@ impl FenceAttributes {
     }
 
     /// The better value of each attribute.
-    #[cfg(feature = "daemon")]
     pub(crate) fn better_of(self, other: Self) -> Self {
         Self {
             prepend: self.prepend.min(other.prepend),

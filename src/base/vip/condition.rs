@@ -23,7 +23,6 @@ pub enum NodeHealth {
 }
 
 /// Tells nodes with the same [`NodeHealth`] apart.
-#[cfg_attr(not(feature = "daemon"), allow(dead_code, reason = "only the daemon derives it"))]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum HealthImpairment {
     /// The node is healthy, but its BGP sessions carry only one of the two address families of its VIPs.
@@ -37,7 +36,6 @@ pub(crate) enum HealthImpairment {
 }
 
 /// Why a node is unhealthy or disconnected.
-#[cfg_attr(not(feature = "daemon"), allow(dead_code, reason = "only the daemon derives all of them"))]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum HealthCause {
     /// Nothing accepts the connections of the health check.

@@ -5,7 +5,6 @@
 //! `skip-end-ips-in-cidr` also excludes the first and last address of each CIDR.
 
 pub(crate) mod permits;
-#[cfg(feature = "daemon")]
 mod spelling;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -60,7 +59,6 @@ pub struct Pool {
     stored_keys: OnceLock<BTreeMap<String, String>>,
     /// The ranges of all pools. `None` if one is invalid.
     ranges: OnceLock<Option<Vec<Range>>>,
-    #[cfg(feature = "daemon")]
     warnings: OnceLock<Vec<Message>>,
 }
 
@@ -76,13 +74,7 @@ impl Pool {
     /// Creates a pool from ConfigMap data.
     #[must_use]
     pub const fn new(data: BTreeMap<String, String>) -> Self {
-        Self {
-            data,
-            stored_keys: OnceLock::new(),
-            ranges: OnceLock::new(),
-            #[cfg(feature = "daemon")]
-            warnings: OnceLock::new(),
-        }
+        Self { data, stored_keys: OnceLock::new(), ranges: OnceLock::new(), warnings: OnceLock::new() }
     }
 
     /// A misspelled value turns strict mode on, rather than leaving the cluster unprotected.
@@ -186,7 +178,6 @@ impl Pool {
         from_name.next().is_some_and(|(key, _)| key.starts_with(name))
     }
 
-    #[cfg(feature = "daemon")]
     pub(crate) fn lists_node_ports(&self) -> bool {
         self.has_setting(NODE_PORTS)
     }
@@ -215,7 +206,6 @@ impl Pool {
     }
 
     /// Whether a Service may be renumbered to an address that these `users` have.
-    #[cfg(feature = "daemon")]
     pub(crate) fn may_join(
         &self,
         namespace: &str,
@@ -256,7 +246,6 @@ impl Pool {
     }
 
     /// Every valid pool, apart from those that stand for DHCP.
-    #[cfg(feature = "daemon")]
     pub(crate) fn all(&self) -> Vec<AddressPool> {
         let entries = self.data.iter().filter(|(key, _)| is_pool_key(key));
         let pools = entries.filter_map(|(key, text)| self.pool(key, text).ok());
@@ -264,7 +253,6 @@ impl Pool {
     }
 
     /// The pool with this stored key, if it is valid.
-    #[cfg(feature = "daemon")]
     pub(crate) fn named(&self, key: &str) -> Option<AddressPool> {
         self.pool(key, self.data.get(key)?).ok()
     }
@@ -483,7 +471,6 @@ fn family_position(earlier: &[IpAddr], address: IpAddr) -> usize {
 /// Why a pool cannot supply an address. `key` is the pool's name, and `named` is the one that the Service requests.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{}", self.message())]
-#[cfg_attr(not(feature = "daemon"), expect(dead_code, reason = "only the daemon's allocator has some of these"))]
 pub(crate) enum PoolError {
     Missing { namespace: String },
     Invalid { key: String, range: InvalidRange },

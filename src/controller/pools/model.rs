@@ -1,7 +1,6 @@
 //! The pools and advertisements that Services are served from, whichever objects declare them. Performs no I/O.
 
 pub(crate) mod range;
-#[cfg(feature = "daemon")]
 mod size;
 
 use std::collections::{BTreeMap, BTreeSet};

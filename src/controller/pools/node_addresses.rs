@@ -12,9 +12,7 @@ use crate::base::keyed::Set;
 use crate::base::labels::Labels;
 use crate::base::message::Message;
 use crate::controller::request::ServiceRequest;
-use crate::settings::listed;
-#[cfg(feature = "daemon")]
-use crate::settings::shortened;
+use crate::settings::{listed, shortened};
 
 /// The annotation of an IPAddressPool that lists the ports.
 pub(crate) const PORTS_ANNOTATION: &str = "vipcast.io/node-address-ports";
@@ -96,7 +94,6 @@ pub(crate) fn parse_ports(text: &str) -> BTreeSet<u16> {
 }
 
 /// Describes the first item of a list that is no port.
-#[cfg(feature = "daemon")]
 pub(crate) fn ports_warning(text: &str) -> Option<Message> {
     let item = items(text).find(|item| parse_port(item).is_none())?;
     Some(Message::new(

@@ -9,7 +9,6 @@ use crate::controller::request::{AddressSource, ServiceRequest};
 use crate::settings::is_valid_vip;
 
 /// The annotation that marks an IPAddressPool.
-#[cfg(feature = "daemon")]
 pub(crate) const RENUMBER_ANNOTATION: &str = "vipcast.io/renumber";
 
 /// The bits of an IPv6 address below its subnet prefix (RFC 4291 §2.5.1).
@@ -28,7 +27,6 @@ pub(crate) enum Obstacle {
     Requested,
     Ambiguous(IpAddr, IpAddr),
     NoTarget,
-    #[cfg(feature = "daemon")]
     Taken(IpAddr),
 }
 
@@ -46,7 +44,6 @@ impl Obstacle {
                 "no address of the pool has its host part",
                 "extend the pool, or request one of its addresses",
             ),
-            #[cfg(feature = "daemon")]
             Self::Taken(address) => {
                 Message::new(format!("{address} is in use"), "release that address, or request another one")
             }

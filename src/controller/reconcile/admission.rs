@@ -41,7 +41,6 @@ pub(crate) struct ClusterReserved {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[cfg_attr(not(feature = "daemon"), expect(dead_code, reason = "only the daemon watches the networks"))]
 pub(crate) enum ClusterNetwork {
     /// A network that the administrator has configured.
     Pods,

@@ -15,9 +15,7 @@ use crate::base::message::Message;
 use crate::base::vip::{Claim, Interface, Nodes, ObjectName, Owner, ServiceClaims, Vip};
 use crate::controller::pools::node_addresses::NodeAddresses;
 use crate::controller::request::ServiceRequest;
-use crate::controller::request::evidence::Evidence;
-#[cfg(feature = "daemon")]
-use crate::controller::request::evidence::Mark;
+use crate::controller::request::evidence::{Evidence, Mark};
 use crate::controller::request::needs::Needs;
 use crate::controller::request::pooled::PoolRequest;
 use crate::ownership::placement::demand::{Age, Demands};
@@ -154,7 +152,6 @@ pub(crate) struct ServiceVerdict {
 
 impl ServiceVerdict {
     /// The addresses that no other Service may be given. If the status is their record, that includes refused ones.
-    #[cfg(any(feature = "daemon", test))]
     pub(crate) fn assigned(&self) -> Vec<IpAddr> {
         if self.pool_request.is_some() && !self.lists_nodes() {
             return self.request.ingress.clone();
@@ -165,7 +162,6 @@ impl ServiceVerdict {
     }
 
     /// Whether its status is another controller's list of nodes, which an allocation replaces.
-    #[cfg(any(feature = "daemon", test))]
     pub(crate) fn lists_nodes(&self) -> bool {
         !self.evidence.listed_nodes.is_empty()
     }
@@ -180,7 +176,6 @@ impl ServiceVerdict {
     }
 }
 
-#[cfg(feature = "daemon")]
 impl ServiceVerdict {
     /// The addresses to write to the status, unless it stays as it is. kube-proxy captures the traffic of each, so one
     /// that has not been probed is left out.

@@ -1,15 +1,10 @@
 mod assignments;
-#[cfg(feature = "daemon")]
 mod failed_edits;
 mod incremental;
-#[cfg(feature = "daemon")]
 mod node_addresses;
-#[cfg(feature = "daemon")]
 mod node_lists;
 mod pool_objects;
-#[cfg(feature = "daemon")]
 mod restores;
-#[cfg(feature = "daemon")]
 mod tenants;
 
 use super::serving::SHARED_LEASES;
@@ -143,7 +138,6 @@ fn numbered(number: u16) -> ServiceObject {
 }
 
 /// The result without an election for this many Services, each with an address of its own and an endpoint.
-#[cfg(feature = "daemon")]
 pub(in super::super) fn numbered_services(count: u16) -> Reconciled {
     let objects: Vec<ServiceObject> = (0..count).map(numbered).collect();
     let endpoints: Vec<(&str, &[&str])> = objects.iter().map(|one| (one.name.as_str(), &["n1"][..])).collect();

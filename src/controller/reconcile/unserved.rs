@@ -11,7 +11,6 @@ use crate::controller::findings::{NO_ENDPOINTS, service_error};
 
 /// Why this node does not serve an address. The variant decides who reports it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[cfg_attr(not(feature = "daemon"), expect(dead_code, reason = "only the daemon places addresses"))]
 pub(crate) enum UnservedReason {
     /// No node can. Every verdict has room for a reason, so the largest is boxed.
     Everywhere(Box<(Code, Message)>),

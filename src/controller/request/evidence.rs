@@ -47,7 +47,6 @@ impl Mark {
         }
     }
 
-    #[cfg(feature = "daemon")]
     pub(crate) const fn address(self) -> IpAddr {
         let (Self::Unannounced(address)
         | Self::Joined(address)
@@ -58,7 +57,6 @@ impl Mark {
     }
 
     /// The type of a condition has the syntax of a label key, which allows no colon and no trailing hyphen.
-    #[cfg(feature = "daemon")]
     pub(crate) fn condition_type(self) -> String {
         let name = match self.address() {
             IpAddr::V4(v4) => v4.to_string(),
@@ -100,7 +98,7 @@ pub(crate) struct Unannounced {
     pub(crate) is_vacant: bool,
 }
 
-#[cfg(all(test, feature = "daemon"))]
+#[cfg(test)]
 mod tests {
     use super::*;
 

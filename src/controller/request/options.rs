@@ -46,7 +46,6 @@ impl KeepConnections {
     }
 
     /// How long they are kept, given the `configured` limit.
-    #[cfg(any(feature = "daemon", test))]
     pub(crate) const fn limit(self, configured: Duration) -> Duration {
         match self {
             Self::Yes if configured.is_zero() => KeepConnectionsConfig::ANNOTATION_LIMIT,

@@ -2,9 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-#[cfg(feature = "daemon")]
-use crate::daemon::status::document::NodeStatus;
-use crate::daemon::status::document::VERSION;
+use crate::daemon::status::document::{NodeStatus, VERSION};
 
 /// The maximum request size in bytes, including the newline.
 pub const MAX_REQUEST_BYTES: usize = 1024;
@@ -52,7 +50,6 @@ impl Request {
 }
 
 /// A response.
-#[cfg(feature = "daemon")]
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Response {

@@ -183,7 +183,6 @@ pub(crate) struct Pool {
 
 impl NodeStatus {
     /// The most severe finding in one line, or `None` if nothing is wrong.
-    #[cfg_attr(not(feature = "daemon"), expect(dead_code, reason = "only the daemon serves the page"))]
     pub(crate) fn headline(&self) -> Option<(Severity, String)> {
         let causes = causes::of_node(&self.findings);
         let (first, others) = causes.split_first()?;
@@ -198,7 +197,6 @@ impl NodeStatus {
     }
 
     /// Why the node is not ready, or `None` if it is.
-    #[cfg(feature = "daemon")]
     pub(crate) fn unready_reason(&self) -> Option<String> {
         if self.is_ready() { None } else { Some(self.unready_message()) }
     }
@@ -212,7 +210,6 @@ impl NodeStatus {
 
 /// The values of [`HealthReport::state`] that the status sets or tests.
 pub(crate) mod health_state {
-    #[cfg(feature = "daemon")]
     pub(crate) const WAITING: &str = "waiting";
     pub(crate) const UNCHECKED: &str = "unchecked";
     pub(crate) const HEALTHY: &str = "fit";
@@ -588,13 +585,11 @@ pub(crate) mod tests {
     use super::*;
 
     /// A document as the first release wrote it, with a value in each field.
-    #[cfg(feature = "daemon")]
     pub(crate) fn example() -> NodeStatus {
         serde_json::from_str(include_str!("example.json")).unwrap()
     }
 
     /// Other programs read this format, so a change to example.json can break them.
-    #[cfg(feature = "daemon")]
     #[test]
     fn the_example_document_round_trips() {
         let written = serde_json::to_string_pretty(&example()).unwrap() + "\n";

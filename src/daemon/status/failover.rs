@@ -109,7 +109,6 @@ impl Failover {
 }
 
 /// Builds the object from the daemon's state.
-#[cfg(feature = "daemon")]
 mod summary {
     use std::collections::{BTreeMap, BTreeSet};
 
@@ -168,7 +167,7 @@ mod summary {
     }
 }
 
-#[cfg(all(test, feature = "daemon"))]
+#[cfg(test)]
 mod tests {
     use std::net::SocketAddr;
     use std::time::Duration;

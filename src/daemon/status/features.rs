@@ -2,7 +2,6 @@
 //!
 //! The node priority and the hooks are defined here, and the features of Services in `service_features`.
 
-#[cfg(feature = "daemon")]
 mod build;
 
 use std::collections::BTreeMap;
@@ -123,7 +122,6 @@ impl Hooks {
 }
 
 #[cfg(test)]
-#[cfg(feature = "daemon")]
 pub(crate) mod tests {
     use serde_json::{Map, Value};
 

@@ -6,11 +6,8 @@ use std::net::IpAddr;
 use serde::{Deserialize, Serialize};
 
 use super::features::{CONTINUATION, LabelledLine};
-#[cfg(feature = "daemon")]
 use super::timestamps::Utc;
-#[cfg(feature = "daemon")]
 use crate::controller::dataplane::effects::Effects;
-#[cfg(feature = "daemon")]
 use crate::daemon::checks::cilium::DataPlane;
 
 /// The number of egress addresses, and of problems, that the text and the web page list.
@@ -54,7 +51,6 @@ pub(crate) struct Egress {
 
 impl Egress {
     /// Whether the node forwards the pods' connections to an owner that does not answer.
-    #[cfg_attr(not(feature = "daemon"), expect(dead_code, reason = "only the daemon forwards egress"))]
     pub(crate) fn is_blocked(&self) -> bool {
         self.state == "blocked"
     }
@@ -100,7 +96,6 @@ fn truncated_lines(label: &'static str, lines: impl ExactSizeIterator<Item = Str
     shown
 }
 
-#[cfg(feature = "daemon")]
 impl ServiceFeatures {
     /// `None` if no Service uses these features.
     pub(crate) fn new(effects: &Effects, data_plane: DataPlane) -> Option<Self> {

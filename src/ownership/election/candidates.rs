@@ -63,7 +63,6 @@ pub(crate) fn parse_health(text: &str) -> NodeHealth {
 }
 
 /// The stored form of an impairment, if the other candidates act on it.
-#[cfg(feature = "daemon")]
 pub(super) const fn encode_impairment(impairment: HealthImpairment) -> Option<&'static str> {
     match impairment {
         HealthImpairment::MissingFamily => Some("missing-family"),
@@ -72,7 +71,6 @@ pub(super) const fn encode_impairment(impairment: HealthImpairment) -> Option<&'
     }
 }
 
-#[cfg(feature = "daemon")]
 pub(super) fn parse_impairment(text: &str) -> Option<HealthImpairment> {
     let stored = [HealthImpairment::MissingFamily, HealthImpairment::Degraded];
     stored.into_iter().find(|impairment| encode_impairment(*impairment) == Some(text))
@@ -281,7 +279,6 @@ impl CandidateTable {
     }
 
     /// The unexpired candidates, without those whose Lease was left behind long ago.
-    #[cfg(feature = "daemon")]
     pub(crate) fn running(&self, at: Moment) -> impl Iterator<Item = &CandidateRecord> {
         self.unexpired_entries(at.now).filter(move |entry| entry.seems_alive(at.wall)).map(|entry| &entry.record)
     }

@@ -38,7 +38,6 @@ mod view;
 use std::time::Duration;
 
 use self::damping::Damping;
-#[cfg(feature = "daemon")]
 pub(crate) use self::damping::Fault;
 use self::draft::Author;
 use self::failover::Failover;
@@ -220,13 +219,11 @@ impl Elector {
         &self.situation
     }
 
-    #[cfg(feature = "daemon")]
     pub(crate) const fn fence(&self) -> &Fence {
         &self.fence
     }
 
     /// The current term, if its leader still has to beat an earlier route of this node.
-    #[cfg(feature = "daemon")]
     pub(crate) fn awaited_withdrawal(&self) -> Option<u64> {
         if self.is_holder() { None } else { self.fence.awaited_withdrawal(&self.author.identity) }
     }
@@ -346,7 +343,6 @@ impl Elector {
 ///
 /// A leader that names successors in its record must stop serving (*fence* itself) once they no longer acknowledge its
 /// heartbeats. In *holdover*, a leader keeps serving beyond its entitlement while the lease store is down.
-#[cfg_attr(not(feature = "daemon"), expect(dead_code, reason = "only the daemon sends heartbeats"))]
 impl Elector {
     /// Which heartbeats this election needs from the failure detector. A follower passes on the leader's group.
     pub(crate) fn interest(&self, now: Instant) -> Interest {

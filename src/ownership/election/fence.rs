@@ -16,12 +16,8 @@ use std::time::Duration;
 use self::stale_set::{Route, StaleSet, StoredRoutes, whole_seconds};
 use super::record::{FenceAnnotations, Record};
 use crate::base::time::Instant;
-use crate::base::vip::FenceAttributes;
-#[cfg(feature = "daemon")]
-use crate::base::vip::Grant;
-#[cfg(feature = "daemon")]
-use crate::ownership::session::standby_prepend;
-use crate::ownership::session::{Fences, REST_DELAY, SPREAD_TIME};
+use crate::base::vip::{FenceAttributes, Grant};
+use crate::ownership::session::{Fences, REST_DELAY, SPREAD_TIME, standby_prepend};
 
 /// The least stale bound for a holder that records none: kube-vip's default hold time, doubled for BIRD.
 const FOREIGN_STALE_BOUND: Duration = Duration::from_secs(60);
@@ -128,7 +124,6 @@ impl Fence {
         }
     }
 
-    #[cfg(feature = "daemon")]
     pub(crate) const fn fences(&self) -> Fences {
         self.fences
     }
@@ -155,7 +150,6 @@ impl Fence {
     }
 
     /// The current term, if the set has an earlier route of `node`, which that node should confirm as withdrawn.
-    #[cfg(feature = "daemon")]
     pub(crate) fn awaited_withdrawal(&self, node: &str) -> Option<u64> {
         let is_awaited = self.routes.iter().any(|(route, _)| route.node == node && route.term < self.highest_term);
         is_awaited.then_some(self.highest_term)
@@ -405,7 +399,6 @@ impl Fence {
     }
 
     /// Keeps the path of a standby route longer than the leader's.
-    #[cfg(feature = "daemon")]
     pub(crate) fn apply(&self, mut grant: Grant) -> Grant {
         // Another node may prepend although this one has no step configured.
         if let Grant::Advertise { term: None, preference, .. } = &mut grant
@@ -416,7 +409,6 @@ impl Fence {
         grant
     }
 
-    #[cfg(feature = "daemon")]
     fn is_any_route_prepended(&self) -> bool {
         self.routes.iter().any(|(route, _)| route.attributes.prepend > 0)
     }

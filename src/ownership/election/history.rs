@@ -80,7 +80,6 @@ impl History {
     }
 
     /// Whether no holder has served the lease's VIPs yet, so that their addresses may still belong to other hosts.
-    #[cfg(feature = "daemon")]
     pub(crate) const fn is_unserved(&self) -> bool {
         self.is_first
     }

@@ -91,13 +91,11 @@ impl Health {
     pub const OFF: Self = Self { state: HealthState::Off, ..Self::UNKNOWN };
 
     /// Whether the node has refused connections to the API since startup, as a worker does.
-    #[cfg(feature = "daemon")]
     pub(crate) fn is_worker(&self) -> bool {
         !self.was_good && self.last_error.as_ref().is_some_and(|error| error.is_refused)
     }
 
     /// When the last failed check ended, if its connection was refused.
-    #[cfg(feature = "daemon")]
     pub(crate) fn refused_at(&self) -> Option<Instant> {
         let error = self.last_error.as_ref()?;
         if error.is_refused { Some(error.at) } else { None }
@@ -165,7 +163,6 @@ impl Gate {
     }
 
     /// Makes the target unhealthy at once, although its check is still running.
-    #[cfg(feature = "daemon")]
     pub(super) fn record_silence(&mut self, now: Instant, message: &Message) {
         let is_certain = true;
         self.record_failure(Failure::new(now, message), is_certain);

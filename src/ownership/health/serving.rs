@@ -120,7 +120,6 @@ impl ServingTracker {
     }
 
     /// Whether the node is penalized because it could serve none of its VIPs.
-    #[cfg(feature = "daemon")]
     pub(super) fn has_served_none(&self, now: Instant) -> bool {
         matches!(self.phase, Phase::Penalized { until, has_served_none: true, .. } if now < until)
     }

@@ -29,7 +29,6 @@ use super::evidence::{Interest, Unreachable};
 use super::message::{Body, Message};
 use crate::base::time::{Instant, PROMISE_INTERVALS};
 use pauses::PauseMeter;
-#[cfg(feature = "daemon")]
 pub(crate) use probing::Reachability;
 pub(crate) use probing::{Probe, ProbeResult};
 use probing::{Prober, Schedule};

@@ -115,7 +115,6 @@ impl Entry {
     }
 
     /// The node that is handing the address over in a planned move.
-    #[cfg(feature = "daemon")]
     pub(crate) const fn yielding(&self) -> Option<&Node> {
         match &self.phase {
             Phase::Offered { .. } => Some(&self.owner),

@@ -12,12 +12,8 @@
 
 use std::time::Duration;
 
-#[cfg(feature = "daemon")]
-use crate::base::vip::Tenure;
-use crate::base::vip::{FenceAttributes, RESTING_MED};
-use crate::settings::OriginFence;
-#[cfg(feature = "daemon")]
-use crate::settings::{Config, FenceMode};
+use crate::base::vip::{FenceAttributes, RESTING_MED, Tenure};
+use crate::settings::{Config, FenceMode, OriginFence};
 use crate::wire::bgp::Origin;
 
 /// The number of steps that a leader prepends at rest, and thus of stale routes that the AS path can beat.
@@ -37,7 +33,6 @@ pub(crate) const REST_DELAY: Duration = Duration::from_secs(20 * 60);
 
 /// How long a failed node's route counts as stale, unless the node confirms that it is gone. A router's default hold
 /// time reaches 240 s, BIRD takes up to twice as long to act, and vipcast sees only the first session of the path.
-#[cfg(feature = "daemon")]
 pub(crate) const STALE_ROUTE_LIFETIME: Duration = Duration::from_secs(600);
 /// How long an update takes from a node's own routers to all others.
 pub(crate) const SPREAD_TIME: Duration = Duration::from_secs(3);
@@ -51,7 +46,6 @@ pub fn standby_prepend(step: Option<u8>) -> u8 {
 
 /// The fence by MED and LOCAL_PREF, which move together.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-#[cfg_attr(not(feature = "daemon"), allow(dead_code, reason = "only the daemon's settings turn it on"))]
 pub(crate) enum MedFence {
     #[default]
     Off,
@@ -71,7 +65,6 @@ pub(crate) struct Fences {
 }
 
 impl Fences {
-    #[cfg(feature = "daemon")]
     pub(crate) fn of(config: &Config) -> Self {
         let med = match config.bgp_fence {
             FenceMode::None => MedFence::Off,
@@ -81,7 +74,6 @@ impl Fences {
         Self { med, origin: config.origin_fence(), step: config.bgp.as_path_fence }
     }
 
-    #[cfg(feature = "daemon")]
     pub(crate) fn is_any_on(self) -> bool {
         self.med != MedFence::Off || self.crosses_ases()
     }
@@ -161,7 +153,6 @@ impl Fences {
 }
 
 /// What only placement needs.
-#[cfg(feature = "daemon")]
 impl Fences {
     /// What an owner sends for the attributes in a plan. A coordinator with another release or other settings may have
     /// planned no MED, or one that is not wanted.
@@ -202,12 +193,11 @@ impl Fences {
 }
 
 /// The prepend count of standby routes. Without the AS-path fence, a short path is enough to lose to the leader's.
-#[cfg(feature = "daemon")]
 pub(crate) fn configured_standby_prepend(step: Option<u8>) -> u8 {
     if step.is_some() { standby_prepend(step) } else { BACKUP_PREPEND }
 }
 
-#[cfg(all(test, feature = "daemon"))]
+#[cfg(test)]
 mod tests {
     use super::*;
     use crate::settings::tests::config;

@@ -266,7 +266,6 @@ impl Session {
 
     /// Changes the timers without leaving the current state. They are advertised in a Poll Sequence (§6.8.3), which
     /// starts when the remote system next sends a packet.
-    #[cfg(any(feature = "daemon", test))]
     pub(crate) fn set_timers(&mut self, tx: Duration, rx: Duration, multiplier: u8) {
         let config = Config { tx, rx, multiplier, ..self.config };
         self.requested = if config == self.config { None } else { Some(config) };

@@ -111,7 +111,6 @@ impl AdjOut {
     }
 
     /// Sets the names by which subsequent route sets select this session.
-    #[cfg(feature = "daemon")]
     pub(super) fn set_names(&mut self, names: PeerNames) {
         self.policy.names = names;
     }
@@ -184,7 +183,6 @@ impl AdjOut {
     }
 
     /// Queues an End-of-RIB for each family, behind the pending routes.
-    #[cfg(feature = "daemon")]
     pub(super) fn queue_end_of_rib(&mut self) {
         self.pending_end_of_rib.clone_from(&self.policy.profile.families);
     }
@@ -356,7 +354,6 @@ impl AdjOut {
     }
 
     /// The attributes that were last sent for each prefix of [`Self::announced`].
-    #[cfg(any(feature = "daemon", test))]
     pub(crate) const fn paths(&self) -> &Map<IpNetwork, Arc<Path>> {
         &self.paths
     }
@@ -367,7 +364,6 @@ impl AdjOut {
     }
 
     /// The families whose routes the session can carry.
-    #[cfg(feature = "daemon")]
     pub(crate) fn sendable_families(&self) -> impl Iterator<Item = Family> {
         self.policy.profile.sendable_families()
     }

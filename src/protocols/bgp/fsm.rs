@@ -33,10 +33,8 @@ use std::fmt;
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
-#[cfg(feature = "daemon")]
 pub(crate) use fallback::{Objection, needed_family};
 pub use negotiation::Negotiated;
-#[cfg(feature = "daemon")]
 pub(super) use negotiation::families_of;
 pub use peering::{Admission, Peering};
 pub use side::{BySide, Side};
@@ -159,7 +157,6 @@ pub enum StateName {
 
 impl StateName {
     /// Whether the state has a TCP connection.
-    #[cfg(feature = "daemon")]
     pub(super) fn is_connected(self) -> bool {
         self >= Self::OpenSent
     }

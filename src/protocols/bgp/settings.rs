@@ -44,7 +44,6 @@ pub type Passwords = BTreeMap<PeerKey, SecretString>;
 
 impl PeerSettings {
     /// Whether a declaration decides the session's settings, and not the flags.
-    #[cfg(feature = "daemon")]
     pub(super) const fn is_declared(&self) -> bool {
         self.overrides.is_some()
     }

@@ -21,7 +21,6 @@ pub(super) fn overrides(root: &Node) -> &[Node] {
 }
 
 /// A copy of the document in which `item` is the only override.
-#[cfg_attr(not(feature = "daemon"), expect(dead_code, reason = "only the daemon reads a file for all nodes"))]
 pub(super) fn with_only_override(root: &Node, item: &Node) -> Node {
     let entries = root.entries().iter().map(|entry| {
         if entry.key != OVERRIDES_KEY {
@@ -44,7 +43,6 @@ pub(in crate::settings) struct UnmatchedName {
 
 /// Which overrides to apply to a document. All variants but the first serve to cover every node at once.
 #[derive(Clone, Copy)]
-#[cfg_attr(not(feature = "daemon"), expect(dead_code, reason = "only the daemon reads a file for all nodes"))]
 pub(super) enum OverrideFilter<'a> {
     /// Those that select this node.
     ForNode(&'a Selection<'a>),

@@ -11,9 +11,7 @@ use super::{
 };
 use crate::base::time::SESSION_LOSS_GRACE;
 use crate::base::vip::WITHDRAW_LEAD;
-#[cfg(feature = "daemon")]
-use crate::settings::Election;
-use crate::settings::{Config, FenceMode, LeaseConfig, OriginFence, PeerSettings};
+use crate::settings::{Config, Election, FenceMode, LeaseConfig, OriginFence, PeerSettings};
 
 const STANDBY_RECOVERY: &str = "routers switch to a standby route";
 
@@ -70,7 +68,6 @@ pub(super) fn with_election(config: &Config, lease: &LeaseConfig) -> Vec<OutageE
 }
 
 /// How long the slowest router keeps a failed node's route, as the end of "clients wait". `None` without peers.
-#[cfg(feature = "daemon")]
 fn describe_wait(config: &Config, has_local_daemon: bool) -> Option<String> {
     let slowest = routers(config).into_iter().max_by_key(|router| router.detection.time)?;
     Some(match slowest.stale_route_time() {
@@ -81,13 +78,11 @@ fn describe_wait(config: &Config, has_local_daemon: bool) -> Option<String> {
 }
 
 /// Whether BFD removes a failed node's routes from all routers.
-#[cfg(feature = "daemon")]
 fn has_bfd(config: &Config, has_local_daemon: bool) -> bool {
     !has_local_daemon && config.bgp.peers.iter().all(|peer| peer.bfd.is_some())
 }
 
 /// The settings that would shorten that wait, as "A or B". A pinned attribute is the operator's choice, and stays.
-#[cfg(feature = "daemon")]
 fn describe_remedies(config: &Config, has_local_daemon: bool) -> Option<String> {
     let mut remedies = Vec::new();
     if !has_bfd(config, has_local_daemon) {
@@ -102,7 +97,6 @@ fn describe_remedies(config: &Config, has_local_daemon: bool) -> Option<String> 
 
 /// How long clients wait after a power loss if routers cannot compare two nodes' MEDs, and which settings shorten that.
 /// `None` if the operator has chosen another fence or BFD, or if no route is elected.
-#[cfg(feature = "daemon")]
 pub(crate) fn advise_on_med(config: &Config, has_local_daemon: bool) -> Option<(String, String)> {
     let elects_services = config.services.is_some() && !has_unelected_services(config);
     let has_elected_routes = config.election.is_some() || elects_services;
@@ -114,7 +108,6 @@ pub(crate) fn advise_on_med(config: &Config, has_local_daemon: bool) -> Option<(
 }
 
 /// What a failure that leaves a stale route costs in a fabric, where routers cannot compare MED. `None` without peers.
-#[cfg(feature = "daemon")]
 pub(super) fn describe_racks(config: &Config) -> Option<String> {
     let has_local_daemon = config.bgp.peers.iter().any(|peer| peer.host.is_loopback());
     let wait = describe_wait(config, has_local_daemon)?;
@@ -143,7 +136,6 @@ pub(super) fn describe_racks(config: &Config) -> Option<String> {
 }
 
 /// How long the slowest router keeps a failed node's route, if only MED can displace it. `None` with another fence.
-#[cfg(feature = "daemon")]
 pub(super) fn wait_across_racks(config: &Config) -> Option<Outage> {
     let has_origin_fence = matches!(config.origin_fence(), OriginFence::On { .. });
     if has_origin_fence || config.bgp.as_path_fence.is_some() {
@@ -153,7 +145,6 @@ pub(super) fn wait_across_racks(config: &Config) -> Option<Outage> {
 }
 
 /// What a power loss costs the Services that every node advertises. `None` if there are none, or without peers.
-#[cfg(feature = "daemon")]
 pub(super) fn describe_unelected_services(config: &Config) -> Option<String> {
     if !has_unelected_services(config) {
         return None;
@@ -167,7 +158,6 @@ pub(super) fn describe_unelected_services(config: &Config) -> Option<String> {
 }
 
 /// Whether the routes of Services come from every eligible node. MetalLB's advertisements elect only for ARP and NDP.
-#[cfg(feature = "daemon")]
 pub(crate) fn has_unelected_services(config: &Config) -> bool {
     let Some(services) = &config.services else { return false };
     services.election == Election::None || config.metallb_namespace.is_some()

@@ -8,7 +8,6 @@
 mod attribute;
 mod capability;
 mod community;
-#[cfg(feature = "daemon")]
 mod graceful_restart;
 mod header;
 mod inbox;
@@ -27,7 +26,6 @@ use ipnetwork::IpNetwork;
 
 pub(crate) use capability::MULTIPROTOCOL;
 pub use community::{Communities, Community, CommunityError};
-#[cfg(feature = "daemon")]
 pub(crate) use graceful_restart::RestartState;
 pub use header::{HEADER_LEN, MAX_LEN, MessageType, frame_len, message_type};
 pub use inbox::Inbox;

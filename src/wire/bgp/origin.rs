@@ -27,7 +27,6 @@ impl Origin {
     }
 
     /// The next less preferred value, if there is one. Otherwise the same.
-    #[cfg(feature = "daemon")]
     pub(crate) const fn worse(self) -> Self {
         match self {
             Self::Igp => Self::Egp,

@@ -123,7 +123,6 @@ impl Pool {
     }
 
     /// The first item in the value of a key that allows nothing, with what was expected.
-    #[cfg(feature = "daemon")]
     pub(super) fn invalid_permit(&self, key: &str, value: &str) -> Option<(String, &'static str)> {
         let key = key.to_ascii_lowercase();
         let is_kind = |permit: Permit| key.starts_with(&format!("{}-", permit.name()));

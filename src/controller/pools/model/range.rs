@@ -55,13 +55,11 @@ fn parse_last(first: IpAddr, text: &str) -> Option<IpAddr> {
 }
 
 /// Warns of a valid entry of a pool that probably has more addresses than intended.
-#[cfg(feature = "daemon")]
 pub(crate) fn size_warning(entry: &str) -> Option<Message> {
     host_bits_warning(entry).or_else(|| span_warning(entry))
 }
 
 /// Warns of a CIDR such as `10.0.0.200/24`, whose addresses begin below the one that is written.
-#[cfg(feature = "daemon")]
 fn host_bits_warning(entry: &str) -> Option<Message> {
     let cidr: ipnetwork::IpNetwork = entry.trim().parse().ok()?;
     let (written, first, last) = (cidr.ip(), cidr.network(), cidr.broadcast());
@@ -76,7 +74,6 @@ fn host_bits_warning(entry: &str) -> Option<Message> {
 }
 
 /// Warns of a range such as `192.168.0.200-192.186.0.220`, whose ends are in different networks.
-#[cfg(feature = "daemon")]
 fn span_warning(entry: &str) -> Option<Message> {
     let (first, last) = parse_range(entry).ok()?;
     // A /16 for IPv4, and a subnet for IPv6.
@@ -113,7 +110,6 @@ mod tests {
     }
 
     #[test]
-    #[cfg(feature = "daemon")]
     fn only_a_range_with_a_mistyped_network_gets_a_warning() {
         for text in [
             "192.168.0.200-192.186.0.220",

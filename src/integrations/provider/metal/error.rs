@@ -83,13 +83,11 @@ impl MetalError {
     }
 
     /// Marks the error as specific to one resource.
-    #[cfg(feature = "daemon")]
     pub(super) fn for_one_resource(self) -> Self {
         Self { concerns_one_resource: true, ..self }
     }
 
     /// Whether requests for other resources may still succeed.
-    #[cfg(feature = "daemon")]
     pub(super) const fn affects_one_resource(&self) -> bool {
         self.concerns_one_resource
     }

@@ -218,7 +218,6 @@ impl DeviceEntry {
     }
 
     /// Whether more than the first label says that this is the node's device.
-    #[cfg(feature = "daemon")]
     pub(super) fn is_strong_match(&self, node: NodeIdentity<'_>) -> bool {
         self.match_with(node) > Some(DeviceMatch::FirstLabel)
     }

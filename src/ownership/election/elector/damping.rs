@@ -156,7 +156,6 @@ impl Damping {
     }
 
     /// Whether the next health check can show that the fault is this node's own.
-    #[cfg(feature = "daemon")]
     pub(super) const fn awaits_check(&self) -> bool {
         matches!(self.fault_scope, Some(FaultScope::Unclear { .. }))
     }

@@ -245,5 +245,5 @@ impl Failover {
     }
 }
 
-#[cfg(all(test, feature = "daemon"))]
+#[cfg(test)]
 mod stored_tests;

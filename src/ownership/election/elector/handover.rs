@@ -99,7 +99,6 @@ pub(super) enum ReleaseOutcome {
 
 impl Elector {
     /// Whether a handover waits for the result of the next health check.
-    #[cfg(feature = "daemon")]
     pub(crate) const fn awaits_check(&self) -> bool {
         self.is_holder() && self.damping.awaits_check()
     }

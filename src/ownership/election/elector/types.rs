@@ -100,7 +100,6 @@ pub enum Input {
     },
 }
 
-#[cfg(feature = "daemon")]
 impl Input {
     /// The version of the Lease that the input carries.
     pub(crate) const fn record(&self) -> Option<&Record> {

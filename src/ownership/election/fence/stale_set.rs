@@ -133,5 +133,5 @@ pub(super) fn whole_seconds(time: Duration) -> u32 {
     u32::try_from(seconds).unwrap_or(u32::MAX)
 }
 
-#[cfg(all(test, feature = "daemon"))]
+#[cfg(test)]
 mod stored_tests;

@@ -2,7 +2,6 @@
 //!
 //! These records have only the annotations that older releases write, and no node confirms a withdrawal.
 
-#[cfg(feature = "daemon")]
 mod stale_routes;
 
 use super::*;

@@ -209,5 +209,5 @@ impl Sender {
     }
 }
 
-#[cfg(all(test, feature = "daemon"))]
+#[cfg(test)]
 mod tests;

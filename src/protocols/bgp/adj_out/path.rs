@@ -86,7 +86,6 @@ impl Path {
 
 impl Profile {
     /// The negotiated families for which the session has a next hop.
-    #[cfg(feature = "daemon")]
     pub(super) fn sendable_families(&self) -> impl Iterator<Item = Family> {
         self.families.iter().copied().filter(|family| self.next_hop(*family).is_some())
     }

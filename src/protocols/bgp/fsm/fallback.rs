@@ -8,7 +8,6 @@
 //! address detection ends, so only a refusal that lasts changes the offer.
 
 use std::collections::BTreeSet;
-#[cfg(feature = "daemon")]
 use std::net::IpAddr;
 use std::time::Duration;
 
@@ -25,7 +24,6 @@ const QUICK_RETRY_PERIOD: Duration = Duration::from_secs(6);
 
 /// The family to keep if a session can have only one: that of all `addresses`, or else that of the `peer`.
 /// An unnumbered peer has no address, and keeps IPv4.
-#[cfg(feature = "daemon")]
 pub(crate) fn needed_family(addresses: impl IntoIterator<Item = IpAddr>, peer: Option<IpAddr>) -> Family {
     let mut families = addresses.into_iter().map(|address| Family::of(address.into()));
     if let Some(first) = families.next()
@@ -103,13 +101,11 @@ pub(super) struct Fallback {
 }
 
 impl Fallback {
-    #[cfg(feature = "daemon")]
     pub(super) fn new(first_offer: BTreeSet<Family>, transport: Family) -> Self {
         Self { first_offer, transport, needed: transport, rejections: 0, ceases: Ceases::default() }
     }
 
     /// Whether the second offer is still to be answered.
-    #[cfg(feature = "daemon")]
     pub(super) const fn is_pending(&self) -> bool {
         self.rejections == 1
     }
@@ -182,7 +178,7 @@ impl Fallback {
     }
 }
 
-#[cfg(all(test, feature = "daemon"))]
+#[cfg(test)]
 mod tests {
     use super::StateName::{Connect, OpenSent};
     use super::*;

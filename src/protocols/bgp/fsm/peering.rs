@@ -57,14 +57,12 @@ impl Peering {
     }
 
     /// Sets a fixed pause between connection attempts (ConnectRetryTime, RFC 4271 §10), or restores the backoff.
-    #[cfg(feature = "daemon")]
     pub(crate) const fn set_connect_retry(&mut self, pause: Option<std::time::Duration>) {
         self.machines.outgoing.connect_retry = pause;
     }
 
     /// Lets the state machines offer other address families to a router that rejects theirs. `transport` is the family
     /// of the peer's address.
-    #[cfg(feature = "daemon")]
     pub(crate) fn enable_fallback(&mut self, transport: crate::wire::bgp::Family) {
         for side in Side::ALL {
             let first_offer = self.config.families.clone();
@@ -73,7 +71,6 @@ impl Peering {
     }
 
     /// Sets the family that remains if the router rejects the OPEN without a reason.
-    #[cfg(feature = "daemon")]
     pub(crate) fn set_needed_family(&mut self, side: Side, family: crate::wire::bgp::Family) {
         if let Some(fallback) = &mut self.machines[side].fallback {
             fallback.needed = family;
@@ -81,7 +78,6 @@ impl Peering {
     }
 
     /// Whether the router has rejected the first offer of address families, and has yet to answer the second.
-    #[cfg(feature = "daemon")]
     pub(crate) fn is_falling_back(&self, side: Side) -> bool {
         self.machines[side].fallback.as_ref().is_some_and(super::Fallback::is_pending)
     }

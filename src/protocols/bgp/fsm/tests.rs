@@ -8,7 +8,6 @@ use std::time::Duration;
 use super::*;
 use crate::wire::bgp::{Capability, Open, Outcome, ReceivedUpdate, error};
 
-#[cfg(feature = "daemon")]
 mod families;
 mod pair;
 mod peering;
