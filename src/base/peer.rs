@@ -144,6 +144,23 @@ impl PeerSettings {
     pub(crate) fn description(&self) -> Option<&str> {
         self.description.as_deref()
     }
+
+    /// Whether a declaration decides the session's settings, and not the flags.
+    pub(crate) const fn is_declared(&self) -> bool {
+        self.overrides.is_some()
+    }
+
+    pub(crate) fn requests_graceful_restart(&self) -> bool {
+        self.overrides.is_some_and(|overrides| overrides.graceful_restart)
+    }
+
+    /// Whether incoming connections from this peer are accepted.
+    pub(crate) const fn accepts_incoming(&self) -> bool {
+        match self.connect {
+            Connect::Active => false,
+            Connect::Passive | Connect::Both => true,
+        }
+    }
 }
 
 /// The name of the API object that declares a peer.

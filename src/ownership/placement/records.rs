@@ -44,38 +44,39 @@ const PLAN_KIND: &str = "placement";
 /// The class that kube-vip and vipcast serve by default.
 const DEFAULT_CLASS: &str = "kube-vip.io/kube-vip-class";
 
-impl WatchScope {
-    /// The scopes that have a label of their own.
-    const LABELED: [Self; 5] = [Self::All, Self::Broadcast, Self::Healthy, Self::Proxied, Self::Unimpaired];
-    /// The scopes whose labels the head and the shards have, so that every node that follows the plan sees them.
-    const WITH_PLAN: [Self; 2] = [Self::All, Self::Broadcast];
+/// The scopes that have a label of their own.
+const LABELED_SCOPES: [WatchScope; 5] =
+    [WatchScope::All, WatchScope::Broadcast, WatchScope::Healthy, WatchScope::Proxied, WatchScope::Unimpaired];
+/// The scopes whose labels the head and the shards have, so that every node that follows the plan sees them.
+const PLAN_SCOPES: [WatchScope; 2] = [WatchScope::All, WatchScope::Broadcast];
 
-    /// The label that selects the records in this scope.
-    const fn label(self) -> &'static str {
-        match self {
-            Self::All => "vipcast.io/placement",
-            Self::Broadcast | Self::Cell(_) => "vipcast.io/broadcast",
-            Self::Healthy => "vipcast.io/healthy",
-            Self::Proxied => "vipcast.io/proxied",
-            Self::Unimpaired => "vipcast.io/unimpaired",
-        }
+/// The label that selects the records in `scope`.
+const fn scope_label(scope: WatchScope) -> &'static str {
+    match scope {
+        WatchScope::All => "vipcast.io/placement",
+        WatchScope::Broadcast | WatchScope::Cell(_) => "vipcast.io/broadcast",
+        WatchScope::Healthy => "vipcast.io/healthy",
+        WatchScope::Proxied => "vipcast.io/proxied",
+        WatchScope::Unimpaired => "vipcast.io/unimpaired",
     }
+}
 
-    /// Whether a watch with this scope shows the member Lease with `report`.
-    fn includes(self, report: &Report, is_coordinator: bool) -> bool {
-        // The narrower scopes leave out a member whose epoch has ended.
-        if self != Self::All && report.state == MemberState::Revoked {
-            return false;
+/// Whether a watch with `scope` shows the member Lease with `report`.
+fn is_in_scope(scope: WatchScope, report: &Report, is_coordinator: bool) -> bool {
+    // The narrower scopes leave out a member whose epoch has ended.
+    if scope != WatchScope::All && report.state == MemberState::Revoked {
+        return false;
+    }
+    let impairments = &report.profile.impairments;
+    match scope {
+        WatchScope::All => true,
+        WatchScope::Broadcast => is_coordinator,
+        WatchScope::Cell(cell) => is_coordinator || report.cell() == Some(cell),
+        WatchScope::Healthy => impairments.iter().all(|impairment| *impairment == Impairment::NoProxy),
+        WatchScope::Proxied if report.profile.has_only_agent => {
+            is_in_scope(WatchScope::Healthy, report, is_coordinator)
         }
-        let impairments = &report.profile.impairments;
-        match self {
-            Self::All => true,
-            Self::Broadcast => is_coordinator,
-            Self::Cell(cell) => is_coordinator || report.cell() == Some(cell),
-            Self::Healthy => impairments.iter().all(|impairment| *impairment == Impairment::NoProxy),
-            Self::Proxied if report.profile.has_only_agent => Self::Healthy.includes(report, is_coordinator),
-            Self::Proxied | Self::Unimpaired => impairments.is_empty(),
-        }
+        WatchScope::Proxied | WatchScope::Unimpaired => impairments.is_empty(),
     }
 }
 
@@ -161,7 +162,7 @@ impl Records {
 
     /// The label selector of a watch. That of a cell also matches what all nodes watch.
     fn selector(&self, scope: WatchScope) -> String {
-        let label = scope.label();
+        let label = scope_label(scope);
         let value = label_value(&self.name_prefix);
         if let WatchScope::Cell(cell) = scope {
             return format!("{label} in ({value},{})", self.cell_value(cell));
@@ -354,8 +355,8 @@ impl Records {
         let Some(mut lease) = store.get(name, self.timeout).await.map_err(classify_error)? else { return Ok(()) };
         let labels = lease.metadata.labels.get_or_insert_default();
         let previous_labels = labels.clone();
-        for scope in WatchScope::WITH_PLAN {
-            labels.insert(scope.label().to_owned(), label_value(&self.name_prefix));
+        for scope in PLAN_SCOPES {
+            labels.insert(scope_label(scope).to_owned(), label_value(&self.name_prefix));
         }
         if *labels != previous_labels {
             store.put(lease, self.timeout).await.map_err(classify_error)?;
@@ -370,7 +371,7 @@ impl Records {
             lease.metadata.resource_version = Some(version.0);
             lease.metadata.uid = Some(uid);
         }
-        self.fill_lease(lease, name, key, text, |scope| WatchScope::WITH_PLAN.contains(&scope))
+        self.fill_lease(lease, name, key, text, |scope| PLAN_SCOPES.contains(&scope))
     }
 
     /// Updates `lease`, the stored member Lease, to hold `report` and to replace `version`.
@@ -378,11 +379,11 @@ impl Records {
         lease.metadata.resource_version = version.map(|version| version.0);
         let text = serde_json::to_string(report).unwrap_or_default();
         let name = self.member(&report.node);
-        let mut lease = self.fill_lease(lease, &name, REPORT, text, |scope| scope.includes(report, is_coordinator));
+        let mut lease = self.fill_lease(lease, &name, REPORT, text, |scope| is_in_scope(scope, report, is_coordinator));
         if let Some(cell) = report.cell() {
             let labels = lease.metadata.labels.get_or_insert_default();
             // The coordinator keeps the label's broadcast value, because all nodes watch it.
-            labels.entry(WatchScope::Cell(cell).label().to_owned()).or_insert_with(|| self.cell_value(cell));
+            labels.entry(scope_label(WatchScope::Cell(cell)).to_owned()).or_insert_with(|| self.cell_value(cell));
         }
         lease
     }
@@ -405,11 +406,11 @@ impl Records {
         metadata.annotations.get_or_insert_default().insert(key.to_owned(), text);
 
         let labels: &mut BTreeMap<String, String> = metadata.labels.get_or_insert_default();
-        for scope in WatchScope::LABELED {
+        for scope in LABELED_SCOPES {
             if is_in_scope(scope) {
-                labels.insert(scope.label().to_owned(), label_value(&self.name_prefix));
+                labels.insert(scope_label(scope).to_owned(), label_value(&self.name_prefix));
             } else {
-                labels.remove(scope.label());
+                labels.remove(scope_label(scope));
             }
         }
 

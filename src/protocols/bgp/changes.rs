@@ -3,6 +3,8 @@
 //! Peers are identified by key. Changing a setting used to bind, connect or negotiate resets the session; other
 //! settings are applied to the running session.
 
+use secrecy::ExposeSecret;
+
 use super::settings::{PeerKey, PeerSettings, SpeakerConfig};
 
 /// The affected peers by kind of change, sorted by key. Unlisted peers are unchanged.
@@ -75,7 +77,73 @@ pub(super) fn classify_change(
     new_peer: &PeerSettings,
 ) -> Effect {
     let is_same_speaker = has_same_session_parameters(&old_config.for_peer(old_peer), &new_config.for_peer(new_peer));
-    if is_same_speaker { old_peer.effect_of_change(new_peer) } else { Effect::Restarted }
+    if is_same_speaker { effect_of_change(old_peer, new_peer) } else { Effect::Restarted }
+}
+
+/// What a change from `old` to `new` means for the session. `avoid_source` and `names` are derived, and so are ignored.
+fn effect_of_change(old: &PeerSettings, new: &PeerSettings) -> Effect {
+    // The pattern is exhaustive, so that a new field does not compile until it is classified.
+    let PeerSettings {
+        host,
+        port,
+        asn,
+        description,
+        password,
+        password_file: _,
+        hops,
+        connect,
+        source,
+        avoid_source: _,
+        families,
+        has_default_families,
+        require_families,
+        extended_next_hop,
+        next_hop_v4,
+        next_hop_v6,
+        attributes,
+        bfd,
+        shutdown_text,
+        graceful_shutdown,
+        loopback_next_hop,
+        connect_retry,
+        vrf,
+        names: _,
+        // Apart from Graceful Restart, these are compared as speaker settings.
+        overrides: _,
+    } = old;
+
+    let is_same_connection = *host == new.host
+        && *port == new.port
+        && *source == new.source
+        && *vrf == new.vrf
+        && *connect == new.connect
+        && *hops == new.hops
+        // A changed password is rotated in place. Only adding or removing one needs a new connection.
+        && password.is_some() == new.password.is_some();
+    let is_same_open = *asn == new.asn
+        && *families == new.families
+        && *has_default_families == new.has_default_families
+        && *require_families == new.require_families
+        && *extended_next_hop == new.extended_next_hop
+        && old.requests_graceful_restart() == new.requests_graceful_restart();
+    let has_same_next_hops = *next_hop_v4 == new.next_hop_v4
+        && *next_hop_v6 == new.next_hop_v6
+        && *loopback_next_hop == new.loopback_next_hop;
+    // BFD renegotiates its timers in place.
+    let has_same_bfd_mode = bfd.map(|bfd| bfd.strict) == new.bfd.map(|bfd| bfd.strict);
+    if !(is_same_connection && is_same_open && has_same_next_hops && has_same_bfd_mode) {
+        return Effect::Restarted;
+    }
+
+    let new_password = new.password.as_ref().map(ExposeSecret::expose_secret);
+    let has_same_live_settings = *description == new.description
+        && *attributes == new.attributes
+        && *shutdown_text == new.shutdown_text
+        && *graceful_shutdown == new.graceful_shutdown
+        && *bfd == new.bfd
+        && *connect_retry == new.connect_retry
+        && password.as_ref().map(ExposeSecret::expose_secret) == new_password;
+    if has_same_live_settings { Effect::Nothing } else { Effect::Adjusted }
 }
 
 /// Whether the speaker settings that every session depends on are equal. The listen port is not among them.

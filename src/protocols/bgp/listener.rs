@@ -20,7 +20,7 @@ use tokio::task::JoinSet;
 use super::error::Error;
 use super::gtsm::MAX_TTL;
 use super::next_hops::is_link_local;
-use super::settings::{Connect, LocalEnd, PeerKey, PeerSettings, SpeakerConfig};
+use super::settings::{LocalEnd, PeerKey, PeerSettings, SpeakerConfig};
 use super::socket::{self, check_password_length};
 use crate::base::clock::{now, sleep_until};
 use crate::base::ip_version::IpVersion;
@@ -422,16 +422,6 @@ pub(super) fn refuse(stream: &TcpStream, notification: &Notification) {
 
 /// The listen addresses and the peers that each serves.
 type Bindings<'a> = BTreeMap<SocketAddr, Vec<&'a PeerSettings>>;
-
-impl PeerSettings {
-    /// Whether incoming connections from this peer are accepted.
-    pub(super) const fn accepts_incoming(&self) -> bool {
-        match self.connect {
-            Connect::Active => false,
-            Connect::Passive | Connect::Both => true,
-        }
-    }
-}
 
 /// Validates the peers that accept incoming connections, and assigns each to all listen addresses of its IP version.
 fn bindings(config: &SpeakerConfig) -> Result<Bindings<'_>, Error> {

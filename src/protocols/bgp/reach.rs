@@ -68,7 +68,7 @@ pub(crate) async fn reach(
     probe: Probe,
     connect_timeout: Duration,
 ) -> Result<Reach, Error> {
-    let target = peer.target(config);
+    let target = config.target(peer);
     if target.is_out_of_reach() {
         return Ok(Reach::OutOfReach);
     }
@@ -98,7 +98,7 @@ pub(crate) async fn reach(
 /// process's session.
 pub(crate) fn connected_speaker(peer: &PeerSettings, config: &SpeakerConfig) -> io::Result<Option<OtherSpeaker>> {
     // Without a route or a source address, no connection is possible.
-    let Ok((local, remote)) = peer.target(config).ends(&|address| peer.avoid_source.contains(&address)) else {
+    let Ok((local, remote)) = config.target(peer).ends(&|address| peer.avoid_source.contains(&address)) else {
         return Ok(None);
     };
     // The other speaker may have accepted its connection on the standard port, or on the configured one.
@@ -147,7 +147,7 @@ async fn classify_connection(
         }
         if may_send_open {
             may_send_open = false;
-            let open = Outgoing::Open(peer.fsm_config(config, 0).open());
+            let open = Outgoing::Open(config.fsm_config(peer, 0).open());
             stream.write_all(&encode(&open, &Session::default())).await?;
         }
     }

@@ -36,7 +36,7 @@ impl SpeakerConfig {
 
         let mut keys = BTreeSet::new();
         for peer in &self.peers {
-            peer.check(self)?;
+            self.check_peer(peer)?;
             self.check_bfd(peer)?;
             let is_new = keys.insert(peer.key());
             if !is_new {
@@ -56,59 +56,57 @@ impl SpeakerConfig {
         }
         Ok(())
     }
-}
 
-impl PeerSettings {
     /// Fails if the source address is a VIP, or if the kernel rejects the peer's TCP-MD5 key.
-    fn check(&self, config: &SpeakerConfig) -> Result<(), Error> {
-        if let LocalEnd::Address(address) = self.source
-            && self.avoid_source.contains(&address)
+    fn check_peer(&self, peer: &PeerSettings) -> Result<(), Error> {
+        if let LocalEnd::Address(address) = peer.source
+            && peer.avoid_source.contains(&address)
         {
-            return Err(Error::SourceIsVip(self.key(), address));
+            return Err(Error::SourceIsVip(peer.key(), address));
         }
-        self.target(config).probe()
+        self.target(peer).probe()
     }
 
-    /// Where and how to connect to this peer.
-    pub(super) fn target(&self, config: &SpeakerConfig) -> Target {
-        let address = match self.host {
+    /// Where and how to connect to `peer`.
+    pub(super) fn target(&self, peer: &PeerSettings) -> Target {
+        let address = match peer.host {
             PeerHost::Address(address) => address,
             PeerHost::Interface(_) => IpAddr::V6(LINK_LOCAL_PLACEHOLDER),
         };
 
-        let ttl = match self.hops {
-            Hops::Default if self.asn == Some(config.local_as) => TTL_IBGP,
+        let ttl = match peer.hops {
+            Hops::Default if peer.asn == Some(self.local_as) => TTL_IBGP,
             Hops::Default => TTL_EBGP,
             Hops::Multihop => TTL_MULTIHOP,
             Hops::Security(_) => gtsm::MAX_TTL,
         };
 
-        let peer = SocketAddr::new(address, self.port);
-        let lowest_ttl = match self.hops {
+        let address = SocketAddr::new(address, peer.port);
+        let lowest_ttl = match peer.hops {
             Hops::Security(hops) => Some(gtsm::lowest_ttl(hops)),
             Hops::Default | Hops::Multihop => None,
         };
         Target {
-            peer,
-            password: self.password.clone(),
+            peer: address,
+            password: peer.password.clone(),
             ttl,
             lowest_ttl,
-            source: self.source.clone(),
-            vrf: self.vrf.clone(),
+            source: peer.source.clone(),
+            vrf: peer.vrf.clone(),
         }
     }
 
-    /// The state machine's parameters for this peer. `config` must have been checked, so that its hold time fits.
-    pub(super) fn fsm_config(&self, config: &SpeakerConfig, seed: u64) -> fsm::Config {
+    /// The state machine's parameters for `peer`. The settings must have been checked, so that the hold time fits.
+    pub(super) fn fsm_config(&self, peer: &PeerSettings, seed: u64) -> fsm::Config {
         fsm::Config {
-            local_as: config.local_as,
-            router_id: config.router_id,
-            peer_as: self.asn,
-            hold_time: u16::try_from(config.hold_time.as_secs()).unwrap_or(u16::MAX),
-            keepalive: config.keepalive,
-            families: self.families.clone(),
-            require_families: self.require_families,
-            extended_next_hop: self.extended_next_hop,
+            local_as: self.local_as,
+            router_id: self.router_id,
+            peer_as: peer.asn,
+            hold_time: u16::try_from(self.hold_time.as_secs()).unwrap_or(u16::MAX),
+            keepalive: self.keepalive,
+            families: peer.families.clone(),
+            require_families: peer.require_families,
+            extended_next_hop: peer.extended_next_hop,
             seed,
         }
     }

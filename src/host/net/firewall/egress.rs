@@ -18,7 +18,7 @@ use rtnetlink::sys::protocols::NETLINK_NETFILTER;
 use super::batch::{Batch, ChainType, KeyType, element_lookup};
 use super::expr::Mark::Packet;
 use super::expr::{
-    Field, INVALID, IP_CT_DIR_ORIGINAL, IPPROTO_TCP, NEW, Statement, TCP_ACK, clamp_mss, has_state, in_set,
+    Field, INVALID, IP_CT_DIR_ORIGINAL, IPPROTO_TCP, NEW, Statement, TCP_ACK, clamp_mss, has_state, in_family, in_set,
     is_for_this_host, not_in_set, octets, padded_name, snat_to, snat_to_itself, update_set, verdict,
 };
 use super::port_filter::accept_allowed_ports;
@@ -151,7 +151,7 @@ fn drop_early_replies(batch: &mut Batch, plan: &Plan) {
         add_addresses(batch, addresses, family, plan.service_ports.keys(), Some(GUARD_LIFETIME));
         accept_allowed_ports(batch, INPUT, "served", family, &service_destinations(plan));
         let rule = [
-            family.matches(),
+            in_family(family),
             in_set(&[Field::Destination(family)], addresses),
             Field::Protocol.is(&[IPPROTO_TCP]),
             Field::TcpFlags.has_any(&[TCP_ACK]),
@@ -224,7 +224,7 @@ fn mark_and_accept(mask: MarkMask, mark: EgressMark) -> Statement {
 /// Matches the replies on connections that were opened by an address in `set`.
 fn is_reply_to(family: IpVersion, set: &str) -> Statement {
     let is_reply = Field::Direction.is_not(&[IP_CT_DIR_ORIGINAL]);
-    [is_reply, family.matches(), in_set(&[Field::OriginalSource(family)], set)].concat()
+    [is_reply, in_family(family), in_set(&[Field::OriginalSource(family)], set)].concat()
 }
 
 /// Restricts the tunnel to nodes, keeps the CNI plugin from masquerading inside it, and fits TCP segments into it.
@@ -244,8 +244,8 @@ fn protect_tunnel(batch: &mut Batch, nodes: &BTreeSet<IpAddr>, port: u16, mtu: u
         }
 
         batch.add_rule(FORWARD, [drop_forwarded(family, port, set)]);
-        batch.add_rule(FORWARD, [into_tunnel(), family.matches(), clamp_mss(max_segment_size(family, mtu))]);
-        batch.add_rule(POSTROUTING, [into_tunnel(), family.matches(), snat_to_itself(family)]);
+        batch.add_rule(FORWARD, [into_tunnel(), in_family(family), clamp_mss(max_segment_size(family, mtu))]);
+        batch.add_rule(POSTROUTING, [into_tunnel(), in_family(family), snat_to_itself(family)]);
     }
 }
 
@@ -314,7 +314,7 @@ impl<'a> SelectorBuilder<'a> {
         // The pods' requests to destinations that are not exempt. Each option of the policy narrows this further.
         let mut matches = vec![
             Field::Direction.is(&[IP_CT_DIR_ORIGINAL]),
-            family.matches(),
+            in_family(family),
             in_set(&[Field::OriginalSource(family)], &pods),
             not_in_set(destination, &family_set_name(EXEMPT, family)),
         ];
@@ -385,7 +385,7 @@ fn exclude_ipvs(batch: &mut Batch, mask: MarkMask, family: IpVersion, pods: &str
     let rule = [
         Field::InputName.is_not(&padded_name(NAME)),
         Field::Direction.is(&[IP_CT_DIR_ORIGINAL]),
-        family.matches(),
+        in_family(family),
         in_set(&[Field::OriginalSource(family)], pods),
         is_for_this_host(),
         Packet.set(mark),

@@ -85,18 +85,16 @@ const REGISTER_LENGTH: u32 = 4;
 /// The expressions of one match or statement. A rule is a sequence of these.
 pub(super) type Statement = Vec<Expressions>;
 
-impl IpVersion {
-    /// `meta nfproto FAMILY`
-    pub(super) fn matches(self) -> Statement {
-        Field::Family.is(&[self.nfproto()])
-    }
+/// `meta nfproto FAMILY`
+pub(super) fn in_family(version: IpVersion) -> Statement {
+    Field::Family.is(&[nfproto(version)])
+}
 
-    pub(super) fn nfproto(self) -> u8 {
-        u8::from(match self {
-            Self::V4 => NetfilterProtoFamily::IPv4,
-            Self::V6 => NetfilterProtoFamily::IPv6,
-        })
-    }
+pub(super) fn nfproto(version: IpVersion) -> u8 {
+    u8::from(match version {
+        IpVersion::V4 => NetfilterProtoFamily::IPv4,
+        IpVersion::V6 => NetfilterProtoFamily::IPv6,
+    })
 }
 
 /// A value that a rule reads from the packet or from its conntrack entry.
@@ -376,7 +374,7 @@ pub(super) fn snat_to_itself(family: IpVersion) -> Statement {
 fn nat(kind: i32, family: IpVersion, operand: u16) -> Expressions {
     let attributes = vec![
         be32(NFTA_NAT_TYPE, kind.cast_unsigned()),
-        be32(NFTA_NAT_FAMILY, family.nfproto().into()),
+        be32(NFTA_NAT_FAMILY, nfproto(family).into()),
         be32(operand, REGISTER.into()),
     ];
     Expressions::Other { expression_type: "nat".to_owned(), attributes }

@@ -12,7 +12,7 @@ use netlink_packet_netfilter::NetfilterProtoFamily;
 use netlink_packet_netfilter::nftables::InetHookNumber::PreRouting;
 
 use super::batch::{Batch, ChainType, KeyType};
-use super::expr::{Field, IP_CT_DIR_ORIGINAL, in_set, octets, verdict};
+use super::expr::{Field, IP_CT_DIR_ORIGINAL, in_family, in_set, octets, verdict};
 use super::keeper::{Failures, Table};
 use super::rules::{BEFORE_KUBE_PROXY, icmp};
 use super::sets::{add_addresses, family_set_name, port_key, put_address};
@@ -162,9 +162,9 @@ pub(super) fn add_rules(batch: &mut Batch, allowed: &Set<Allowed>, lifetime: Opt
         let is_for_service = in_set(&[Field::Destination(family)], set);
         // A packet without a conntrack entry has no direction, so the drop rule cannot test for it.
         let is_reply = Field::Direction.is_not(&[IP_CT_DIR_ORIGINAL]);
-        batch.add_rule(CHAIN, [family.matches(), is_for_service.clone(), is_reply, verdict(libc::NF_ACCEPT)]);
+        batch.add_rule(CHAIN, [in_family(family), is_for_service.clone(), is_reply, verdict(libc::NF_ACCEPT)]);
         let not_icmp = Field::Protocol.is_not(&[icmp(family)]);
-        batch.add_rule(CHAIN, [family.matches(), is_for_service, not_icmp, verdict(libc::NF_DROP)]);
+        batch.add_rule(CHAIN, [in_family(family), is_for_service, not_icmp, verdict(libc::NF_DROP)]);
     }
 }
 
@@ -197,7 +197,7 @@ pub(super) fn accept_allowed_ports(
     let entries = allowed.iter().filter(|entry| IpVersion::of(entry.address) == family);
     let elements: Vec<_> = entries.map(allowed_key).collect();
     batch.add_set(set, key, &elements);
-    batch.add_rule(chain, [family.matches(), in_set(&fields, set), verdict(libc::NF_ACCEPT)]);
+    batch.add_rule(chain, [in_family(family), in_set(&fields, set), verdict(libc::NF_ACCEPT)]);
 }
 
 /// `address . protocol . port`, each part padded to whole registers.

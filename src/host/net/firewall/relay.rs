@@ -17,7 +17,7 @@ use rtnetlink::sys::protocols::NETLINK_NETFILTER;
 use self::sender::CONNECTIONS;
 use super::Firewall;
 use super::batch::{Batch, element_dump};
-use super::expr::{Field, Statement, duplicate_to, in_set, reset};
+use super::expr::{Field, Statement, duplicate_to, in_set, nfproto, reset};
 use super::sets::add_addresses;
 use crate::base::ip_version::IpVersion;
 use crate::host::net::conntrack::HEADER_LENGTH;
@@ -41,7 +41,7 @@ impl Firewall {
     }
 
     fn relay_batch(&self, family: IpVersion, plan: &Plan, port: u16) -> Batch {
-        let mut batch = Batch::begin_in(family.nfproto().into(), &self.name);
+        let mut batch = Batch::begin_in(nfproto(family).into(), &self.name);
         batch.add_table();
         batch.flush_table();
         receiver::add(&mut batch, family, plan, port, Statement::new());
@@ -57,7 +57,7 @@ impl Firewall {
         const NODES: &str = "nodes";
         let addresses = Vec::from_iter(matches::addresses(&plan.received));
         IpVersion::ALL.into_iter().try_for_each(|family| {
-            let mut batch = Batch::begin_in(family.nfproto().into(), NAME);
+            let mut batch = Batch::begin_in(nfproto(family).into(), NAME);
             batch.add_persistent_table();
             add_addresses(&mut batch, NODES, family, plan.nodes.iter(), Some(retention));
             add_addresses(&mut batch, ADDRESSES, family, addresses.iter(), Some(RESTART_TIME));
@@ -71,7 +71,7 @@ impl Firewall {
     pub(in crate::host::net) fn remove_left_relay(&self) -> io::Result<()> {
         for name in [LEGACY_TABLE, NAME] {
             for family in IpVersion::ALL {
-                let mut batch = Batch::begin_in(family.nfproto().into(), name);
+                let mut batch = Batch::begin_in(nfproto(family).into(), name);
                 batch.delete_table();
                 ignore_missing(self.commit(batch))?;
             }
@@ -94,7 +94,7 @@ impl Firewall {
         let mut socket = Socket::open(NETLINK_NETFILTER)?;
         let mut connections = Vec::new();
         for family in IpVersion::ALL {
-            let request = element_dump(family.nfproto().into(), &self.name, CONNECTIONS);
+            let request = element_dump(nfproto(family).into(), &self.name, CONNECTIONS);
             connections.extend(socket.dump(request, parse_connections)?.into_iter().flatten());
         }
         Ok(connections)

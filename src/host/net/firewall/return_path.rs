@@ -7,7 +7,9 @@ use std::net::IpAddr;
 use netlink_packet_netfilter::nftables::InetHookNumber::{LocalOut, PostRouting, PreRouting};
 
 use super::batch::{Batch, ChainType};
-use super::expr::{Field, IP_CT_DIR_ORIGINAL, Mark, Statement, arrived_on, in_set, leaves_through, returns_elsewhere};
+use super::expr::{
+    Field, IP_CT_DIR_ORIGINAL, Mark, Statement, arrived_on, in_family, in_set, leaves_through, returns_elsewhere,
+};
 use super::sets::{add_addresses, family_set_name};
 use super::{AFTER_DNAT, Firewall, OUTPUT, POSTROUTING, PREROUTING};
 use crate::base::ip_version::IpVersion;
@@ -94,5 +96,5 @@ fn add_network(batch: &mut Batch, mask: MarkMask, slot: Slot, network: &Network)
 
 /// `ct original ip daddr @vips4` or `ct original ip6 daddr @vips6`
 fn is_for_vip(version: IpVersion) -> Statement {
-    [version.matches(), in_set(&[Field::OriginalDestination(version)], &family_set_name(VIPS, version))].concat()
+    [in_family(version), in_set(&[Field::OriginalDestination(version)], &family_set_name(VIPS, version))].concat()
 }

@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use netlink_packet_netfilter::nftables::InetHookNumber::{LocalIn, LocalOut, PreRouting};
 
 use super::batch::{Batch, ChainType};
-use super::expr::{Field, IP_CT_DIR_ORIGINAL, IPPROTO_TCP, Statement, dnat_to_port, octets, set_tcp_port};
+use super::expr::{Field, IP_CT_DIR_ORIGINAL, IPPROTO_TCP, Statement, dnat_to_port, in_family, octets, set_tcp_port};
 use super::{OUTPUT, PREROUTING};
 use crate::base::ip_version::IpVersion;
 
@@ -31,7 +31,7 @@ pub(super) fn redirect(batch: &mut Batch, addresses: &BTreeSet<IpAddr>, from: u1
         for &address in addresses {
             let family = IpVersion::of(address);
             let rule = [
-                family.matches(),
+                in_family(family),
                 Field::Destination(family).is(&octets(address)),
                 is_to_tcp_port(from),
                 dnat_to_port(family, to),

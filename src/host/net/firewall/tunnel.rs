@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use netlink_packet_netfilter::nftables::InetHookNumber::{Forward, LocalIn, PreRouting};
 
 use super::batch::{Batch, ChainType};
-use super::expr::{Field, Statement, in_set, set_packet_mark, verdict};
+use super::expr::{Field, Statement, in_family, in_set, set_packet_mark, verdict};
 use super::sets::{add_addresses, family_set_name};
 use crate::base::ip_version::IpVersion;
 use crate::host::net::vxlan::ADMITTED;
@@ -35,7 +35,7 @@ pub(super) fn admit() -> Statement {
 }
 
 pub(super) fn to_tunnel_port(family: IpVersion, port: u16) -> Statement {
-    [Field::Protocol.is(&[UDP]), Field::DestinationPort.is(&port.to_be_bytes()), family.matches()].concat()
+    [Field::Protocol.is(&[UDP]), Field::DestinationPort.is(&port.to_be_bytes()), in_family(family)].concat()
 }
 
 /// Drops a packet for the tunnel of a node in the set `nodes`. It belongs in a forward chain, because masquerading would

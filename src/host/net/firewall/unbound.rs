@@ -7,7 +7,7 @@ use ipnetwork::IpNetwork;
 use netlink_packet_netfilter::nftables::InetHookNumber::{Forward, LocalOut, PreRouting};
 
 use super::batch::{Batch, ChainType};
-use super::expr::{Field, dnat_to, in_set, verdict};
+use super::expr::{Field, dnat_to, in_family, in_set, verdict};
 use super::rules::{BEFORE_KUBE_PROXY, icmp};
 use super::sets::{add_addresses, add_networks, family_set_name, put_address};
 use super::{OUTPUT, PREROUTING};
@@ -96,7 +96,7 @@ pub(super) fn add_loop_guard(batch: &mut Batch, addresses: &Set<IpAddr>, uplinks
             for output in &uplinks.outputs {
                 // With an index, a saved ruleset could be loaded only while the interface exists.
                 let mut rule = vec![
-                    family.matches(),
+                    in_family(family),
                     in_set(&[Field::Destination(family)], set),
                     Field::InputName.is_interface(input),
                     Field::OutputName.is_interface(output),
@@ -127,7 +127,7 @@ fn redirect_pings(
     let set = &family_set_name(&pinged_set(number), family);
     add_addresses(batch, set, family, addresses.iter(), None);
     let mut rule = vec![
-        family.matches(),
+        in_family(family),
         Field::Protocol.is(&[icmp(family)]),
         Field::IcmpType.is(&[echo_request(family)]),
         in_set(&[Field::Destination(family)], set),

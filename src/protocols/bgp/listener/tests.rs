@@ -5,6 +5,7 @@ use socket2::SockRef;
 
 use super::*;
 use crate::base::captured_log::CapturedLog;
+use crate::base::peer::Connect;
 use crate::host::namespace::{expect_idle, until};
 
 const TIMEOUT: Duration = Duration::from_secs(20);

@@ -12,16 +12,16 @@ use socket2::SockRef;
 
 use super::*;
 use crate::base::captured_log::CapturedLog;
-use crate::base::peer::SpeakerOverrides;
-use crate::base::peer::{BfdSettings, Hops, LocalEnd};
+use crate::base::peer::{BfdSettings, Hops, LocalEnd, SpeakerOverrides};
 use crate::base::time::Until;
 use crate::base::vip::Announcement;
 use crate::host::sockopt;
 use crate::protocols::bfd::{HopMode, Path};
 use crate::protocols::bgp::SpeakerConfig;
 use crate::protocols::bgp::adj_out::AdjOut;
-use crate::wire::bgp::Family;
-use crate::wire::bgp::{Capability, NextHop, Notification, Open, Outgoing, RestartState, Session, Update, encode};
+use crate::wire::bgp::{
+    Capability, Family, NextHop, Notification, Open, Outgoing, RestartState, Session, Update, encode,
+};
 
 const LOCAL_AS: u32 = 65001;
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -53,7 +53,7 @@ pub(super) fn peer_with(settings: PeerSettings, routes: publish::Receiver<RouteS
         listener: None,
         graceful_restart: None,
     };
-    let peer = Peer::new(settings.fsm_config(&config, 1), settings.target(&config), settings, context);
+    let peer = Peer::new(config.fsm_config(&settings, 1), config.target(&settings), settings, context);
     (peer.unwrap(), statuses)
 }
 

@@ -50,7 +50,7 @@ async fn attempt(probe: Probe, asn: u32) -> Vec<u8> {
 async fn only_the_intended_router_gets_an_open_and_none_a_keepalive() {
     assert_eq!(attempt(Probe::Connect, 65000).await, [0; 0]);
     assert_eq!(attempt(Probe::Open, 65002).await, [0; 0]);
-    let open = Outgoing::Open(router().1.fsm_config(&config(), 0).open());
+    let open = Outgoing::Open(config().fsm_config(&router().1, 0).open());
     assert_eq!(attempt(Probe::Open, 65000).await, encode(&open, &Session::default()));
 }
 
@@ -65,7 +65,7 @@ async fn a_vip_is_no_source_for_an_attempt() {
 #[tokio::test]
 async fn a_router_that_waits_for_the_open_gets_one() {
     let (listener, peer) = router();
-    let open = encode(&Outgoing::Open(peer.fsm_config(&config(), 0).open()), &Session::default());
+    let open = encode(&Outgoing::Open(config().fsm_config(&peer, 0).open()), &Session::default());
     let router = thread::spawn(move || {
         let (mut stream, _) = listener.accept().unwrap();
         stream.set_read_timeout(Some(TIMEOUT)).unwrap();

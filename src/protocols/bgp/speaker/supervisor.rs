@@ -177,8 +177,8 @@ impl Supervisor {
             graceful_restart: self.graceful_restart_for(settings),
         };
 
-        let fsm_config = settings.fsm_config(&config, rand::random());
-        let peer = Peer::new(fsm_config, settings.target(&config), settings.clone(), context)
+        let fsm_config = config.fsm_config(settings, rand::random());
+        let peer = Peer::new(fsm_config, config.target(settings), settings.clone(), context)
             .map_err(|error| Error::Timer(key, error))?;
         let task =
             PeerTask { desired, initial_config: config, initial_settings: settings.clone(), id: None, incoming: None };

@@ -150,7 +150,7 @@ fn an_ipv6_vip_is_not_replaced_by_a_link_local_source() {
         ..PeerSettings::new(PeerHost::Address("fd00::fe".parse().unwrap()), 179, Some(65000))
     };
     for source in [peer.source.clone(), LocalEnd::Any] {
-        let target = PeerSettings { source, ..peer.clone() }.target(&config(Vec::new()));
+        let target = config(Vec::new()).target(&PeerSettings { source, ..peer.clone() });
         let ends = target.ends(&|address| peer.avoid_source.contains(&address));
         assert!(matches!(ends, Err(Error::NoSource(..))), "{ends:?}");
     }
