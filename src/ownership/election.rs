@@ -34,6 +34,8 @@ pub(crate) mod record;
 mod recovery;
 pub(crate) mod response;
 mod rivalry;
+mod service_lease;
+pub(crate) mod spread;
 mod state;
 pub(crate) mod store;
 

@@ -4,7 +4,7 @@ pub(crate) mod claims;
 pub(crate) mod drain;
 pub(crate) mod election;
 pub(crate) mod health;
-pub(crate) mod legacy;
+pub(crate) mod kube_vip;
 pub(crate) mod liveness;
 pub(crate) mod paxos;
 pub(crate) mod peering;

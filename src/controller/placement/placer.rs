@@ -23,7 +23,7 @@ use crate::host::net::Links;
 use crate::integrations::kube::inventory::Inventory;
 use crate::ownership::election::Leadership;
 use crate::ownership::election::elector::Moment;
-use crate::ownership::legacy::Holder;
+use crate::ownership::kube_vip::Holder;
 use crate::ownership::liveness::{AnnounceMode, Evidence};
 use crate::ownership::placement::agent::{Actions, Agent, AgentInputs, AgentSettings, Event, WatchScope};
 use crate::ownership::placement::choice::Strategy;

@@ -4,7 +4,7 @@
 
 use crate::ownership::election::Leadership;
 use crate::ownership::election::record::Record;
-use crate::ownership::legacy::releases::Holder;
+use crate::ownership::kube_vip::holder::Holder;
 
 /// The kind of the current holder, and of this node's predecessor.
 #[derive(Clone, Debug, Default)]

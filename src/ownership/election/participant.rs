@@ -20,7 +20,7 @@ use super::rivalry::{FamilyComparison, FamilyLack, SessionComparison};
 use super::{Candidate, Leadership, OtherCandidates};
 use crate::base::time::Instant;
 use crate::base::vip::{Condition, Grant, HealthImpairment, NodeHealth, Peering, Tenure};
-use crate::ownership::legacy::Holder;
+use crate::ownership::kube_vip::Holder;
 use crate::ownership::liveness::{Contact, Evidence, Interest};
 use crate::ownership::paxos::survey::Survey;
 use crate::settings::LeaseConfig;

@@ -7,7 +7,7 @@ use crate::ownership::election::history::History;
 use crate::ownership::election::priority::Failback;
 use crate::ownership::election::response::FailedCall;
 use crate::ownership::election::{Candidate, Leadership};
-use crate::ownership::legacy::Holder;
+use crate::ownership::kube_vip::Holder;
 
 /// The state of the election for one lease.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -6,7 +6,7 @@ use std::path::Path;
 use crate::base::files;
 use crate::ownership::election::instance;
 use crate::ownership::election::names::hex_digest;
-use crate::ownership::legacy::releases::PLACING;
+use crate::ownership::kube_vip::holder::PLACING;
 use crate::settings::Config;
 
 /// The size limit of the kernel's boot ID, which is a UUID.

@@ -21,8 +21,8 @@ use crate::base::time::Instant;
 use crate::base::vip::{Nodes, ObjectName};
 use crate::ownership::election::directory::{Rivals, WithdrawnTerms};
 use crate::ownership::election::lease::{FailoverInputs, ShutdownListener};
+use crate::ownership::election::service_lease::ServiceLease;
 use crate::ownership::election::{ElectionInputs, LeaseElection, OtherCandidates, Releaser, ShutdownCommand};
-use crate::ownership::legacy::ServiceLease;
 use crate::settings::LeaseConfig;
 
 /// How long a shutdown waits for the write that confirms its withdrawals.

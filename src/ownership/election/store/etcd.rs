@@ -21,7 +21,7 @@ use super::{Call, LeaseStore, OpenError, conflict, is_selected, name_of, to_json
 use crate::base::publish;
 use crate::base::vip::ObjectName;
 use crate::integrations::kube::{CallError, Rejection, Selector, Vips, WatchScope, WatchUpdate};
-use crate::ownership::legacy::Interlock;
+use crate::ownership::kube_vip::Interlock;
 use crate::settings::{EtcdConfig, LeaseConfig};
 pub(crate) use client::EtcdError;
 use client::{Client, call_error};

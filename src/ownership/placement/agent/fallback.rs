@@ -16,7 +16,7 @@ use super::view::View;
 use crate::base::time::Instant;
 use crate::base::vip::FenceAttributes;
 use crate::ownership::election::elector::Moment;
-use crate::ownership::legacy::Holder;
+use crate::ownership::kube_vip::Holder;
 
 /// What the leases leave for the coordinator to do.
 pub(super) enum LeaseStep {

@@ -18,7 +18,7 @@ use super::super::succession::Cell;
 use crate::base::time::Instant;
 use crate::integrations::kube::inventory::Inventory;
 use crate::ownership::election::record::Version;
-use crate::ownership::legacy::Holder;
+use crate::ownership::kube_vip::Holder;
 use crate::ownership::liveness::{AnnounceMode, Evidence};
 use crate::ownership::session::Fences;
 use crate::settings::LeaseConfig;

@@ -20,12 +20,11 @@ use crate::base::vip::{Assignment, Grant, Role};
 use crate::integrations::kube::inventory::Inventory;
 use crate::ownership::election::elector::Moment;
 use crate::ownership::election::record::{MicroTime, Version};
-use crate::ownership::legacy::Holder;
+use crate::ownership::kube_vip::Holder;
 use crate::ownership::liveness::AnnounceMode;
 use crate::ownership::liveness::tests::network::Network;
 use crate::ownership::session::{Fences, MedFence};
-use crate::settings::LeaseConfig;
-use crate::settings::OriginFence;
+use crate::settings::{LeaseConfig, OriginFence};
 use plan_leases::PlanLeases;
 
 /// The length of one step. A request takes one step to reach the API, and its response another.

@@ -84,7 +84,7 @@ fn substitute_condition(health: NodeHealth, reason: String) -> Condition {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use crate::ownership::election::spread::*;
 
     fn others(names: &[&str]) -> OtherCandidates {
         let candidate = |name: &&str| Candidate { node: (*name).to_owned(), instance: format!("{name}/1") };

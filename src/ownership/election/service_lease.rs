@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 
 use tokio::task::JoinSet;
 
-use super::LeaseSpread;
 use crate::base::publish;
 use crate::base::vip::{Condition, ObjectName};
 use crate::ownership::election::OtherCandidates;
+use crate::ownership::election::spread::LeaseSpread;
 
 /// The inputs that decide this node's eligibility and rank for a per-Service lease.
 pub(crate) struct ServiceLease {

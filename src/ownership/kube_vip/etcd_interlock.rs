@@ -206,8 +206,8 @@ fn placeholder(claim: &Lease, leader: Option<String>) -> Lease {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use crate::ownership::election::store::etcd::proto::{RangeResponse, ResponseHeader, ResponseOp};
+    use crate::ownership::kube_vip::etcd_interlock::*;
 
     /// The etcd revision at which the directories are read.
     const READ_REVISION: i64 = 20;

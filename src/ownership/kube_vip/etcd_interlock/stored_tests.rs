@@ -1,6 +1,6 @@
 //! Finds the guard keys that an earlier build wrote.
 
-use super::Interlock;
+use crate::ownership::kube_vip::etcd_interlock::Interlock;
 use crate::settings::tests::config;
 
 #[test]
