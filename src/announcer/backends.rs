@@ -126,7 +126,7 @@ fn start_table(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::settings::tests::config;
+    use crate::settings::testing::config;
 
     #[test]
     fn the_mode_decides_how_addresses_are_bound() {

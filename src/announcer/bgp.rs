@@ -170,7 +170,7 @@ mod tests {
     use crate::protocols::bgp::adj_out::Unsendable;
     use crate::protocols::bgp::fsm::StateName;
     use crate::protocols::bgp::{Advertised, PeerHost};
-    use crate::settings::tests::config;
+    use crate::settings::testing::config;
     use crate::wire::bgp::Communities;
 
     fn vip(last: u8) -> Vip {

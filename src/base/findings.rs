@@ -1,6 +1,6 @@
 //! What is wrong, and what to do about it.
 //!
-//! Each check publishes its current findings to one list through a [`Publisher`]. The log, Events, the status and the
+//! Each check publishes its current findings to one list through a `Publisher`. The log, Events, the status and the
 //! metrics only render that list.
 
 use std::borrow::Cow;
@@ -9,7 +9,6 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use super::keyed::Set;
-use super::publish;
 
 /// All current findings, the most severe first.
 pub(crate) type Findings = Set<Finding>;
@@ -205,28 +204,5 @@ pub(crate) fn summarize(items: impl IntoIterator<Item = impl fmt::Display>) -> S
     match items.count() {
         0 => shown.join(", "),
         hidden => format!("{} and {hidden} more", shown.join(", ")),
-    }
-}
-
-/// Keeps one check's part of the list current. No two publishers may publish equal findings.
-#[derive(Debug)]
-pub(crate) struct Publisher {
-    list: publish::Sender<Findings>,
-    published: Findings,
-}
-
-impl Publisher {
-    pub(crate) fn new(list: &publish::Sender<Findings>) -> Self {
-        Self { list: list.clone(), published: Findings::new() }
-    }
-
-    /// Replaces this publisher's findings. An edited copy of the last ones costs only as much as has changed.
-    pub(crate) fn set(&mut self, findings: Findings) {
-        self.list.update(|list| {
-            for finding in findings.changed_keys(&self.published) {
-                list.put(finding.clone(), findings.contains(finding));
-            }
-        });
-        self.published = findings;
     }
 }

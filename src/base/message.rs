@@ -68,18 +68,19 @@ impl fmt::Display for Message {
     }
 }
 
+/// Lets tests compare a message with the line that an operator reads.
+#[cfg(test)]
+impl<T: AsRef<str>> PartialEq<T> for Message {
+    fn eq(&self, expected: &T) -> bool {
+        let line = self.to_string();
+        line == expected.as_ref()
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::base::findings::Kind;
-
-    /// Lets tests compare a message with the line that an operator reads.
-    impl<T: AsRef<str>> PartialEq<T> for Message {
-        fn eq(&self, expected: &T) -> bool {
-            let line = self.to_string();
-            line == expected.as_ref()
-        }
-    }
 
     #[test]
     fn no_punctuation_moves_text_into_the_remedy() {

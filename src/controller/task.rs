@@ -12,10 +12,11 @@ use std::sync::Arc;
 
 use tokio::sync::mpsc;
 
-use crate::base::findings::{Findings, Publisher};
+use crate::base::findings::Findings;
 use crate::base::observed::AnnouncerState;
 use crate::base::peer::{DeclaredPeer, PeerProblems};
 use crate::base::publish;
+use crate::base::publisher::Publisher;
 use crate::base::tasks::Tasks;
 use crate::base::vip::{Facts, Nodes, ObjectName};
 use crate::controller::dataplane::effects::{Effects, Reporter};

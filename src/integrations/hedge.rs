@@ -11,7 +11,7 @@ use std::time::Duration;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 
-use super::kube::{CallError, Rejection};
+use crate::base::call::{CallError, Rejection};
 
 /// The fractions of a call's timeout after which the second copy, and each further one, is sent.
 const FIRST_DELAY_DIVISOR: u32 = 9;

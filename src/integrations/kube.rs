@@ -16,7 +16,6 @@ pub(crate) mod events;
 mod fault;
 pub(crate) mod follow;
 mod health_check;
-pub(crate) mod inventory;
 mod kubeconfig;
 pub(crate) mod local;
 #[cfg(test)]
@@ -38,7 +37,7 @@ pub(crate) use backend_probe::BackendProber;
 pub(crate) use credentials::RANCHER_KUBECONFIGS;
 pub use endpoints::{Endpoint, EndpointUpdater, Endpoints};
 pub(crate) use endpoints::{EndpointSettings, initial_endpoints};
-pub use fault::{CallError, Rejection};
+pub(crate) use fault::call_error;
 pub use follow::{Selector, WATCH_IDLE_TIMEOUT, WatchScope, WatchUpdate, Watcher};
 pub use health_check::ProbeError;
 pub(crate) use health_check::{HttpProber, ProbeTarget};

@@ -30,6 +30,8 @@ mod reload;
 mod scalar;
 mod services;
 pub(crate) mod shutdown;
+#[cfg(test)]
+pub(crate) mod testing;
 mod types;
 mod typo;
 
@@ -76,4 +78,4 @@ pub use crate::base::peer::{BfdSettings, Connect, Hops, LocalEnd};
 pub use crate::base::vip::PeerHost;
 
 #[cfg(test)]
-pub(crate) mod tests;
+mod tests;

@@ -38,7 +38,7 @@ mod tests {
 
     use super::*;
     use crate::settings::options::{Kind, OPTIONS, Spec, named};
-    use crate::settings::tests::config;
+    use crate::settings::testing::config;
     use crate::settings::{Command, HostFacts, RawConfig, check};
 
     /// Options that no sample changes are skipped. This bound keeps the test from skipping most of them unnoticed.

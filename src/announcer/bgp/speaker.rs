@@ -246,7 +246,7 @@ mod tests {
     fn a_session_offers_the_other_family_only_if_it_may_carry_it() {
         use crate::wire::bgp::Family::{Ipv4Unicast as V4, Ipv6Unicast as V6};
         let offered = |flags: &[(&str, &str)]| {
-            let speaker = settings(&crate::settings::tests::config(flags, &[]), Ipv4Addr::LOCALHOST);
+            let speaker = settings(&crate::settings::testing::config(flags, &[]), Ipv4Addr::LOCALHOST);
             Vec::from_iter(speaker.peers[0].families.clone())
         };
         let over_ipv6 = ("bgppeers", "[fd00::1]:65001");
@@ -264,7 +264,7 @@ mod tests {
         ] {
             assert_eq!(offered(&[flag]), [V4, V6], "{flag:?}");
         }
-        let reloadable = Config { has_file: true, ..crate::settings::tests::config(&[], &[]) };
+        let reloadable = Config { has_file: true, ..crate::settings::testing::config(&[], &[]) };
         assert_eq!(settings(&reloadable, Ipv4Addr::LOCALHOST).peers[0].families, [V4, V6].into());
     }
 }

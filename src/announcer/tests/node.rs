@@ -17,7 +17,7 @@ use crate::host::namespace::{Neighbor, TIMEOUT, expect, ip, is_up, isolate, unti
 use crate::host::net::lan::{ClaimKind, ObservedClaim};
 use crate::host::net::{Lan, LinkWatch, Links, Mac, removals};
 use crate::protocols::bgp::{HostAddresses, RouteSet, Speaker, SpeakerHandle};
-use crate::settings::tests::config;
+use crate::settings::testing::config;
 
 /// The control plane's address.
 pub(in crate::announcer) const VIP: &str = "10.0.0.40";

@@ -14,7 +14,7 @@ use crate::base::vip::{Announcement, Claim, Facts, Grant, Leftovers, Nodes, Rete
 use crate::host::namespace::{Neighbor, exhaust_sockets, expect, expect_idle, ip, isolate, until};
 use crate::host::net::{self, Addresses};
 use crate::settings::Config;
-use crate::settings::tests::config;
+use crate::settings::testing::config;
 use crate::wire::bgp::Origin;
 
 const TABLE: net::Table = net::Table { id: 198, protocol: 248, is_local: false };

@@ -20,9 +20,8 @@ use crate::host::namespace::expect;
 use crate::protocols::bgp::fsm::{Negotiated, StateName};
 use crate::protocols::bgp::{PeerSettings, PeerStatus, RouteSet, Speaker};
 use crate::settings::Config;
-use crate::settings::tests::config;
-use crate::wire::bgp::Family;
-use crate::wire::bgp::{Capability, Message, Open, Outgoing, Session, decode, encode};
+use crate::settings::testing::config;
+use crate::wire::bgp::{Capability, Family, Message, Open, Outgoing, Session, decode, encode};
 
 fn declared(port: u16) -> DeclaredPeer {
     DeclaredPeer {

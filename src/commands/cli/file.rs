@@ -64,7 +64,7 @@ pub(super) fn read(path: &Path) -> Result<String, ReadError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::files::tests::{saved_forms, with_file};
+    use crate::base::files::testing::{saved_forms, with_file};
 
     #[test]
     fn a_file_may_come_from_any_editor() {

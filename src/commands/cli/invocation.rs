@@ -113,7 +113,7 @@ pub(super) fn variables(
 mod tests {
     use super::*;
     use crate::base::message::Message;
-    use crate::settings::tests::facts;
+    use crate::settings::testing::facts;
 
     #[test]
     fn an_invalid_kubernetes_addr_has_its_own_remedy() {

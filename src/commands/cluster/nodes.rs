@@ -20,10 +20,10 @@ use super::api::{self, Api, get};
 use super::data::NodeResponse;
 use super::discovery::{self, Instance};
 use super::keys::Keys;
+use crate::base::call::CallError;
 use crate::daemon::status::document::NodeStatus;
 use crate::integrations::hedge::{self, Next, Policy};
 use crate::integrations::http::Client;
-use crate::integrations::kube::CallError;
 use crate::ownership::status_page::StatusKey;
 
 /// The number of nodes that are queried at a time.

@@ -15,15 +15,16 @@ use serde_json::Value;
 
 use self::migration::Present;
 use super::{Check, lan};
+use crate::base::call::CallError;
+use crate::base::inventory::Inventory;
 use crate::base::labels::Labels;
 use crate::controller::metallb::forecast::{self, Protocol, Snapshot};
 use crate::controller::metallb::{Kind, NodeView, Object, Store, Translator};
 use crate::controller::pools::Pools;
 use crate::controller::pools::model::Model;
 use crate::controller::pools::node_addresses::PORTS_ANNOTATION;
-use crate::integrations::kube::inventory::Inventory;
 use crate::integrations::kube::nodes::Node;
-use crate::integrations::kube::{CallError, Endpoint, WatchUpdate};
+use crate::integrations::kube::{Endpoint, WatchUpdate, call_error};
 use crate::settings::{Config, ServicesConfig, shortened};
 
 /// The timeout of one list.
@@ -375,7 +376,7 @@ async fn get<T: DeserializeOwned>(endpoint: &Endpoint, path: &str) -> Result<T, 
     match tokio::time::timeout(TIMEOUT, response).await {
         Ok(Ok(object)) => Ok(object),
         Ok(Err(kube::Error::Api(status))) if status.code == StatusCode::NOT_FOUND.as_u16() => Err(ReadError::NotFound),
-        Ok(Err(error)) => Err(ReadError::Failed(error.into())),
+        Ok(Err(error)) => Err(ReadError::Failed(call_error(error))),
         Err(_) => Err(ReadError::Failed(CallError::timeout(TIMEOUT))),
     }
 }

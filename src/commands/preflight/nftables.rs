@@ -50,7 +50,7 @@ fn features(config: &Config, links: &Links) -> Vec<(&'static str, Verdict)> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::settings::tests::config;
+    use crate::settings::testing::config;
 
     fn errors(flags: &[(&str, &str)]) -> Vec<&'static str> {
         let features = features(&config(flags, &[]), &Links::new());

@@ -12,7 +12,7 @@ use crate::controller::ipam::source::not_found;
 use crate::controller::pools::Pools;
 use crate::controller::pools::config_map::Pool;
 use crate::integrations::kube::rbac::Rule;
-use crate::integrations::kube::{CallError, Endpoint};
+use crate::integrations::kube::{Endpoint, call_error};
 use crate::settings::{Config, PoolName};
 
 /// Adds the checks of the pool ConfigMap, and returns its pools unless it cannot be read.
@@ -41,7 +41,7 @@ pub(super) async fn run_checks(
                 .remedy(required_rule.to_string())
                 .command(grant_command(config))
         }
-        Ok(Err(error)) => Check::unknown(subject, format!("failed to read the ConfigMap: {}", CallError::from(error))),
+        Ok(Err(error)) => Check::unknown(subject, format!("failed to read the ConfigMap: {}", call_error(error))),
         Err(_) => Check::unknown(subject, "timed out reading the ConfigMap"),
     };
     checks.push(failure);

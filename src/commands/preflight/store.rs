@@ -8,8 +8,9 @@ use kube::api::{Api, PostParams};
 use tokio::time::timeout;
 
 use super::{Check, LeaseState, Verdict};
+use crate::base::call::{CallError, Rejection};
 use crate::daemon::checks::state::check_lease_duration;
-use crate::integrations::kube::{CallError, Endpoint, Rejection, Vips};
+use crate::integrations::kube::{Endpoint, Vips, call_error};
 use crate::ownership::election::store::etcd::{EtcdError, EtcdStore};
 use crate::ownership::election::store::kubernetes;
 use crate::ownership::election::store::members::local_member;
@@ -157,7 +158,7 @@ fn failed_dry_run(config: &LeaseConfig, error: &CallError) -> Check {
 
 async fn with_timeout<T>(limit: Duration, request: impl Future<Output = kube::Result<T>>) -> Result<T, CallError> {
     match timeout(limit, request).await {
-        Ok(response) => Ok(response?),
+        Ok(response) => response.map_err(call_error),
         Err(_) => Err(CallError::unavailable(format!("timed out after {limit:?}"))),
     }
 }

@@ -14,10 +14,11 @@ use std::time::Duration;
 
 pub(in crate::controller) use self::task::Inputs;
 use crate::base::clock::{now, timeout_at};
-use crate::base::findings::{Code, Finding, Kind, Publisher};
+use crate::base::findings::{Code, Finding, Kind};
 use crate::base::keyed::Map;
 use crate::base::observed::AnnouncerState;
 use crate::base::publish;
+use crate::base::publisher::Publisher;
 use crate::base::tasks::Tasks;
 use crate::base::time::Instant;
 use crate::base::vip::Vip;

@@ -17,13 +17,13 @@ use self::reachability::{PROBE_INTERVAL, Reachability};
 use super::effects::{EgressState, Feature, Problem, RETRY_INTERVAL, Reporter};
 use super::locator::Locator;
 use crate::base::clock::now;
+use crate::base::inventory::Inventory;
 use crate::base::publish;
 use crate::base::time::Instant;
 use crate::controller::request::needs::Needs;
 use crate::host::net::egress::{Egress, Peer, Plan, REFRESH_INTERVAL};
 use crate::host::net::monitor::{Monitor, Subject};
 use crate::host::net::{Link, Links, MarkMask, StepError, is_routable};
-use crate::integrations::kube::inventory::Inventory;
 use crate::integrations::kube::nodes::NodeAddresses;
 use crate::settings::EgressConfig;
 

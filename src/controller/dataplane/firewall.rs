@@ -10,9 +10,10 @@ use tokio::task::block_in_place;
 
 use self::ports::OpenPorts;
 use crate::base::clock::LazyTimer;
-use crate::base::findings::{Publisher, Severity};
+use crate::base::findings::Severity;
 use crate::base::observed::AnnouncerState;
 use crate::base::publish;
+use crate::base::publisher::Publisher;
 use crate::base::vip::Vip;
 use crate::controller::reconcile::DesiredServices;
 use crate::host::net::{FilterTables, Guard, Link, Links};

@@ -16,6 +16,7 @@ use super::ledger::{Ledger, PoolErrors, Reservation, search};
 use super::recording::{AllocationWrite, WriteOutcome};
 use super::source::PoolSource;
 use crate::base::annotations::ADDRESSES;
+use crate::base::call::{CallError, Rejection};
 use crate::base::clock::{Timer, now, sleep_until};
 use crate::base::labels::Labels;
 use crate::base::publish;
@@ -30,9 +31,9 @@ use crate::controller::request::watched::{Service, object};
 use crate::controller::request::{ServiceObject, ServiceRequest, pooled, read};
 use crate::controller::writer::service_api::REQUEST_TIMEOUT;
 use crate::controller::writer::{REFUSED, ServiceWriter};
+use crate::integrations::kube::Route;
 use crate::integrations::kube::events::Notice;
 use crate::integrations::kube::follow::list_all;
-use crate::integrations::kube::{CallError, Rejection, Route};
 use crate::ownership::election::record::RESUMED;
 use crate::settings::ServicesConfig;
 

@@ -13,6 +13,7 @@ use tokio::sync::oneshot;
 use tokio::task::AbortHandle;
 use tokio::time::sleep;
 
+use crate::base::call::{CallError, Rejection};
 use crate::base::clock::{now, sleep_until};
 use crate::base::ip_version::IpVersion;
 use crate::base::keyed::Map;
@@ -21,8 +22,8 @@ use crate::controller::reconcile::ServiceVerdict;
 use crate::controller::request::{DhcpRequest, LEASED};
 use crate::controller::writer::service_api::{Part, REQUEST_TIMEOUT, edit_service};
 use crate::controller::writer::{NO_ADDRESS, ServiceWriter};
+use crate::integrations::kube::Route;
 use crate::integrations::kube::events::{Notice, Subject};
-use crate::integrations::kube::{CallError, Rejection, Route};
 use crate::protocols::dhcp::DhcpClient;
 
 /// Gives all nodes time to unbind an address before its lease is released.

@@ -16,6 +16,7 @@ use super::ledger::is_same_request;
 use crate::base::annotations::{
     ADDRESSES, ALLOCATED, ALLOCATED_FROM, INTERFACE, PINNED, POOL_LABELS, REPLACED, VIP_HOST,
 };
+use crate::base::call::{CallError, Rejection};
 use crate::controller::pools::Pools;
 use crate::controller::pools::config_map::Allocation;
 use crate::controller::pools::model::Model;
@@ -26,7 +27,7 @@ use crate::controller::request::record::{IMPLEMENTATION, Record};
 use crate::controller::request::watched::{Service, WatchedService};
 use crate::controller::request::{AddressSource, ServiceRequest, read};
 use crate::controller::writer::service_api::{Part, edit_service, set_marks};
-use crate::integrations::kube::{CallError, Rejection, Route};
+use crate::integrations::kube::Route;
 use crate::settings::ServicesConfig;
 
 /// An allocation that is to be written.

@@ -7,8 +7,9 @@ use futures::StreamExt as _;
 use k8s_openapi::api::core::v1::ConfigMap;
 use tokio::sync::mpsc;
 
-use crate::base::findings::{Finding, Findings, Kind, Publisher};
+use crate::base::findings::{Finding, Findings, Kind};
 use crate::base::publish::{Closed, Receiver, Sender};
+use crate::base::publisher::Publisher;
 use crate::controller::findings::POOL_MISSING;
 use crate::controller::pools::Pools;
 use crate::controller::pools::config_map::Pool;

@@ -4,8 +4,9 @@
 
 use super::object::{Kind, Object};
 use super::watch::REQUEST_TIMEOUT;
+use crate::base::call::{CallError, Rejection};
 use crate::base::clock::sleep_until;
-use crate::integrations::kube::{CallError, Rejection, Route};
+use crate::integrations::kube::Route;
 
 /// The state of a CRD or namespace, whose deletion deletes its objects.
 pub(super) enum Parent {

@@ -13,7 +13,9 @@ use serde_json::{Value, json};
 use super::object::{Kind, Object};
 use super::report::{ObservedStatus, StatusKey, StatusReconciler, StatusUpdate};
 use super::watch::REQUEST_TIMEOUT;
+use crate::base::call::{CallError, Rejection};
 use crate::base::clock::{now, sleep_until};
+use crate::base::inventory::Inventory;
 use crate::base::observed::AnnouncerState;
 use crate::base::peer::DeclaredPeer;
 use crate::base::publish;
@@ -22,8 +24,7 @@ use crate::base::vip::{Nodes, ObjectName};
 use crate::controller::ipam::usage::Usages;
 use crate::controller::writer::ServiceWriter;
 use crate::controller::writer::terms::Terms;
-use crate::integrations::kube::inventory::Inventory;
-use crate::integrations::kube::{CallError, Endpoints, Rejection, Route};
+use crate::integrations::kube::{Endpoints, Route};
 
 /// How often the objects are listed, which repairs failed writes and foreign changes.
 const LIST_INTERVAL: Duration = Duration::from_secs(60);

@@ -7,11 +7,11 @@ use serde_json::{Value, json};
 use super::object::{Kind, Object};
 use super::store::Store;
 use super::translate::{NodeView, Translation, Translator};
+use crate::base::inventory::{HOSTNAME_LABEL, Inventory, NodeInfo};
 use crate::base::peer::{BfdSettings, Hops};
 use crate::base::time::Instant;
 use crate::controller::pools::model::{Coverage, EXCLUDE_LABEL, PoolScope};
 use crate::integrations::kube::WatchUpdate;
-use crate::integrations::kube::inventory::{HOSTNAME_LABEL, Inventory, NodeInfo};
 use crate::wire::bgp::Family;
 
 /// Objects are as old as their first `put`. The local node is `a`.

@@ -18,6 +18,7 @@ use super::pools::{Overlap, ParsedPool};
 use super::schema::Invalid;
 use super::store::Store;
 use crate::base::findings::{self, Finding, Severity};
+use crate::base::inventory::Inventory;
 use crate::base::labels::Labels;
 use crate::base::message::Message;
 use crate::base::peer::{BfdSettings, DeclaredPeer};
@@ -26,7 +27,6 @@ use crate::controller::pools::model::{
     AddressPool, BgpAdvertisement, Coverage, EXCLUDE_LABEL, L2Advertisement, Model, PoolId,
 };
 use crate::integrations::kube::WatchUpdate;
-use crate::integrations::kube::inventory::Inventory;
 
 /// The label that every node implicitly has. MetalLB's speakers do not see it, so a selector can tell the two apart.
 const SPEAKER_LABEL: &str = "vipcast.io/speaker";

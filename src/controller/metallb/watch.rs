@@ -19,18 +19,20 @@ use super::object::{Kind, Object};
 use super::parent::Parent;
 use super::store::Store;
 use super::translate::{Effect, NodeView, Problem, Translator};
+use crate::base::call::CallError;
 use crate::base::clock::{now, sleep_until};
-use crate::base::findings::{Findings, Publisher};
+use crate::base::findings::Findings;
 use crate::base::labels::Labels;
 use crate::base::peer::{DeclaredPeer, PeerProblems};
 use crate::base::publish;
+use crate::base::publisher::Publisher;
 use crate::base::tasks::Tasks;
 use crate::controller::pools::model::Model;
 use crate::controller::writer::enqueue;
 use crate::integrations::kube::events::{Notice, Subject};
 use crate::integrations::kube::follow::ListError;
 use crate::integrations::kube::nodes::{Lookup, NodeWatch};
-use crate::integrations::kube::{CallError, Endpoints, Route, Selector, WatchScope, WatchUpdate, Watcher};
+use crate::integrations::kube::{Endpoints, Route, Selector, WatchScope, WatchUpdate, Watcher};
 
 /// The timeout of one API request.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);

@@ -14,12 +14,12 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use self::pass::RenderPass;
+use crate::base::inventory::Inventory;
 use crate::base::keyed::Map;
 use crate::base::message::Message;
 use crate::base::time::Instant;
 use crate::base::vip::{Claim, Nodes, ObjectName, Role, Tenure, Vip};
 use crate::controller::reconcile::{DesiredServices, Reconciled, ServiceVerdict};
-use crate::integrations::kube::inventory::Inventory;
 use crate::ownership::placement::Placements;
 use crate::ownership::placement::agent::{Agent, PlacementMode};
 use crate::ownership::placement::duties::Duty;

@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 
+use crate::base::inventory::Inventory;
 use crate::base::keyed::Map;
 use crate::base::publish;
 use crate::base::vip::ObjectName;
 use crate::controller::reconcile::{DesiredServices, ServiceVerdict, dedicated_lease};
-use crate::integrations::kube::inventory::Inventory;
 use crate::ownership::election::names::candidate_lease;
 use crate::ownership::election::store::owned::Owners;
 use crate::settings::Config;

@@ -12,6 +12,7 @@ use super::output::{Output, Renderer};
 use super::profile::{NamedInterfaces, ProfileInputs};
 use super::proxy::DataPlane;
 use super::settings::PlacementSettings;
+use crate::base::inventory::Inventory;
 use crate::base::keyed::Map;
 use crate::base::observed::AnnouncerState;
 use crate::base::time::Instant;
@@ -20,7 +21,6 @@ use crate::base::vip::{
 };
 use crate::controller::reconcile::Reconciled;
 use crate::host::net::Links;
-use crate::integrations::kube::inventory::Inventory;
 use crate::ownership::election::Leadership;
 use crate::ownership::election::elector::Moment;
 use crate::ownership::kube_vip::Holder;
@@ -356,11 +356,11 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
+    use crate::base::inventory::NodeInfo;
     use crate::base::time::Until;
     use crate::base::vip::FenceAttributes;
     use crate::controller::placement::proxy::Proxy;
     use crate::host::net::Link;
-    use crate::integrations::kube::inventory::NodeInfo;
     use crate::ownership::election::record::MicroTime;
     use crate::ownership::placement::storage::StorageLimits;
     use crate::settings::LeaseConfig;

@@ -6,10 +6,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::proxy::Proxy;
+use crate::base::inventory::Inventory;
 use crate::base::vip::{NodeHealth, Peering};
 use crate::controller::pools::model::EXCLUDE_LABEL;
 use crate::host::net::{Links, without_carrier};
-use crate::integrations::kube::inventory::Inventory;
 use crate::ownership::placement::demand::Demand;
 use crate::ownership::placement::report::{Attachment, Impairment, Profile};
 
@@ -161,7 +161,7 @@ fn is_ready(name: &str, inventory: &Inventory) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::integrations::kube::inventory::{HOSTNAME_LABEL, NodeInfo};
+    use crate::base::inventory::{HOSTNAME_LABEL, NodeInfo};
 
     #[test]
     fn a_node_is_ready_if_its_node_is_or_if_no_nodes_are_known() {

@@ -7,9 +7,10 @@ use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::net::IpAddr;
 
-use crate::base::findings::{Findings, Kind, Publisher, Severity};
+use crate::base::findings::{Findings, Kind, Severity};
 use crate::base::message::Message;
 use crate::base::publish;
+use crate::base::publisher::Publisher;
 use crate::controller::findings::{NODE_REPORTS_VIP, from_message};
 use crate::controller::reconcile::ReservedBy;
 use crate::controller::reconcile::admission::ClusterReserved;

@@ -22,6 +22,7 @@ use kube::api::{DynamicObject, PostParams};
 use serde_json::{Value, json};
 
 use crate::base::annotations::VIP_HOST;
+use crate::base::call::{CallError, Rejection};
 use crate::base::clock::{Timer, now};
 use crate::base::time::LogThrottle;
 use crate::base::vip::ObjectName;
@@ -31,7 +32,7 @@ use crate::controller::request::watched::CLEANUP;
 use crate::controller::writer::ServiceWriter;
 use crate::controller::writer::reporting::Reporting;
 use crate::controller::writer::service_api::{CONDITIONS, REQUEST_TIMEOUT, array_at, dynamic_api, set_marks};
-use crate::integrations::kube::{CallError, Rejection, Route};
+use crate::integrations::kube::Route;
 
 use queue::{Outcome, ServiceUpdate, WriteQueue};
 

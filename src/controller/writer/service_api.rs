@@ -11,10 +11,11 @@ use kube::Client;
 use kube::api::{Api, ApiResource, DynamicObject, PostParams};
 use serde_json::{Value, json};
 
+use crate::base::call::{CallError, Rejection};
 use crate::base::vip::ObjectName;
 use crate::controller::request::evidence::Mark;
 use crate::controller::request::watched::Service;
-use crate::integrations::kube::{CallError, Rejection, Route};
+use crate::integrations::kube::Route;
 
 /// Timeout of one write.
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);

@@ -144,7 +144,7 @@ mod tests {
 
     use super::*;
     use crate::ownership::election::agreement::{OtherSettings, SharedSettings};
-    use crate::settings::tests::config;
+    use crate::settings::testing::config;
 
     /// The view of n1, whose settings come first.
     fn comparison(all: &[Value]) -> Comparison {

@@ -17,13 +17,15 @@ use tokio::time::sleep;
 use self::conflicts::{Node, Settings};
 use super::Checks;
 use super::permissions::REQUEST_TIMEOUT;
+use crate::base::call::CallError;
 use crate::base::clock::{now, sleep_until};
-use crate::base::findings::{Finding, Findings, Publisher};
+use crate::base::findings::{Finding, Findings};
 use crate::base::publish;
+use crate::base::publisher::Publisher;
 pub(crate) use crate::controller::placement::proxy::DataPlane;
 use crate::controller::placement::proxy::{self, Proxy, Replacement};
 use crate::host::net::{Links, interface_addresses};
-use crate::integrations::kube::{CallError, Endpoints, Route};
+use crate::integrations::kube::{Endpoints, Route};
 
 /// The ConfigMap with the agent's settings.
 pub(crate) const CONFIG_MAP: &str = "cilium-config";

@@ -124,7 +124,7 @@ mod tests {
     use crate::ownership::election::OtherNode;
     use crate::ownership::election::groups::ElectionState;
     use crate::ownership::health::{Failure, Health};
-    use crate::settings::tests::config;
+    use crate::settings::testing::config;
 
     const NOW: Instant = Instant::from_boot(Duration::ZERO);
 

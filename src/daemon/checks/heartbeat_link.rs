@@ -105,7 +105,7 @@ mod tests {
     use crate::base::vip::{Claim, Nodes, Via, Vip, by_address};
     use crate::daemon::status::causes;
     use crate::ownership::liveness::Path;
-    use crate::settings::tests::config;
+    use crate::settings::testing::config;
 
     const SERVICES: &[(&str, &str)] = &[
         ("bgp", "false"),

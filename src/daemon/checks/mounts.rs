@@ -22,13 +22,15 @@ use self::table::Mount;
 pub(crate) use self::table::MountTable;
 use super::Checks;
 use super::permissions::REQUEST_TIMEOUT;
+use crate::base::call::CallError;
 use crate::base::clock::now;
-use crate::base::findings::{Code, Finding, Kind, Publisher};
+use crate::base::findings::{Code, Finding, Kind};
 use crate::base::message::Message;
 use crate::base::publish;
+use crate::base::publisher::Publisher;
 use crate::daemon::reload::ConfigLoader;
 use crate::daemon::reload::startup::WaitReason;
-use crate::integrations::kube::{CallError, Endpoint, Endpoints, locate};
+use crate::integrations::kube::{Endpoint, Endpoints, call_error, locate};
 use crate::settings::{Config, LeaseConfig, LeaseStoreKind};
 
 const FILE_REPLACED: Code = Code::new("file_replaced");
@@ -178,7 +180,7 @@ async fn api_rejection(endpoints: &[Endpoint], lease: Option<&LeaseConfig>) -> O
     for endpoint in endpoints {
         let request = http::Request::get(&path).body(Vec::new()).ok()?;
         let Ok(result) = timeout(REQUEST_TIMEOUT, endpoint.client.request_text(request)).await else { continue };
-        match result.map_err(CallError::from) {
+        match result.map_err(call_error) {
             Ok(_) | Err(CallError::Rejected(_)) => return None,
             Err(CallError::Forbidden(_)) if lease.is_none() => return None,
             Err(CallError::Forbidden(error) | CallError::Unavailable(error)) => {
@@ -197,7 +199,7 @@ mod tests {
     use kube::client::Body;
 
     use super::*;
-    use crate::settings::tests::config;
+    use crate::settings::testing::config;
 
     /// A server that answers every request with this status.
     fn server(code: u16) -> Endpoint {

@@ -224,7 +224,7 @@ fn is_default_route_interface(interface: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::settings::tests::config;
+    use crate::settings::testing::config;
 
     fn links() -> Links {
         let addresses: [(&str, &[&str]); 6] = [

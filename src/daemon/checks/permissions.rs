@@ -5,11 +5,12 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use crate::base::call::CallError;
 use crate::base::findings::{Code, Finding, Kind, Severity};
 use crate::controller::metallb::access;
+use crate::integrations::kube::Endpoint;
 use crate::integrations::kube::nodes::WITHOUT_ADDRESSES;
 use crate::integrations::kube::rbac::{self, Permission, Rule};
-use crate::integrations::kube::{CallError, Endpoint};
 use crate::settings::options::NAMESPACE;
 use crate::settings::{Config, Election, LeaseStoreKind, PoolName, ProviderConfig, ServicesConfig};
 

@@ -54,15 +54,14 @@ fn uncontested_lease(snapshot: &Snapshot) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::vip::FenceAttributes;
-    use crate::base::vip::{Condition, ObjectName};
+    use crate::base::vip::{Condition, FenceAttributes, ObjectName};
     use crate::ownership::election::OtherNode;
     use crate::ownership::election::groups::ElectionState;
 
     #[test]
     fn a_leader_that_stays_alone_among_several_api_servers_gets_advice() {
         let at = |seconds| Instant::from_boot(Duration::from_secs(seconds));
-        let config = crate::settings::tests::config(&[("leaderElection", "true")], &[]);
+        let config = crate::settings::testing::config(&[("leaderElection", "true")], &[]);
         let first_advice = |leadership: &Leadership, other_nodes: Vec<OtherNode>, api_servers: usize| {
             let lease = ObjectName::new("kube-system", "lock");
             let mut snapshot = Snapshot { other_nodes, ..Snapshot::empty(at(0)) };

@@ -346,8 +346,7 @@ mod tests {
     use super::*;
     use crate::base::findings::AuthFailure;
     use crate::base::observed::BindFailure;
-    use crate::base::vip::FenceAttributes;
-    use crate::base::vip::{Condition, NodeHealth, ObjectName, Vip};
+    use crate::base::vip::{Condition, FenceAttributes, NodeHealth, ObjectName, Vip};
     use crate::daemon::reload::Rejection;
     use crate::ownership::election::groups::ElectionState;
     use crate::ownership::paxos::voting::{Greeting, VotingState};
@@ -420,7 +419,7 @@ mod tests {
 
     #[test]
     fn a_semicolon_in_a_setting_does_not_start_the_remedy() {
-        use crate::settings::tests::{checked, facts};
+        use crate::settings::testing::{checked, facts};
         let parts = |flags: &[(&str, &str)], variables: &[(&str, &str)]| {
             let warnings = checked(flags, variables, &facts()).unwrap().warnings;
             let finding = check_configuration(&ReloadStatus { warnings, ..ReloadStatus::initial(NOW) }).remove(0);
@@ -460,7 +459,7 @@ mod tests {
         snapshot.elastic_ips.get_or_insert_default().entry(vip).or_default().failure = Some(error.clone());
         std::sync::Arc::make_mut(&mut snapshot.placements).problem = Some(error);
 
-        let findings = check_all(&crate::settings::tests::config(&[], &[]), &snapshot, NOW);
+        let findings = check_all(&crate::settings::testing::config(&[], &[]), &snapshot, NOW);
         let blaming = findings.into_iter().filter(|finding| finding.auth_failure == auth_failure);
         let expected = [PROVIDER_FAILING, LEASE_FAILING, NODE_UNHEALTHY, PEER_UNREACHABLE, ELASTIC_IP_FAILED];
         assert_eq!(codes(blaming), expected.map(|code| (Severity::Error, code)));
@@ -510,7 +509,7 @@ mod tests {
     #[test]
     fn advice_on_the_fence_needs_a_fabric_and_an_operator_who_has_not_chosen() {
         let advice = |node: Option<&str>, flags: &[(&str, &str)]| {
-            let config = crate::settings::tests::config(&[&[("leaderElection", "true")], flags].concat(), &[]);
+            let config = crate::settings::testing::config(&[&[("leaderElection", "true")], flags].concat(), &[]);
             let election = ElectionState { incomparable_node: node.map(str::to_owned), ..ElectionState::default() };
             let mut snapshot = Snapshot::empty(NOW);
             snapshot.elections.all.insert(ObjectName::new("kube-system", "lock"), election);
@@ -531,7 +530,7 @@ mod tests {
     fn a_slow_lapse_of_a_short_lease_gets_advice_for_an_hour() {
         let advice = |slow_lapse_at, duration, seconds_later| {
             let config =
-                crate::settings::tests::config(&[("leaderElection", "true"), ("leaseDuration", duration)], &[]);
+                crate::settings::testing::config(&[("leaderElection", "true"), ("leaseDuration", duration)], &[]);
             let election = ElectionState { slow_lapse_at, ..ElectionState::default() };
             let mut snapshot = Snapshot::empty(NOW);
             snapshot.elections.all.insert(ObjectName::new("kube-system", "lock"), election);

@@ -194,7 +194,7 @@ mod tests {
     use tokio::net::TcpListener;
 
     use super::*;
-    use crate::base::files::tests::{saved_forms, with_file};
+    use crate::base::files::testing::{saved_forms, with_file};
     use crate::daemon::hooks::Event;
     use crate::daemon::hooks::schedule::tests::{call, hooks};
     use crate::settings::hooks::{Template, Url};

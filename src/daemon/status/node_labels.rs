@@ -9,6 +9,7 @@ use k8s_openapi::api::core::v1::Node;
 use kube::api::{Api, Patch, PatchParams};
 use serde_json::json;
 
+use crate::base::call::CallError;
 use crate::base::clock::{Timer, now};
 use crate::base::keyed::{Change, Map, Set};
 use crate::base::observed::AnnouncerState;
@@ -18,7 +19,7 @@ use crate::base::time::LogThrottle;
 use crate::base::vip::{ObjectName, Vip};
 use crate::controller::{DesiredServices, ServiceVerdict};
 use crate::integrations::kube::context::Kubernetes;
-use crate::integrations::kube::{CallError, Route, Vips};
+use crate::integrations::kube::{Route, Vips};
 use crate::settings::Config;
 
 /// Timeout of one API request.

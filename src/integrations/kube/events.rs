@@ -14,7 +14,8 @@ use ring::digest::{SHA256, digest};
 use tokio::sync::mpsc;
 
 use super::rbac::{self, EVENT_CREATE, Permission, Rule};
-use super::{CallError, Endpoints, Route};
+use super::{Endpoints, Route};
+use crate::base::call::CallError;
 use crate::base::clock::{now, sleep_until};
 use crate::base::time::Instant;
 

@@ -4,116 +4,35 @@ use std::time::Duration;
 
 use kube::core::Status;
 
-use super::policy::Fault;
 use super::startup::NOT_READY_REASON;
 use super::{rbac, throttle};
+use crate::base::call::{CallError, Fault, Rejection, ServerFailure};
 use crate::base::findings::AuthFailure;
 use crate::base::message::Message;
 use crate::integrations::http::{error_chain, is_certificate_error, is_connect_error, tls_failure};
 
-/// Why an API call failed.
-#[derive(Clone, Debug, thiserror::Error, PartialEq, Eq)]
-pub enum CallError {
-    /// The API rejected the request, as any other server would.
-    #[error("{0}")]
-    Rejected(Rejection),
-    /// The server failed or did not respond. The next call uses the next server.
-    #[error("{0}")]
-    Unavailable(ServerFailure),
-    /// Permission denied (403) by a server that has finished starting. This also fails over, because the servers'
-    /// authorizers may differ.
-    #[error("{0}")]
-    Forbidden(ServerFailure),
+fn failure_of(status: &Status, text: String) -> ServerFailure {
+    let is_about_account = matches!(status.code, 401 | 403);
+    let fault = match (throttle::requested_delay(status), status.code, status.reason.as_str()) {
+        (Some(delay), _, _) => Fault::Throttled(delay),
+        (None, _, _) if is_about_account => Fault::Account,
+        (None, 429, _) => Fault::Throttled(Duration::ZERO),
+        (None, 503, NOT_READY_REASON) => Fault::Starting,
+        (None, _, _) => Fault::Other,
+    };
+    let auth_failure = is_about_account.then_some(AuthFailure::ApiAccount);
+    ServerFailure { fault, message: Message::plain(text).with_auth_failure(auth_failure) }
 }
 
-/// Why a server has not served a request.
-#[derive(Clone, Debug, thiserror::Error, PartialEq, Eq)]
-#[error("{message}")]
-pub struct ServerFailure {
-    /// What the failure shows about the server. The retry policy acts on it.
-    pub(crate) fault: Fault,
-    pub(crate) message: Message,
-}
-
-/// Why the API rejected a request.
-#[derive(Clone, Debug, thiserror::Error, PartialEq, Eq)]
-pub enum Rejection {
-    /// The object changed since the version sent (409 Conflict).
-    #[error("the object has been modified")]
-    Conflict,
-    /// The object already exists (409 AlreadyExists).
-    #[error("the object already exists")]
-    AlreadyExists,
-    /// The outcome of a write is unknown. It was sent to several servers and one copy got a 409, possibly because
-    /// another copy had succeeded.
-    #[error("the object has been modified, possibly by a duplicate of this request")]
-    OutcomeUnknown,
-    /// There is no such object (404); for a creation: no such namespace.
-    #[error("not found: {0}")]
-    NotFound(String),
-    /// The watch's resource version is too old (410); the caller must list again.
-    #[error("the resource version is too old")]
-    Expired,
-    /// The request is invalid (400, 422 and others).
-    #[error("request rejected ({code} {reason}): {message}")]
-    Other {
-        /// The HTTP status.
-        code: u16,
-        /// The `reason` of the Status.
-        reason: String,
-        /// The `message` of the Status.
-        message: String,
-    },
-}
-
-impl CallError {
-    /// A failure that shows nothing in particular about the server.
-    pub(crate) fn unavailable(message: impl Into<Message>) -> Self {
-        Self::Unavailable(ServerFailure { fault: Fault::Other, message: message.into() })
+/// Classifies an error of the Kubernetes client.
+pub(crate) fn call_error(error: kube::Error) -> CallError {
+    if let kube::Error::Api(status) = &error {
+        return status_error(status);
     }
-
-    pub(crate) fn forbidden(message: impl Into<Message>) -> Self {
-        Self::Forbidden(ServerFailure { fault: Fault::Account, message: message.into() })
-    }
-
-    /// The call took longer than `limit`.
-    pub(crate) fn timeout(limit: Duration) -> Self {
-        Self::unavailable(format!("timed out after {limit:?}"))
-    }
-
-    pub(crate) fn message(&self) -> Message {
-        match self {
-            Self::Rejected(rejection) => rejection.to_string().into(),
-            Self::Unavailable(failure) | Self::Forbidden(failure) => failure.message.clone(),
-        }
-    }
-}
-
-impl ServerFailure {
-    fn of_status(status: &Status, text: String) -> Self {
-        let is_about_account = matches!(status.code, 401 | 403);
-        let fault = match (throttle::requested_delay(status), status.code, status.reason.as_str()) {
-            (Some(delay), _, _) => Fault::Throttled(delay),
-            (None, _, _) if is_about_account => Fault::Account,
-            (None, 429, _) => Fault::Throttled(Duration::ZERO),
-            (None, 503, NOT_READY_REASON) => Fault::Starting,
-            (None, _, _) => Fault::Other,
-        };
-        let auth_failure = is_about_account.then_some(AuthFailure::ApiAccount);
-        Self { fault, message: Message::plain(text).with_auth_failure(auth_failure) }
-    }
-}
-
-impl From<kube::Error> for CallError {
-    fn from(error: kube::Error) -> Self {
-        if let kube::Error::Api(status) = &error {
-            return status_error(status);
-        }
-        let fault = if is_connect_error(&error) { Fault::Unreachable } else { Fault::Other };
-        let text = error_chain(&error);
-        let message = Message::plain(add_certificate_remedy(&text)).with_auth_failure(tls_failure(&text));
-        Self::Unavailable(ServerFailure { fault, message })
-    }
+    let fault = if is_connect_error(&error) { Fault::Unreachable } else { Fault::Other };
+    let text = error_chain(&error);
+    let message = Message::plain(add_certificate_remedy(&text)).with_auth_failure(tls_failure(&text));
+    CallError::Unavailable(ServerFailure { fault, message })
 }
 
 /// Classifies a `Status`. A 404 without the reason `NotFound` does not come from an API server.
@@ -125,7 +44,7 @@ pub(super) fn status_error(status: &Status) -> CallError {
         (410, _) => Rejection::Expired,
         // The client itself creates this status in place of a 401 or 403 from a server that is starting.
         (503, NOT_READY_REASON) => {
-            return CallError::Unavailable(ServerFailure::of_status(status, status.message.clone()));
+            return CallError::Unavailable(failure_of(status, status.message.clone()));
         }
         (401, _) => {
             let summary = "authentication failed; renew the token or client certificate (kubeadm certs renew)";
@@ -134,7 +53,7 @@ pub(super) fn status_error(status: &Status) -> CallError {
         (403, _) if !is_namespace_terminating(status) => {
             let remedy = rbac::remedy(&status.message).map(|rule| format!("; {rule}")).unwrap_or_default();
             let text = format!("not permitted (403 {}: {}){remedy}", status.reason, status.message);
-            return CallError::Forbidden(ServerFailure::of_status(status, text));
+            return CallError::Forbidden(failure_of(status, text));
         }
         // These concern the server rather than the request, so another server may succeed.
         (404 | 408 | 429, _) => return server_failure(status, "the API server is unavailable or overloaded"),
@@ -153,7 +72,7 @@ fn is_namespace_terminating(status: &Status) -> bool {
 
 fn server_failure(status: &Status, summary: &str) -> CallError {
     let text = format!("{summary} ({} {}: {})", status.code, status.reason, status.message);
-    CallError::Unavailable(ServerFailure::of_status(status, text))
+    CallError::Unavailable(failure_of(status, text))
 }
 
 /// Appends the remedy to the message of a certificate error, and leaves any other message as it is.

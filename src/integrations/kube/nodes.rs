@@ -17,8 +17,8 @@ use serde::Deserialize;
 
 use super::Endpoints;
 use super::follow::{Fallback, ListError, Selector, Source, Updates, WatchUpdate, Watcher};
-use super::inventory::{HOSTNAME_LABEL, Inventory, NodeInfo};
 use super::partial::{metadata, resource};
+use crate::base::inventory::{HOSTNAME_LABEL, Inventory, NodeInfo};
 use crate::base::message::Message;
 use crate::base::publish;
 

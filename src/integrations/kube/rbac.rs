@@ -8,8 +8,9 @@ use kube::Client;
 use kube::api::{Api, PostParams};
 use kube::client::Body;
 
-use super::fault::CallError;
+use super::call_error;
 use super::startup::{self, Phase, READYZ};
+use crate::base::call::CallError;
 
 /// A verb on a resource.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,7 +61,7 @@ pub async fn is_allowed(
     limit: Duration,
 ) -> Result<bool, CallError> {
     let result = tokio::time::timeout(limit, review(client, permission.access_review(namespace))).await;
-    result.map_err(|_| CallError::timeout(limit))?.map_err(CallError::from)
+    result.map_err(|_| CallError::timeout(limit))?.map_err(call_error)
 }
 
 /// Runs an access review. A refusal is confirmed like a 403: a starting server may have loaded only some RBAC rules.

@@ -10,12 +10,13 @@ use kube::Client;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{sleep, timeout};
 
+use super::call_error;
 use super::client::CONNECTION;
 use super::endpoints::RefreshTrigger;
-use super::policy::{Call, Caller, Class, Connection, Fault, Operation, Retry, Step, Table};
+use super::policy::{Call, Caller, Class, Connection, Operation, Retry, Step, Table};
 use super::servers::{Servers, log_failover};
 use super::staleness::Staleness;
-use super::{CallError, Rejection};
+use crate::base::call::{CallError, Fault, Rejection};
 use crate::base::clock::now;
 use crate::base::publish;
 use crate::base::time::{Instant, LogThrottle};
@@ -223,7 +224,7 @@ impl Route {
 
     /// Classifies the result of one attempt, and passes it to the policy.
     fn record_result<T>(&mut self, call: &mut Call, server: String, result: kube::Result<T>) -> Result<T, CallError> {
-        match result.map_err(CallError::from) {
+        match result.map_err(call_error) {
             Ok(value) => {
                 self.record_answer(call, server);
                 Ok(value)
@@ -346,7 +347,7 @@ impl Route {
 }
 
 fn read_outcome(result: kube::Result<()>) -> Result<(), Fault> {
-    match result.map_err(CallError::from) {
+    match result.map_err(call_error) {
         Ok(()) | Err(CallError::Rejected(_)) => Ok(()),
         Err(CallError::Unavailable(failure) | CallError::Forbidden(failure)) => Err(failure.fault),
     }

@@ -258,6 +258,16 @@ impl Version {
     }
 }
 
+/// The annotations and the renewal time of a stored Lease.
+#[cfg(test)]
+pub(super) fn read_sample(json: &str) -> Record {
+    let lease: serde_json::Value = serde_json::from_str(json).unwrap();
+    let annotations = serde_json::from_value(lease["metadata"]["annotations"].clone()).unwrap();
+    let renewed: jiff::Timestamp = lease["spec"]["renewTime"].as_str().unwrap().parse().unwrap();
+    let spec = Spec { renew_time: Some(MicroTime(renewed.as_microsecond())), ..Spec::default() };
+    Record { annotations, spec, ..Record::default() }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -5,9 +5,9 @@ use std::fmt;
 
 use super::elector::{Attempt, Input, ReadFailed, WriteError};
 use super::record::Record;
+use crate::base::call::{CallError, Rejection};
 use crate::base::message::Message;
 use crate::base::time::Instant;
-use crate::integrations::kube::{CallError, Rejection};
 
 /// The result of a request.
 #[derive(Clone)]

@@ -19,9 +19,10 @@ use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use k8s_openapi::api::coordination::v1::Lease;
 
+use crate::base::call::{CallError, Rejection};
 use crate::base::publish;
 use crate::base::vip::ObjectName;
-use crate::integrations::kube::{CallError, Endpoints, Rejection, WatchScope, WatchUpdate};
+use crate::integrations::kube::{Endpoints, WatchScope, WatchUpdate};
 pub(crate) use open::{OpenError, open};
 use selector::is_selected;
 

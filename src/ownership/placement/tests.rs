@@ -22,9 +22,9 @@ use super::hints::Hints;
 use super::plan::WHOLE_PLAN_ADDRESSES;
 use super::planner::SPREAD_WINDOW;
 use super::report::Impairment;
+use crate::base::inventory::NodeInfo;
 use crate::base::labels::Selector;
 use crate::base::vip::{Interface, ObjectName};
-use crate::integrations::kube::inventory::NodeInfo;
 use cluster::{Cluster, subnet};
 
 const SECOND: Duration = Duration::from_secs(1);

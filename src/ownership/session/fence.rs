@@ -200,7 +200,7 @@ pub(crate) fn configured_standby_prepend(step: Option<u8>) -> u8 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::settings::tests::config;
+    use crate::settings::testing::config;
     use Origin::{Egp, Igp, Incomplete};
 
     const ORIGIN: (&str, &str) = ("bgpFence", "origin");

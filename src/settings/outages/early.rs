@@ -4,8 +4,9 @@
 //! VIPs although it cannot renew its lease.
 
 use super::bgp::{describe_racks, describe_unelected_services, is_fenced, wait_across_racks};
-use super::{Failure, Outage, OutageEstimate, ROUTER_SWITCH_TIME, TAKEOVER_TIME, governing_lease};
-use super::{outage_table, outages, seconds};
+use super::{
+    Failure, Outage, OutageEstimate, ROUTER_SWITCH_TIME, TAKEOVER_TIME, governing_lease, outage_table, outages, seconds,
+};
 use crate::base::time::PROMISE_INTERVALS;
 use crate::settings::{Config, Election, FenceMode};
 
@@ -136,7 +137,7 @@ const fn describe_holdover(is_kept: bool) -> &'static str {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::settings::tests::config;
+    use crate::settings::testing::config;
 
     #[test]
     fn the_failed_nodes_own_rack_gets_its_own_figure_and_the_remedies() {

@@ -1,5 +1,5 @@
 use super::*;
-use crate::settings::tests::config;
+use crate::settings::testing::config;
 
 const LEASE: (&str, &str) = ("leaderElection", "true");
 const BFD: (&str, &str) = ("bgpPeerOptions", "*;bfd;bfd-rx=50;bfd-tx=50");

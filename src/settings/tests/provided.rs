@@ -38,7 +38,7 @@ fn there_are_no_peers_while_provider_data_is_pending() {
     let learned = RuntimeInputs { provided: Some(provided(vec![])), ..RuntimeInputs::default() };
     let is_complete = |learned| (config.is_learned(), config.is_complete(learned));
     assert_eq!((is_complete(&RuntimeInputs::default()), is_complete(&learned)), ((true, false), (true, true)));
-    let plain = super::config(&[], &[]);
+    let plain = testing::config(&[], &[]);
     assert_eq!((plain.provider.clone(), plain.is_learned(), plain.is_complete(&learned)), (None, false, true));
 }
 

@@ -1,6 +1,6 @@
 //! Converts between the errors of the simulated API and those of a lease store, which the shipped code classifies.
 
-use crate::integrations::kube::{CallError, Rejection};
+use crate::base::call::{CallError, Rejection};
 use crate::simulation::api::ApiError;
 
 impl ApiError {

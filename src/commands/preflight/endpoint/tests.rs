@@ -4,7 +4,7 @@ use super::*;
 use crate::commands::preflight::Verdict;
 use crate::daemon::status::document::Vip;
 use crate::settings::options::OPTIONS;
-use crate::settings::tests::facts;
+use crate::settings::testing::facts;
 use crate::settings::{Command, RawConfig, check};
 
 const VIP: &str = "192.0.2.40";

@@ -8,12 +8,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::Value;
 
 use crate::base::annotations::INTERFACE;
+use crate::base::inventory::Inventory;
 use crate::base::vip::ObjectName;
 use crate::commands::preflight::{Check, Verdict};
 use crate::controller::metallb::Object;
 use crate::controller::metallb::forecast::{self, Forecast, Outcome, Protocol, Rejection, Snapshot};
 use crate::controller::pools::node_addresses::PORTS_ANNOTATION;
-use crate::integrations::kube::inventory::Inventory;
 use crate::settings::{Config, ServicesConfig, go_bool, shortened};
 
 const MAX_NAMED_NODES: usize = 5;

@@ -12,13 +12,14 @@ use kube::ResourceExt as _;
 use serde::{Deserialize, Serialize};
 
 use super::ledger::Carried;
+use crate::base::call::CallError;
 use crate::base::clock::{now, sleep_until};
 use crate::base::publish;
 use crate::base::vip::ObjectName;
 use crate::controller::inputs::reservations::write_record;
 use crate::controller::writer::service_api::REQUEST_TIMEOUT;
 use crate::integrations::kube::follow::ListError;
-use crate::integrations::kube::{CallError, Endpoints, Selector, WatchScope, WatchUpdate, Watcher};
+use crate::integrations::kube::{Endpoints, Selector, WatchScope, WatchUpdate, Watcher};
 use crate::ownership::election::store::LeaseStore;
 
 /// The label of these Leases, and the annotation with their [`Record`].

@@ -10,7 +10,7 @@ use kube::client::Body;
 use crate::controller::inputs::reservations::{lease_name, list};
 use crate::controller::reconcile::ReservedBy;
 use crate::controller::reconcile::admission::ClusterReserved;
-use crate::settings::tests::config;
+use crate::settings::testing::config;
 
 #[tokio::test]
 async fn stored_reservations_are_read_whole() {

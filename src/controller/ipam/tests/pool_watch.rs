@@ -1,7 +1,8 @@
 //! What follows from each state of the pool ConfigMap.
 
 use super::*;
-use crate::base::findings::{Findings, Publisher};
+use crate::base::findings::Findings;
+use crate::base::publisher::Publisher;
 use crate::controller::ipam::source::{not_found, watch_pool};
 
 /// The pool after the first list with this response, its findings and its Events. The pool had a range before.

@@ -14,10 +14,10 @@ use std::sync::Arc;
 
 use super::{Context, InputTables, Output, RenderMode, RenderedService, ServiceOwner};
 use crate::base::annotations::NODE_SELECTOR;
+use crate::base::inventory::Inventory;
 use crate::base::vip::{Assignment, Claim, Nodes, ObjectName, Owner, Role, Vip};
 use crate::controller::findings::NO_ELIGIBLE_NODE;
 use crate::controller::reconcile::{ServiceVerdict, UnservedReason};
-use crate::integrations::kube::inventory::Inventory;
 use crate::ownership::placement::agent::Agent;
 use crate::ownership::placement::demand::Demand;
 use crate::ownership::placement::eligibility::{Candidate, Obstacle, explain};

@@ -7,12 +7,12 @@ use proptest::test_runner::RngSeed;
 
 use super::*;
 use crate::base::annotations::{ADDRESSES, NODE_SELECTOR};
+use crate::base::inventory::NodeInfo;
 use crate::base::time::Instant;
 use crate::base::vip::FenceAttributes;
 use crate::controller::reconcile::ServiceCache;
 use crate::controller::reconcile::tests::{config, host, name, numbered_services, object, services};
 use crate::controller::request::Readiness;
-use crate::integrations::kube::inventory::NodeInfo;
 use crate::ownership::liveness::AnnounceMode;
 use crate::ownership::placement::agent::AgentSettings;
 use crate::ownership::placement::plan::Phase;

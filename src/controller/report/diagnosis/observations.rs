@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use crate::base::inventory::Inventory;
 use crate::controller::ipam::ledger::PoolErrors;
 use crate::controller::pools::Pools;
 use crate::controller::reconcile::Reconciled;
-use crate::integrations::kube::inventory::Inventory;
 use crate::integrations::kube::nodes::NodeAddresses;
 use crate::settings::PoolName;
 

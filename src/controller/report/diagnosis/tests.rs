@@ -5,6 +5,7 @@ use serde_json::{Value, json};
 
 use super::*;
 use crate::base::annotations::ADDRESSES;
+use crate::base::inventory::{Inventory, NodeInfo};
 use crate::base::vip::{Interface, Nodes};
 use crate::controller::findings::IGNORED_INPUT;
 use crate::controller::ipam::ledger::initial_errors;
@@ -17,7 +18,6 @@ use crate::controller::reconcile::{Reconciled, ServiceCache};
 use crate::controller::report::events::notices_of;
 use crate::controller::request::{Ingress, Readiness, ServiceObject};
 use crate::integrations::kube::WatchUpdate;
-use crate::integrations::kube::inventory::{Inventory, NodeInfo};
 use crate::ownership::election::record::{MicroTime, Version};
 use crate::ownership::placement::report::Stored;
 use crate::ownership::placement::roster::ObservedLease;

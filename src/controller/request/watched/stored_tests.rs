@@ -9,7 +9,7 @@ use crate::controller::request::evidence::Mark;
 use crate::controller::request::pooled::{self, PoolRequest};
 use crate::controller::request::record::Record;
 use crate::controller::request::{AddressSource, DhcpRequest, Port, ServiceRequest, read};
-use crate::settings::tests::config;
+use crate::settings::testing::config;
 
 fn watched(sample: &str) -> WatchedService {
     WatchedService::with_labels(serde_json::from_str(sample).unwrap())

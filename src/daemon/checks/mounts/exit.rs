@@ -101,7 +101,7 @@ mod tests {
     use crate::base::observed::Recipient;
     use crate::base::time::Until;
     use crate::base::vip::{Claim, Nodes, Preference, Tenure, Vip};
-    use crate::settings::tests::config;
+    use crate::settings::testing::config;
 
     /// The first of these seconds at which a rejection counts. It is observed every 2 s, except at `gap`.
     fn proven_at(purpose: Purpose, failure: AuthFailure, gap: Option<u64>) -> Option<u64> {

@@ -133,7 +133,7 @@ mod tests {
     use crate::base::message::Message;
     use crate::protocols::bgp::md5::{Counters, Diagnosis, ProbeResult};
     use crate::settings::ConfigErrors;
-    use crate::settings::tests::config;
+    use crate::settings::testing::config;
 
     #[test]
     fn the_kubeconfig_counts_only_for_what_it_is_used_for() {

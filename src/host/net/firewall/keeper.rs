@@ -7,8 +7,9 @@ use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 use super::{Firewall, Ruleset};
-use crate::base::findings::{Code, Finding, Findings, Kind, Publisher, Severity};
+use crate::base::findings::{Code, Finding, Findings, Kind, Severity};
 use crate::base::publish;
+use crate::base::publisher::Publisher;
 
 const NFTABLES_FAILED: Code = Code::new("nftables_failed");
 

@@ -18,9 +18,10 @@ use super::rules::{BEFORE_KUBE_PROXY, icmp};
 use super::sets::{add_addresses, family_set_name, port_key, put_address};
 use super::{Allowed, Firewall, Ruleset};
 use crate::base::clock::now;
-use crate::base::findings::{Publisher, Severity};
+use crate::base::findings::Severity;
 use crate::base::ip_version::IpVersion;
 use crate::base::keyed::Set;
+use crate::base::publisher::Publisher;
 use crate::base::time::Instant;
 
 const CHAIN: &str = "services";

@@ -8,14 +8,13 @@ use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpListener;
 
 use super::*;
+use crate::base::call::{CallError, Fault, ServerFailure};
 use crate::base::publish;
 use crate::host::namespace::closed_port;
 use crate::integrations::http::error_chain;
 use crate::integrations::http::tls::Trust;
 use crate::integrations::http::url::BaseUrl;
-use crate::integrations::kube::fault::ServerFailure;
-use crate::integrations::kube::policy::Fault;
-use crate::integrations::kube::{CallError, Endpoint, Endpoints, credentials};
+use crate::integrations::kube::{Endpoint, Endpoints, call_error, credentials};
 
 /// A temporary directory.
 pub(in crate::integrations::kube) struct Dir(pub PathBuf);
@@ -190,7 +189,7 @@ async fn proxy_url_opens_a_tunnel() {
 async fn write_to(status: fn(usize, &str) -> &'static str) -> (Result<String, CallError>, Vec<String>) {
     let server = Server::start(status).await;
     let request = Request::put("/lease").body(Vec::new()).unwrap();
-    let result = server.endpoint().client.request_text(request).await.map_err(CallError::from);
+    let result = server.endpoint().client.request_text(request).await.map_err(call_error);
     let lines = server.requests().iter().map(|head| head.split(" HTTP/").next().unwrap().to_owned()).collect();
     (result, lines)
 }
@@ -222,7 +221,7 @@ async fn a_rejection_by_a_ready_server_counts_at_once() {
     let server = Server::start(|_, head| if head.contains("Bearer") { "401 Unauthorized" } else { "200 OK" }).await;
     let dir = Dir::new("expired");
     let request = Request::get("/lease").body(Vec::new()).unwrap();
-    let error = CallError::from(client(&dir, &server.url, "token: old").request_text(request).await.unwrap_err());
+    let error = call_error(client(&dir, &server.url, "token: old").request_text(request).await.unwrap_err());
     assert!(matches!(error, CallError::Unavailable(ServerFailure { fault: Fault::Account, .. })), "{error:?}");
 }
 
@@ -231,7 +230,7 @@ async fn a_refused_connection_means_that_the_server_is_down() {
     let (_reservation, address) = closed_port();
     let client = anonymous(&format!("http://{address}"), Vec::new());
     let request = Request::get("/version").body(Vec::new()).unwrap();
-    let error = CallError::from(client.request_text(request).await.unwrap_err());
+    let error = call_error(client.request_text(request).await.unwrap_err());
     assert!(matches!(error, CallError::Unavailable(ServerFailure { fault: Fault::Unreachable, .. })), "{error:?}");
 }
 

@@ -1,5 +1,5 @@
 use super::*;
-use crate::base::files::tests::{saved_forms, with_file};
+use crate::base::files::testing::{saved_forms, with_file};
 use crate::integrations::kube::client::tests::Dir;
 
 fn load_error(path: &Path) -> String {

@@ -48,7 +48,7 @@ fn faults_are_failures_with_a_remedy() {
 #[test]
 fn only_a_failed_connection_blames_the_ca() {
     let text = "invalid peer certificate: UnknownIssuer";
-    let error = CallError::from(kube::Error::Service(text.into()));
+    let error = call_error(kube::Error::Service(text.into()));
     assert_eq!(error.message().auth_failure, Some(AuthFailure::UnknownCa));
     // The server quotes an error of its own.
     assert_eq!(status_error(&Status::failure(text, "R").with_code(500)).message().auth_failure, None);

@@ -11,8 +11,9 @@ use kube::api::{Api, ListParams};
 use serde::de::DeserializeOwned;
 
 use super::request;
+use crate::base::call::CallError;
+use crate::integrations::kube::Route;
 use crate::integrations::kube::policy::Operation;
-use crate::integrations::kube::{CallError, Route};
 
 /// Objects per page, as in client-go.
 const PAGE_SIZE: u32 = 500;

@@ -9,9 +9,9 @@ use http::StatusCode;
 use kube::Client;
 
 use super::list::{ListError, is_denial};
-use crate::integrations::kube::Route;
 use crate::integrations::kube::policy::Operation;
 use crate::integrations::kube::startup::READYZ;
+use crate::integrations::kube::{Route, call_error};
 
 /// The result of a request. The outer error goes to the route, which may fail over. The inner one is a denial.
 type ClassifiedResult<T> = kube::Result<Result<T, ListError>>;
@@ -35,7 +35,7 @@ async fn separate_denial<T>(client: Client, request: BoxFuture<'static, kube::Re
     };
     let is_forbidden = matches!(&error, kube::Error::Api(status) if status.code == StatusCode::FORBIDDEN.as_u16());
     if is_forbidden || is_ready(&client).await {
-        return Ok(Err(ListError::Denied(error.into())));
+        return Ok(Err(ListError::Denied(call_error(error))));
     }
     Err(error)
 }

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use super::ListError;
+use crate::base::call::{CallError, Rejection};
 use crate::base::clock::{now, sleep_until};
 use crate::base::publish;
 use crate::base::time::Instant;
-use crate::integrations::kube::fault::{CallError, Rejection};
 use crate::integrations::kube::policy::{Retry, Table};
 
 /// The longest delay while all servers are down, so that the watch returns with the first one.

@@ -9,7 +9,8 @@
 use std::time::Duration;
 
 use super::table::{Server, Tier};
-use super::{Caller, Class, Fault, Table};
+use super::{Caller, Class, Table};
+use crate::base::call::Fault;
 use crate::base::time::Instant;
 
 /// A lease request is late after this fraction of its timeout, unless its server has been slow before.

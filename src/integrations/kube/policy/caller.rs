@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::Fault;
+use crate::base::call::Fault;
 use crate::base::time::Instant;
 
 /// How long a caller prefers other servers after a failure.

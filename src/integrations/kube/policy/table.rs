@@ -5,7 +5,8 @@
 
 use std::time::Duration;
 
-use super::{Caller, Fault};
+use super::Caller;
+use crate::base::call::Fault;
 use crate::base::time::Instant;
 
 /// The number of background requests in flight. It exceeds the status writer's concurrency.

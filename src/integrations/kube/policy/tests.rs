@@ -1,6 +1,9 @@
 //! Transcripts of single calls. `simulation::capacity` runs many against an API of finite capacity.
 
+use std::time::Duration;
+
 use super::*;
+use crate::base::call::Fault;
 use crate::base::time::Instant;
 
 /// A request is late after 1 s.

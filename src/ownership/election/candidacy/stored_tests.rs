@@ -6,7 +6,7 @@ use super::*;
 use crate::base::vip::{HealthImpairment, NodeHealth};
 use crate::integrations::kube::Endpoints;
 use crate::ownership::election::store::kubernetes::KubernetesStore;
-use crate::settings::tests::config;
+use crate::settings::testing::config;
 
 /// The node `nN` has the address `10.77.0.1N`.
 fn healthy(instance: &str, version: &str, renewed: i64) -> CandidateRecord {

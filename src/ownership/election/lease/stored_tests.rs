@@ -7,9 +7,9 @@ use k8s_openapi::api::coordination::v1::Lease;
 use super::convert::{to_lease, to_record};
 use crate::ownership::election::record::{FenceAnnotations, Record};
 use crate::settings::LeaseConfig;
-use crate::settings::tests::config;
+use crate::settings::testing::config;
 
-pub(in crate::ownership::election) fn record(sample: &str) -> Record {
+fn record(sample: &str) -> Record {
     to_record(serde_json::from_str(sample).unwrap())
 }
 

@@ -1,7 +1,7 @@
 use super::*;
+use crate::base::call::{CallError, Rejection};
 use crate::base::time::Until;
 use crate::base::vip::Preference;
-use crate::integrations::kube::{CallError, Rejection};
 use crate::ownership::election::record::{MicroTime, Record, Version};
 use crate::settings::Priority;
 

@@ -18,9 +18,10 @@ use k8s_openapi::api::coordination::v1::Lease;
 
 use super::failover::{Events, Failover};
 use super::{Call, LeaseStore, OpenError, conflict, is_selected, name_of, to_json};
+use crate::base::call::{CallError, Rejection};
 use crate::base::publish;
 use crate::base::vip::ObjectName;
-use crate::integrations::kube::{CallError, Rejection, Selector, Vips, WatchScope, WatchUpdate};
+use crate::integrations::kube::{Selector, Vips, WatchScope, WatchUpdate};
 use crate::ownership::kube_vip::Interlock;
 use crate::settings::{EtcdConfig, LeaseConfig};
 pub(crate) use client::EtcdError;

@@ -17,10 +17,11 @@ use tokio::time::{Sleep, sleep};
 
 use super::DEFAULT_PURPOSE;
 use crate::base::backoff::{Backoff, Jitter};
+use crate::base::call::{CallError, Rejection};
 use crate::base::time::LogThrottle;
 use crate::base::{clock, publish};
 use crate::integrations::hedge::{self, Next, Policy, Response};
-use crate::integrations::kube::{CallError, Rejection, WatchUpdate};
+use crate::integrations::kube::WatchUpdate;
 
 /// Caps the backoff of a failed watch. A node without a watch misses handover offers.
 const MAX_RELIST_DELAY: Duration = Duration::from_secs(1);

@@ -9,10 +9,11 @@ use kube::Client;
 use kube::api::{Api, PostParams};
 
 use super::{Call, DEFAULT_PURPOSE, LeaseStore, RENEWALS, name_of};
+use crate::base::call::{CallError, Rejection};
 use crate::base::publish;
 use crate::base::vip::ObjectName;
 use crate::integrations::kube::policy::Class;
-use crate::integrations::kube::{CallError, Endpoints, Rejection, Route, WatchScope, WatchUpdate, Watcher};
+use crate::integrations::kube::{Endpoints, Route, WatchScope, WatchUpdate, Watcher};
 
 /// A [`LeaseStore`] on the Kubernetes API.
 #[derive(Debug)]

@@ -11,11 +11,10 @@ use serde_json::Value;
 
 use super::failover::{Events, Failover};
 use super::{Call, LeaseStore, OpenError, conflict, is_selected, name_of, to_json};
-use crate::base::clock;
-use crate::base::files;
-use crate::base::publish;
+use crate::base::call::{CallError, Rejection};
 use crate::base::vip::ObjectName;
-use crate::integrations::kube::{CallError, Rejection, WatchScope, WatchUpdate};
+use crate::base::{clock, files, publish};
+use crate::integrations::kube::{WatchScope, WatchUpdate};
 use crate::ownership::paxos::proposal::next_version;
 use crate::ownership::paxos::{Learned, Member, Operation, ProposalError, Versioned};
 use crate::settings::MembersConfig;

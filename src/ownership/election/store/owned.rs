@@ -9,10 +9,11 @@ use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 
 use super::{Call, LeaseStore, name_of};
+use crate::base::call::CallError;
 use crate::base::keyed::Map;
 use crate::base::publish;
 use crate::base::vip::ObjectName;
-use crate::integrations::kube::{CallError, Endpoints, WatchScope, WatchUpdate};
+use crate::integrations::kube::{Endpoints, WatchScope, WatchUpdate};
 
 /// The owner of each Lease that has one.
 pub(crate) type Owners = Map<ObjectName, OwnerReference>;

@@ -7,7 +7,7 @@ use crate::base::vip::{FenceAttributes, Peering};
 use crate::ownership::placement::plan::{Entry, Phase, Plan};
 use crate::ownership::placement::report::{Attachment, Epoch, OriginSource, Profile, Progress};
 use crate::ownership::placement::storage::{PlanStore, StorageLimits, shard_of};
-use crate::settings::tests::config;
+use crate::settings::testing::config;
 use crate::wire::bgp::Origin;
 
 fn records() -> Records {

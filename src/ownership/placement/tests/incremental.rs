@@ -13,9 +13,9 @@ use super::super::report::{Impairment, OriginSource};
 use super::cluster::{Cluster, STEP, subnet};
 use super::shards::TINY;
 use super::{Strategy, address, demand, inject_fault, on};
+use crate::base::inventory::NodeInfo;
 use crate::base::labels::Selector;
 use crate::base::vip::{ObjectName, Peering};
-use crate::integrations::kube::inventory::NodeInfo;
 
 const NODES: usize = 4;
 const SERVICES: usize = 14;

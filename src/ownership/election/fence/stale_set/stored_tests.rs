@@ -1,7 +1,7 @@
 //! Reads the stale sets that earlier builds wrote.
 
 use super::*;
-use crate::ownership::election::lease::stored_tests::record;
+use crate::ownership::election::record::read_sample;
 use crate::wire::bgp::Origin;
 
 fn fence(prepend: u8, med: Option<u8>) -> FenceAttributes {
@@ -56,6 +56,6 @@ fn stored_routes_are_read_whole() {
         ),
     ];
     for (sample, expected) in cases {
-        assert_eq!(StoredRoutes::of(&record(sample)), expected);
+        assert_eq!(StoredRoutes::of(&read_sample(sample)), expected);
     }
 }

@@ -20,10 +20,10 @@ use super::proto::{
     LeaseGrantRequest, LeaseKeepAliveRequest, LeaseKeepAliveResponse, RangeRequest, RangeResponse, TxnRequest,
     TxnResponse, WatchCreateRequest, WatchRequest, WatchResponse,
 };
+use crate::base::call::CallError;
 use crate::base::findings::AuthFailure;
 use crate::base::message;
 use crate::integrations::http::tls_failure;
-use crate::integrations::kube::CallError;
 
 /// Why a request to etcd has failed.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]

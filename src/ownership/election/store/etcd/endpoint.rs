@@ -17,10 +17,11 @@ use tokio_util::either::Either;
 use tower::BoxError;
 
 use super::client::{Client, EtcdError, transport_error};
+use crate::base::call::CallError;
 use crate::base::publish;
 use crate::integrations::http::keepalive;
 use crate::integrations::http::tls::{self, Identity, Trust};
-use crate::integrations::kube::{CallError, Vips};
+use crate::integrations::kube::Vips;
 use crate::ownership::election::store::OpenError;
 use crate::protocols::dns;
 use crate::settings::EtcdConfig;

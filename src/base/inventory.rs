@@ -95,7 +95,7 @@ pub(crate) struct NodeInfo {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use crate::base::inventory::*;
 
     #[test]
     fn a_hostname_label_finds_a_node_unless_it_is_ambiguous_or_another_nodes_name() {
