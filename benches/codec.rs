@@ -13,7 +13,7 @@ use divan::Bencher;
 use divan::counter::BytesCount;
 use ipnetwork::{IpNetwork, Ipv4Network};
 use rustbgpd_wire::{Ipv4UnicastMode, ParsedUpdate, UpdateMessage};
-use vipcast::wire::bgp::{
+use vipcast_wire::bgp::{
     Communities, HEADER_LEN, MAX_LEN, NextHop, Origin, Outgoing, Packer, Route, Session, Update, decode, encode,
 };
 use zettabgp::prelude::{BgpMessage as _, BgpSessionParams, BgpTransportMode, BgpUpdateMessage};

@@ -112,7 +112,7 @@ build_tests() {
     select_kubernetes "$@"
     # The compilers have long phases on one core, so Go and Rust are built side by side.
     start_job "Go programs" build_go_programs "$@"
-    build_testbed --bins --tests
+    build_testbed --tests
     wait_for_jobs
 }
 

@@ -4,6 +4,7 @@
 #![expect(clippy::unwrap_used, clippy::panic, clippy::indexing_slicing, reason = "a panic fails the test")]
 
 #[path = "../bgp-fixtures/format.rs"]
+#[expect(unreachable_pub, reason = "the testbed and the fuzz targets include it too")]
 mod format;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,7 +15,7 @@ use bytes::Bytes;
 use format::{Fixture, read_all};
 use ipnetwork::IpNetwork;
 use rustbgpd_wire::{AsPathSegment, ParsedUpdate, PathAttribute, decode_message};
-use vipcast::wire::bgp::{
+use vipcast_wire::bgp::{
     Capability, Communities, Community, Family, Message, NextHop, Notification, Origin, Outcome, Outgoing,
     ReceivedUpdate, Route, Session, Update, decode, encode, frame_len,
 };

@@ -8,6 +8,7 @@
 #[path = "../bgp-fixtures/fuzz/src/lib.rs"]
 #[expect(clippy::unwrap_used, clippy::panic, clippy::indexing_slicing, reason = "fuzz targets fail by panicking")]
 #[expect(dead_code, reason = "only the corpus generator reads the names of seeds")]
+#[expect(unreachable_pub, reason = "it is also the library of the fuzz targets")]
 mod targets;
 
 use std::path::Path;

@@ -1,5 +1,5 @@
-//! Checks the sources against the documents: the areas and the pure core of docs/architecture.md, and the log keys of
-//! docs/reference/metrics.md.
+//! Checks the sources against the documents: the controller's stages and the pure code of docs/architecture.md, and the
+//! log keys of docs/reference/metrics.md.
 
 #![expect(clippy::unwrap_used, reason = "a test may panic, and says where")]
 
@@ -7,205 +7,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::Path;
 
-/// The areas that each area may import. No area imports one that is listed before it.
-const AREAS: &[(&str, &str)] = &[
-    ("simulation", "controller ownership announcer integrations settings protocols host base wire"),
-    ("commands", "daemon controller ownership announcer integrations settings protocols host base wire"),
-    ("daemon", "controller ownership announcer integrations settings protocols host base wire"),
-    ("controller", "ownership announcer integrations settings protocols host base wire"),
-    ("ownership", "integrations settings protocols host base wire"),
-    ("announcer", "integrations settings protocols host base wire"),
-    ("integrations", "settings protocols host base wire"),
-    ("settings", "base wire"),
-    ("protocols", "host base wire"),
-    ("host", "base wire"),
-    ("base", "wire"),
-    ("wire", ""),
-];
-
 /// The stages of the controller, and the modules that they share. Each imports only those before it.
 const STAGES: &str =
     "findings index request pools reconcile writer ipam inputs metallb dataplane placement report task";
 
-/// Modules that must stay free of clocks and sockets, in addition to the files whose headers say so.
-const PURE: &[&str] = &[
-    "src/announcer/arp/announcements.rs",
-    "src/announcer/arp/cadence.rs",
-    "src/announcer/arp/conflict.rs",
-    "src/announcer/desired.rs",
-    "src/announcer/elastic_ip/assignment.rs",
-    "src/announcer/elastic_ip/health.rs",
-    "src/announcer/operation.rs",
-    "src/announcer/reconciler",
-    "src/announcer/reconciler.rs",
-    "src/announcer/schedule.rs",
-    "src/announcer/unbinding.rs",
-    "src/base/backoff.rs",
-    "src/base/keyed.rs",
-    "src/base/peer.rs",
-    "src/base/schedule.rs",
-    "src/base/time.rs",
-    "src/base/vip",
-    "src/base/vip.rs",
-    "src/commands/cluster/address.rs",
-    "src/commands/cluster/data.rs",
-    "src/commands/cluster/discovery.rs",
-    "src/commands/cluster/overview",
-    "src/commands/cluster/overview.rs",
-    "src/commands/cluster/pod.rs",
-    "src/commands/cluster/pools.rs",
-    "src/commands/cluster/table.rs",
-    "src/controller/dataplane/egress/plan.rs",
-    "src/controller/dataplane/egress/reachability.rs",
-    "src/controller/findings.rs",
-    "src/controller/index.rs",
-    "src/controller/ipam/ledger.rs",
-    "src/controller/ipam/usage.rs",
-    "src/controller/ipam/usage/metrics.rs",
-    "src/controller/metallb/advertisements.rs",
-    "src/controller/metallb/bfd.rs",
-    "src/controller/metallb/communities.rs",
-    "src/controller/metallb/forecast.rs",
-    "src/controller/metallb/peers.rs",
-    "src/controller/metallb/pools.rs",
-    "src/controller/metallb/report.rs",
-    "src/controller/metallb/schema.rs",
-    "src/controller/metallb/specs.rs",
-    "src/controller/metallb/store.rs",
-    "src/controller/metallb/translate.rs",
-    "src/controller/placement/local.rs",
-    "src/controller/placement/output",
-    "src/controller/placement/output.rs",
-    "src/controller/placement/placer.rs",
-    "src/controller/placement/settings.rs",
-    "src/controller/pools",
-    "src/controller/pools.rs",
-    "src/controller/reconcile",
-    "src/controller/reconcile.rs",
-    "src/controller/report/diagnosis",
-    "src/controller/report/diagnosis.rs",
-    "src/controller/report/status/queue.rs",
-    "src/controller/request",
-    "src/controller/request.rs",
-    "src/controller/writer/terms.rs",
-    "src/controller/writer/view.rs",
-    "src/daemon/checks/cilium/conflicts.rs",
-    "src/daemon/control/protocol.rs",
-    "src/daemon/hooks/owned.rs",
-    "src/daemon/hooks/schedule.rs",
-    "src/daemon/status/document.rs",
-    "src/daemon/status/events.rs",
-    "src/daemon/status/features",
-    "src/daemon/status/features.rs",
-    "src/daemon/status/sent_attributes.rs",
-    "src/daemon/status/service_features.rs",
-    "src/daemon/status/table",
-    "src/daemon/status/table.rs",
-    "src/daemon/status/timestamps.rs",
-    "src/host/net/egress/plan.rs",
-    "src/integrations/kube/policy",
-    "src/integrations/kube/policy.rs",
-    "src/integrations/provider/annotations",
-    "src/integrations/provider/annotations.rs",
-    "src/integrations/provider/metal/error.rs",
-    "src/integrations/provider/metal/paging.rs",
-    "src/integrations/provider/metal/responses",
-    "src/integrations/provider/metal/responses.rs",
-    "src/ownership/claims.rs",
-    "src/ownership/election/access.rs",
-    "src/ownership/election/candidates",
-    "src/ownership/election/candidates.rs",
-    "src/ownership/election/directory.rs",
-    "src/ownership/election/elector",
-    "src/ownership/election/elector.rs",
-    "src/ownership/election/fence",
-    "src/ownership/election/fence.rs",
-    "src/ownership/election/grant.rs",
-    "src/ownership/election/history.rs",
-    "src/ownership/election/holder.rs",
-    "src/ownership/election/initial_holdover.rs",
-    "src/ownership/election/lapse.rs",
-    "src/ownership/election/own_candidate.rs",
-    "src/ownership/election/participant.rs",
-    "src/ownership/election/policy.rs",
-    "src/ownership/election/presence.rs",
-    "src/ownership/election/priority.rs",
-    "src/ownership/election/record.rs",
-    "src/ownership/election/recovery.rs",
-    "src/ownership/election/response.rs",
-    "src/ownership/election/rivalry.rs",
-    "src/ownership/health/connectivity.rs",
-    "src/ownership/health/coverage.rs",
-    "src/ownership/health/gate",
-    "src/ownership/health/gate.rs",
-    "src/ownership/health/path.rs",
-    "src/ownership/health/serving.rs",
-    "src/ownership/health/timeout.rs",
-    "src/ownership/health/tracker.rs",
-    "src/ownership/kube_vip/holder.rs",
-    "src/ownership/election/spread.rs",
-    "src/ownership/liveness/announce_mode.rs",
-    "src/ownership/liveness/contact.rs",
-    "src/ownership/liveness/detector",
-    "src/ownership/liveness/detector.rs",
-    "src/ownership/liveness/evidence.rs",
-    "src/ownership/liveness/guard.rs",
-    "src/ownership/liveness/holdover.rs",
-    "src/ownership/liveness/message.rs",
-    "src/ownership/liveness/rack.rs",
-    "src/ownership/liveness/store_health.rs",
-    "src/ownership/paxos.rs",
-    "src/ownership/paxos/message.rs",
-    "src/ownership/paxos/proposal.rs",
-    "src/ownership/paxos/replica.rs",
-    "src/ownership/paxos/startup.rs",
-    "src/ownership/paxos/survey.rs",
-    "src/ownership/paxos/voting.rs",
-    "src/ownership/placement/agent",
-    "src/ownership/placement/agent.rs",
-    "src/ownership/placement/choice.rs",
-    "src/ownership/placement/demand.rs",
-    "src/ownership/placement/duties.rs",
-    "src/ownership/placement/eligibility.rs",
-    "src/ownership/placement/fencing.rs",
-    "src/ownership/placement/grace.rs",
-    "src/ownership/placement/hints.rs",
-    "src/ownership/placement/membership.rs",
-    "src/ownership/placement/plan",
-    "src/ownership/placement/plan.rs",
-    "src/ownership/placement/planner",
-    "src/ownership/placement/planner.rs",
-    "src/ownership/placement/progress.rs",
-    "src/ownership/placement/recovery.rs",
-    "src/ownership/placement/roster.rs",
-    "src/ownership/placement/storage",
-    "src/ownership/placement/storage.rs",
-    "src/ownership/placement/succession",
-    "src/ownership/placement/succession.rs",
-    "src/ownership/placement/units.rs",
-    "src/ownership/session",
-    "src/ownership/session.rs",
-    "src/ownership/shutdown_order.rs",
-    "src/ownership/stale_routes/sync.rs",
-    "src/protocols/bfd/session",
-    "src/protocols/bfd/session.rs",
-    "src/protocols/bgp/adj_out",
-    "src/protocols/bgp/adj_out.rs",
-    "src/protocols/bgp/changes.rs",
-    "src/protocols/bgp/fsm",
-    "src/protocols/bgp/fsm.rs",
-    "src/protocols/bgp/gtsm.rs",
-    "src/protocols/bgp/keys.rs",
-    "src/protocols/bgp/lookup.rs",
-    "src/protocols/bgp/md5.rs",
-    "src/protocols/bgp/next_hops.rs",
-    "src/protocols/bgp/peer/deferral.rs",
-    "src/protocols/bgp/route_set.rs",
-    "src/protocols/bgp/settings.rs",
-    "src/protocols/dhcp/machine.rs",
-    "src/settings",
-    "src/wire",
-];
+/// The crates without I/O. In the others, a file's header says whether it is pure.
+const PURE_CRATES: [&str; 4] = ["wire", "base", "settings", "ownership-core"];
+/// The libraries that the pure crates may use outside their tests. None needs a runtime, a socket or a clock.
+const PURE_LIBRARIES: &str = "base64 dhcproto granit-parser imbl ipnetwork secrecy serde serde_json strsim thiserror";
 
 fn sources(root: &Path) -> Vec<(String, String)> {
     if root.is_file() {
@@ -225,40 +34,19 @@ fn imports(text: &str, prefix: &str) -> BTreeSet<String> {
 }
 
 #[test]
-fn areas_import_only_the_areas_below_them() {
-    let table: BTreeMap<_, _> = AREAS.iter().copied().collect();
-    let mut violations = vec![];
-    for (name, text) in sources(Path::new("src")) {
-        let area = name.trim_start_matches("src/").split(['/', '.']).next().unwrap();
-        if ["build", "lib", "main"].contains(&area) {
-            continue;
-        }
-        let allowed = table.get(area).unwrap_or_else(|| panic!("{name}: area {area} is not in the table"));
-        assert!(!text.contains("use crate::{"), "{name} groups imports, which this test does not read");
-        for import in imports(&text, "crate::") {
-            let is_allowed = import == area || allowed.split_whitespace().any(|name| name == import);
-            if !is_allowed {
-                violations.push(format!("{name} imports crate::{import}"));
-            }
-        }
-    }
-    assert_eq!(violations, Vec::<String>::new());
-}
-
-#[test]
 fn controller_stages_import_only_the_stages_before_them() {
     let position = |stage: &str| STAGES.split(' ').position(|listed| listed == stage);
     let mut violations = vec![];
     for (name, text) in sources(Path::new("src/controller")) {
         let path = name.trim_start_matches("src/controller/");
         // A test may drive several stages.
-        if path == "mod.rs" || path.contains("/tests") {
+        if path == "lib.rs" || path.contains("/tests") {
             continue;
         }
         let code = text.split("mod tests {").next().unwrap();
         let stage = path.split(['/', '.']).next().unwrap();
         let own = position(stage).unwrap_or_else(|| panic!("{name}: stage {stage} is not in the list"));
-        for root in ["crate::controller::".to_owned(), "super::".repeat(path.split('/').count())] {
+        for root in ["crate::".to_owned(), "super::".repeat(path.split('/').count())] {
             assert!(!code.contains(&format!("{root}{{")), "{name} groups imports, which this test does not read");
             for import in imports(code, &root) {
                 // A re-export of the controller's root would hide its stage.
@@ -273,8 +61,8 @@ fn controller_stages_import_only_the_stages_before_them() {
 
 /// What pure code must not mention.
 const IMPURE: &[&str] = &[
-    "base::clock",
-    "base::publish",
+    "runtime::clock",
+    "runtime::publish",
     "tokio",
     "async ",
     "rustix",
@@ -306,22 +94,39 @@ fn a_header_claims_purity_only_for_its_own_file() {
 fn the_pure_core_uses_no_clock_and_no_async() {
     let mut files = BTreeMap::new();
     for (name, text) in sources(Path::new("src")) {
-        if claims_purity(&text) {
+        let is_in_pure_crate = PURE_CRATES.iter().any(|area| name.starts_with(&format!("src/{area}/")));
+        if is_in_pure_crate || claims_purity(&text) {
             let without_tests = text.split("\nmod tests {").next().unwrap();
             files.insert(name, without_tests.to_owned());
         }
     }
-    for path in PURE {
-        assert!(Path::new(path).exists(), "{path} is in the list of the pure part, but not there");
-        files.extend(sources(Path::new(path)));
-    }
 
     let mut wrong = vec![];
-    for (name, text) in files.iter().filter(|(name, _)| !name.ends_with("tests.rs")) {
+    for (name, text) in files.iter().filter(|(name, _)| !name.ends_with("tests.rs") && !name.contains("/tests/")) {
         let code = text.lines().filter(|line| !line.trim_start().starts_with("//"));
         for word in IMPURE {
             if code.clone().any(|line| line.contains(word)) {
                 wrong.push(format!("{name} mentions {word}"));
+            }
+        }
+    }
+    assert_eq!(wrong, Vec::<String>::new());
+}
+
+#[test]
+fn the_pure_crates_depend_only_on_pure_code() {
+    let mut wrong = vec![];
+    for area in PURE_CRATES {
+        let manifest = fs::read_to_string(format!("src/{area}/Cargo.toml")).unwrap();
+        let (_, dependencies) = manifest.split_once("[dependencies]\n").unwrap();
+        for line in dependencies.lines().take_while(|line| !line.is_empty()) {
+            let name = line.split(['.', ' ']).next().unwrap();
+            let is_pure = match name.strip_prefix("vipcast-") {
+                Some(other) => PURE_CRATES.contains(&other),
+                None => PURE_LIBRARIES.split(' ').any(|library| library == name),
+            };
+            if !is_pure {
+                wrong.push(format!("{area} depends on {name}"));
             }
         }
     }

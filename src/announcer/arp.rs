@@ -20,14 +20,14 @@ use std::time::Duration;
 
 use futures::future::select_all;
 
-pub(crate) use self::announcements::{Announcements, LinkFault};
+pub use self::announcements::{Announcements, LinkFault};
 use self::interface::{InterfaceKind, LinkAnnouncer, log_socket_failure};
 use super::backend::{Backend, Directives};
-use crate::base::keyed::Set;
-use crate::base::observed::{Agreement, BackendStatus, CombinedStatus};
-use crate::base::publish;
-use crate::base::vip::{Announcement, Facts, Interface, Vip};
-use crate::host::net::{Links, Pacer};
+use vipcast_base::keyed::Set;
+use vipcast_base::observed::{Agreement, BackendStatus, CombinedStatus};
+use vipcast_base::vip::{Announcement, Facts, Interface, Vip};
+use vipcast_host::net::{Links, Pacer};
+use vipcast_runtime::publish;
 
 /// The ARP backend, with one announcer per interface.
 #[derive(Debug)]
@@ -223,12 +223,12 @@ impl Backend for LanBackend {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::announcer::backend::Directive;
-    use crate::base::captured_log::CapturedLog;
-    use crate::base::time::Until;
-    use crate::base::vip::Via;
-    use crate::host::namespace::{exhaust_timers, in_other_thread};
-    use crate::host::net::Link;
+    use crate::backend::Directive;
+    use vipcast_base::time::Until;
+    use vipcast_base::vip::Via;
+    use vipcast_host::namespace::{exhaust_timers, in_other_thread};
+    use vipcast_host::net::Link;
+    use vipcast_runtime::captured_log::CapturedLog;
 
     #[tokio::test]
     async fn carrier_loss_is_reported_only_for_interfaces_without_a_health_check() {

@@ -7,13 +7,13 @@
 use std::future::Future;
 use std::sync::Arc;
 
-use crate::base::keyed::Map;
-use crate::base::observed::{Agreement, BackendStatus, CombinedStatus};
-use crate::base::vip::{Announcement, Claim, Deadlines, Vip};
+use vipcast_base::keyed::Map;
+use vipcast_base::observed::{Agreement, BackendStatus, CombinedStatus};
+use vipcast_base::vip::{Announcement, Claim, Deadlines, Vip};
 
 /// The instruction for one VIP. A VIP without a directive is withdrawn completely.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Directive {
+pub enum Directive {
     /// Advertise the VIP.
     Announce(Arc<Announcement>),
     /// Withdraw this process's advertisement. One from a previous run may stay, because no other owner is known.
@@ -25,15 +25,15 @@ pub(crate) enum Directive {
 
 /// The instructions for all VIPs. A backend keeps a copy, which is cheap, and acts on the differences.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Directives {
+pub struct Directives {
     /// For the backends that the flags enable.
-    pub(crate) vips: Map<Vip, Directive>,
+    pub vips: Map<Vip, Directive>,
     /// The announcements of the VIPs that use ARP and NDP alone.
     pub(crate) lan: Map<Vip, Directive>,
     /// The claims that yield BGP routes alone. They do not depend on the other directives for their address.
     pub(crate) routed: Map<Vip, Arc<[Claim]>>,
     /// When the announcements expire. A renewal changes nothing else.
-    pub(crate) deadlines: Deadlines,
+    pub deadlines: Deadlines,
 }
 
 impl Directives {
@@ -50,7 +50,7 @@ impl Directives {
     }
 
     /// How the VIP is to be advertised, if it is.
-    pub(crate) fn announcement(&self, vip: &Vip) -> Option<&Announcement> {
+    pub fn announcement(&self, vip: &Vip) -> Option<&Announcement> {
         match self.vips.get(vip)? {
             Directive::Announce(announcement) => Some(announcement),
             Directive::KeepLeftover | Directive::HandsOff => None,
@@ -59,7 +59,7 @@ impl Directives {
 }
 
 /// A backend that advertises VIPs.
-pub(crate) trait Backend: Send + 'static {
+pub trait Backend: Send + 'static {
     /// Applies directives. On return, [`Backend::status`] covers every advertisement that they may cause.
     fn apply(&mut self, directives: &Directives);
     /// The advertisement state, or `None` if the backend is disabled.

@@ -2,25 +2,25 @@
 
 use std::time::Duration;
 
-use crate::announcer::arp::{ArpSettings, LanBackend};
-use crate::announcer::backend::Pair;
-use crate::announcer::bgp::Overrides;
-use crate::announcer::elastic_ip::equinix_metal;
-use crate::announcer::reconciler::BindPolicy;
-use crate::announcer::{ArpBackend, Backend, BgpBackend, ElasticIpStatuses, TableBackend};
-use crate::base::provider::ProviderStatuses;
-use crate::base::publish;
-use crate::base::tasks::Tasks;
-use crate::base::vip::{Facts, Vip};
-use crate::host::net::{self, Addresses, Form, Links};
-use crate::protocols::bgp::{RouteSet, SpeakerHandle};
-use crate::settings::{Config, RouteKind};
+use crate::arp::{ArpSettings, LanBackend};
+use crate::backend::Pair;
+use crate::bgp::Overrides;
+use crate::elastic_ip::equinix_metal;
+use crate::reconciler::BindPolicy;
+use crate::{ArpBackend, Backend, BgpBackend, ElasticIpStatuses, TableBackend};
+use vipcast_base::provider::ProviderStatuses;
+use vipcast_base::vip::{Facts, Vip};
+use vipcast_host::net::{self, Addresses, Form, Links};
+use vipcast_protocols::bgp::{RouteSet, SpeakerHandle};
+use vipcast_runtime::publish;
+use vipcast_runtime::tasks::Tasks;
+use vipcast_settings::{Config, RouteKind};
 
 /// The interval of periodic announcements if only API objects enable ARP: the default of `vip_arpRate`.
 const DEFAULT_ARP_INTERVAL: Duration = Duration::from_secs(3);
 
 /// How the announcer binds addresses.
-pub(crate) fn bind_policy(config: &Config) -> BindPolicy {
+pub fn bind_policy(config: &Config) -> BindPolicy {
     BindPolicy {
         expires: config.arp.is_some(),
         detects_conflicts: config.arp.as_ref().is_some_and(|arp| !arp.take_address),
@@ -29,7 +29,7 @@ pub(crate) fn bind_policy(config: &Config) -> BindPolicy {
 }
 
 /// Selects the interface and address form. In ARP mode, addresses expire with the lease.
-pub(crate) async fn addresses(config: &Config) -> Result<Addresses, net::Error> {
+pub async fn addresses(config: &Config) -> Result<Addresses, net::Error> {
     let lengths = config.prefix_lengths;
     let form = Form { lengths: (lengths.v4, lengths.v6), expires: config.arp.is_some() };
 
@@ -41,19 +41,19 @@ pub(crate) async fn addresses(config: &Config) -> Result<Addresses, net::Error> 
 }
 
 /// The enabled backends and their outputs.
-pub(crate) struct Backends<M> {
+pub struct Backends<M> {
     /// All enabled backends, combined into one.
-    pub(crate) backend: M,
+    pub backend: M,
     /// The routes for the BGP speaker.
-    pub(crate) routes: publish::Receiver<RouteSet>,
+    pub routes: publish::Receiver<RouteSet>,
     /// The Elastic IP state, if that backend is enabled.
-    pub(crate) moves: Option<publish::Receiver<ElasticIpStatuses>>,
+    pub moves: Option<publish::Receiver<ElasticIpStatuses>>,
     /// Whether the provider of Elastic IPs lets this node serve.
-    pub(crate) provider: publish::Receiver<ProviderStatuses>,
+    pub provider: publish::Receiver<ProviderStatuses>,
 }
 
 /// Starts all enabled backends.
-pub(crate) fn all(
+pub fn all(
     tasks: &mut Tasks,
     config: &Config,
     addresses: &Addresses,
@@ -126,7 +126,7 @@ fn start_table(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::settings::testing::config;
+    use vipcast_settings::testing::config;
 
     #[test]
     fn the_mode_decides_how_addresses_are_bound() {

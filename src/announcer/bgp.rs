@@ -8,8 +8,8 @@
 
 mod delivery;
 mod prefixes;
-pub(crate) mod restart;
-pub(crate) mod speaker;
+pub mod restart;
+pub mod speaker;
 
 use std::collections::BTreeMap;
 
@@ -17,14 +17,14 @@ use ipnetwork::IpNetwork;
 
 use self::delivery::Delivery;
 use self::prefixes::Prefixes;
-use crate::announcer::backend::{Backend, Directive, Directives};
-use crate::base::keyed::Map;
-use crate::base::observed::BackendStatus;
-use crate::base::publish;
-use crate::base::vip::{Announcement, Preference, Vip};
-use crate::protocols::bgp::{PeerKey, PeerStatus, RouteSet};
-use crate::settings::{Config, OriginSetting};
-use crate::wire::bgp::Origin;
+use crate::backend::{Backend, Directive, Directives};
+use vipcast_base::keyed::Map;
+use vipcast_base::observed::BackendStatus;
+use vipcast_base::vip::{Announcement, Preference, Vip};
+use vipcast_protocols::bgp::{PeerKey, PeerStatus, RouteSet};
+use vipcast_runtime::publish;
+use vipcast_settings::{Config, OriginSetting};
+use vipcast_wire::bgp::Origin;
 
 /// Just below the LOCAL_PREF that routers give to routes from eBGP peers.
 const YIELDING_LOCAL_PREF: u32 = 99;
@@ -164,14 +164,14 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::base::peer::BGP_PORT;
-    use crate::base::time::{Instant, Until};
-    use crate::base::vip::{Claim, FenceAttributes, Nodes, Route, Via};
-    use crate::protocols::bgp::adj_out::Unsendable;
-    use crate::protocols::bgp::fsm::StateName;
-    use crate::protocols::bgp::{Advertised, PeerHost};
-    use crate::settings::testing::config;
-    use crate::wire::bgp::Communities;
+    use vipcast_base::peer::BGP_PORT;
+    use vipcast_base::time::{Instant, Until};
+    use vipcast_base::vip::{Claim, FenceAttributes, Nodes, Route, Via};
+    use vipcast_protocols::bgp::adj_out::Unsendable;
+    use vipcast_protocols::bgp::fsm::StateName;
+    use vipcast_protocols::bgp::{Advertised, PeerHost};
+    use vipcast_settings::testing::config;
+    use vipcast_wire::bgp::Communities;
 
     fn vip(last: u8) -> Vip {
         Vip::new([192, 0, 2, last].into())

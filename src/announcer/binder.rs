@@ -6,16 +6,16 @@
 use std::future::Future;
 use std::net::IpAddr;
 
-use crate::base::observed::BindFailure;
-use crate::base::publish;
-use crate::base::time::{Instant, Until};
-use crate::host::net::{self, Addresses, Binding};
+use vipcast_base::observed::BindFailure;
+use vipcast_base::time::{Instant, Until};
+use vipcast_host::net::{self, Addresses, Binding};
+use vipcast_runtime::publish;
 
 /// One result per address, or a failure that affects all of them. Each method defines what `true` means.
 pub(crate) type Outcomes = Result<Vec<Result<bool, BindFailure>>, BindFailure>;
 
 /// Binds addresses. Implemented by [`Addresses`] and by test doubles.
-pub(crate) trait Binder: Send + Sync + 'static {
+pub trait Binder: Send + Sync + 'static {
     /// Binds and verifies addresses. Each result is `true` if the address was added.
     fn bind(&self, bindings: &[Binding]) -> impl Future<Output = Outcomes> + Send;
     /// Like [`Self::bind`], but lets the addresses share one lifetime, which ends by `until`. Renewing the anchor

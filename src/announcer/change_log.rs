@@ -1,10 +1,10 @@
 //! Logs the results of kernel jobs without flooding the log.
 
 use super::operation::{FinishedJob, Operation};
-use crate::base::keyed::Map;
-use crate::base::observed::BindFailure;
-use crate::base::vip::Vip;
-use crate::host::net::ANCHOR;
+use vipcast_base::keyed::Map;
+use vipcast_base::observed::BindFailure;
+use vipcast_base::vip::Vip;
+use vipcast_host::net::ANCHOR;
 
 /// The number of VIPs that get a line of their own. The others are counted.
 const MAX_LINES: usize = 50;

@@ -1,7 +1,7 @@
 //! Tracks which VIPs this node should serve. Performs no I/O.
 //!
 //! The [`Facts`] hold *claims*, which request addresses, and *grants*, which allow this node to serve them. The result
-//! equals that of [`crate::base::vip::desired_of`], but an update evaluates only the VIPs that a change affects.
+//! equals that of [`vipcast_base::vip::desired_of`], but an update evaluates only the VIPs that a change affects.
 //!
 //! A grant says what this node may do with all VIPs of one lease or role, and until when. It is renewed often, and may
 //! cover thousands of VIPs.
@@ -9,21 +9,21 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::base::time::{Instant, Until};
-use crate::base::vip::{Assignment, Deadlines, Facts, Grant, GrantKey, Nodes, Role, RoleGrant, Vip, VipSet};
+use vipcast_base::time::{Instant, Until};
+use vipcast_base::vip::{Assignment, Deadlines, Facts, Grant, GrantKey, Nodes, Role, RoleGrant, Vip, VipSet};
 
 /// The VIPs that the claims and grants allow this node to serve.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct DesiredVips {
+pub struct DesiredVips {
     /// The facts as of the last update.
     facts: Facts,
     grants: GrantIndex,
-    vips: VipSet,
+    pub vips: VipSet,
 }
 
 impl DesiredVips {
     /// Follows the facts and the time, which must not go backwards.
-    pub(crate) fn update(&mut self, facts: &Facts, now: Instant) -> Changes {
+    pub fn update(&mut self, facts: &Facts, now: Instant) -> Changes {
         let mut vips: BTreeSet<Vip> = facts.changed_vips(&self.facts).collect();
         self.grants.follow(&self.facts, facts, &vips);
         let renewed = self.grants.refresh(facts, now, &mut vips);
@@ -39,7 +39,7 @@ impl DesiredVips {
         Changes { vips, renewed }
     }
 
-    pub(crate) const fn vips(&self) -> &VipSet {
+    pub const fn vips(&self) -> &VipSet {
         &self.vips
     }
 
@@ -49,7 +49,7 @@ impl DesiredVips {
     }
 
     /// When the next grant ends, which needs an update.
-    pub(crate) fn next_end(&self) -> Option<Instant> {
+    pub fn next_end(&self) -> Option<Instant> {
         self.grants.next_end()
     }
 
@@ -61,9 +61,9 @@ impl DesiredVips {
 
 /// What an update has affected.
 #[derive(Debug)]
-pub(crate) struct Changes {
+pub struct Changes {
     /// The VIPs whose claims or grants have changed or ended. A renewal affects only those with several grants.
-    pub(crate) vips: BTreeSet<Vip>,
+    pub vips: BTreeSet<Vip>,
     /// The grants whose deadline has changed.
     pub(crate) renewed: Vec<GrantKey>,
 }

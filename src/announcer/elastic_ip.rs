@@ -19,14 +19,14 @@ use std::time::Duration;
 
 use self::assignment::{Assignee, AssignmentHistory, AssignmentStep, DesiredAssignment};
 use self::health::{Holding, Holdings, POLL_INTERVAL, ProviderHealth};
-use crate::announcer::backend::{Backend, Directives};
-use crate::base::clock::{Timer, now, sleep_until};
-use crate::base::message::Message;
-use crate::base::observed::BackendStatus;
-use crate::base::provider::ProviderStatuses;
-use crate::base::publish;
-use crate::base::time::{Instant, LogThrottle};
-use crate::base::vip::Vip;
+use crate::backend::{Backend, Directives};
+use vipcast_base::message::Message;
+use vipcast_base::observed::BackendStatus;
+use vipcast_base::provider::ProviderStatuses;
+use vipcast_base::time::{Instant, LogThrottle};
+use vipcast_base::vip::Vip;
+use vipcast_runtime::clock::{Timer, now, sleep_until};
+use vipcast_runtime::publish;
 
 /// The delay before an assignment is first verified. It doubles after each check.
 const MIN_VERIFY_INTERVAL: Duration = Duration::from_secs(2);
@@ -77,9 +77,9 @@ pub struct ElasticIpStatus {
     /// Whether it is assigned to this node's device; `None`: not known.
     pub here: Option<bool>,
     /// The term in which the assignment was observed. It is valid for that term only.
-    pub seen_in: Option<u64>,
+    pub(crate) seen_in: Option<u64>,
     /// The last error.
-    pub(crate) failure: Option<Message>,
+    pub failure: Option<Message>,
 }
 
 impl ElasticIpStatus {

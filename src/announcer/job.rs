@@ -9,8 +9,8 @@ use tokio::task::JoinHandle;
 
 use super::binder::{Binder, Outcomes};
 use super::operation::{FinishedJob, JobError, Operation, Request};
-use crate::base::observed::BindFailure;
-use crate::base::vip::Vip;
+use vipcast_base::observed::BindFailure;
+use vipcast_base::vip::Vip;
 
 /// The timeout for kernel requests. They take milliseconds unless another program holds the RTNL lock.
 pub(super) const KERNEL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -92,6 +92,6 @@ mod tests {
     #[tokio::test]
     async fn a_request_that_the_kernel_does_not_answer_times_out() {
         let request = with_timeout(Duration::from_millis(100), std::future::pending::<()>());
-        assert!(crate::host::namespace::expect("the timeout", request).await.is_err());
+        assert!(vipcast_host::namespace::expect("the timeout", request).await.is_err());
     }
 }

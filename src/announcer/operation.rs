@@ -1,24 +1,25 @@
 //! The requests that the announcer sends to the kernel, and their results. A *job* is one operation on a batch of VIPs.
+//! Pure.
 
 use std::fmt;
 
-use crate::base::observed::BindFailure;
-use crate::base::time::Until;
-use crate::base::vip::Vip;
-use crate::host::net::Binding;
+use vipcast_base::observed::BindFailure;
+use vipcast_base::time::Until;
+use vipcast_base::vip::Vip;
+use vipcast_host::net::Binding;
 
 /// A job that is to be started.
 #[derive(Clone, Debug)]
-pub(crate) struct Request {
-    pub(crate) operation: Operation,
-    pub(crate) vips: Vec<Vip>,
+pub struct Request {
+    pub operation: Operation,
+    pub vips: Vec<Vip>,
     /// One for each VIP, if the operation binds, renews or retains. A probe has one for each interface of each VIP.
-    pub(crate) bindings: Vec<Binding>,
+    pub bindings: Vec<Binding>,
 }
 
 /// The operation that a job performs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Operation {
+pub enum Operation {
     /// Bind addresses, or verify that they are bound.
     Bind,
     /// Bind or verify addresses that share one lifetime, which ends by this deadline. See
@@ -51,7 +52,7 @@ impl fmt::Display for Operation {
 
 /// How a job failed for one address.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum JobError {
+pub enum JobError {
     /// The request for this address was rejected.
     Refused(BindFailure),
     /// The whole job failed or timed out, so the state of the address is unknown.
@@ -60,9 +61,9 @@ pub(crate) enum JobError {
 
 /// A finished job.
 #[derive(Debug)]
-pub(crate) struct FinishedJob {
-    pub(crate) operation: Operation,
-    pub(crate) vips: Vec<Vip>,
+pub struct FinishedJob {
+    pub operation: Operation,
+    pub vips: Vec<Vip>,
     /// One result per VIP; `true` if the job added, removed or found the address.
-    pub(crate) outcomes: Vec<Result<bool, JobError>>,
+    pub outcomes: Vec<Result<bool, JobError>>,
 }

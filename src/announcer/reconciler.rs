@@ -37,10 +37,10 @@ use super::backend::Directives;
 use super::desired::DesiredVips;
 use super::operation::Operation;
 use super::schedule::{AddressState, directive};
-use crate::base::observed::{AnnouncerState, BackendStatus};
-use crate::base::time::{Instant, UNBIND_LEAD};
-use crate::base::vip::{Claim, DesiredVip, Facts, Leftovers, Lifetimes, Tenure, Vip};
-use crate::host::net;
+use vipcast_base::observed::{AnnouncerState, BackendStatus};
+use vipcast_base::time::{Instant, UNBIND_LEAD};
+use vipcast_base::vip::{Claim, DesiredVip, Facts, Leftovers, Lifetimes, Tenure, Vip};
+use vipcast_host::net;
 
 /// When a failed binding is tried again.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
@@ -49,9 +49,9 @@ const ANCHOR: Vip = Vip::new(net::ANCHOR);
 
 /// How addresses are bound.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct BindPolicy {
+pub struct BindPolicy {
     /// Whether the kernel removes an address when its ownership expires.
-    pub(crate) expires: bool,
+    pub expires: bool,
     /// Whether an address conflict prevents the first bind of a VIP.
     pub(crate) detects_conflicts: bool,
     /// Whether the addresses of Services are ever bound. If not, an unmarked one on this host is the administrator's.
@@ -67,7 +67,7 @@ struct RunningJob {
 
 /// The announcer's state machine. After any input, call [`Self::reconcile`], and then ask for jobs and the deadline.
 #[derive(Clone, Debug)]
-pub(crate) struct Reconciler {
+pub struct Reconciler {
     policy: BindPolicy,
     /// The claims and grants as last set.
     facts: Facts,
@@ -82,7 +82,7 @@ pub(crate) struct Reconciler {
     /// What the backends are to advertise.
     directives: Directives,
     /// What is bound and advertised, for the rest of the process.
-    state: AnnouncerState,
+    pub state: AnnouncerState,
     /// The VIPs that wait for a kernel job, by the step that they need.
     pending: Pending,
     /// Control-plane VIPs that were configured while this node was serving their lease, each with that term.
@@ -132,7 +132,7 @@ pub(crate) struct Reconciler {
 
 impl Reconciler {
     /// `leftover` holds the VIPs that a previous run left bound.
-    pub(crate) fn new(now: Instant, policy: BindPolicy, leftover: BTreeSet<Vip>) -> Self {
+    pub fn new(now: Instant, policy: BindPolicy, leftover: BTreeSet<Vip>) -> Self {
         Self {
             policy,
             facts: Facts::default(),
@@ -166,7 +166,7 @@ impl Reconciler {
         }
     }
 
-    pub(crate) const fn state(&self) -> &AnnouncerState {
+    pub const fn state(&self) -> &AnnouncerState {
         &self.state
     }
 
@@ -179,11 +179,7 @@ impl Reconciler {
     ///
     /// `backends` gets the directives if they have changed. It must apply them and only then read the status, which
     /// thus includes the advertisements that are still in flight.
-    pub(crate) fn reconcile(
-        &mut self,
-        now: Instant,
-        mut backends: impl FnMut(Option<&Directives>) -> BackendStatus,
-    ) -> usize {
+    pub fn reconcile(&mut self, now: Instant, mut backends: impl FnMut(Option<&Directives>) -> BackendStatus) -> usize {
         // A takeover that the backends report changes the directives, which takes another pass.
         let mut evaluated = 0;
         loop {
@@ -387,7 +383,7 @@ impl Reconciler {
     }
 
     /// When to reconcile again without an input. `now` is the time of the last reconciliation.
-    pub(crate) fn deadline(&self, now: Instant) -> Option<Instant> {
+    pub fn deadline(&self, now: Instant) -> Option<Instant> {
         // What was due at `now` is under way, or nothing is to be done about it. Verifications and retries need a job,
         // so they cannot start before the running one ends.
         let mut timers = Vec::new();

@@ -11,15 +11,15 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use self::plan::{MissingGateway, Topology, Vips, routers};
-use crate::base::clock::{now, sleep_until, timeout_at};
-use crate::base::observed::AnnouncerState;
-use crate::base::publish;
-use crate::base::tasks::Tasks;
-use crate::base::vip::Facts;
-use crate::host::net::monitor::{Monitor, Subject};
-use crate::host::net::return_path::{DefaultRoute, Network, ReturnPath, default_routes};
-use crate::host::net::{Links, MarkMask};
-use crate::protocols::bgp::{PeerKey, PeerStatus};
+use vipcast_base::observed::AnnouncerState;
+use vipcast_base::vip::Facts;
+use vipcast_host::net::monitor::{Monitor, Subject};
+use vipcast_host::net::return_path::{DefaultRoute, Network, ReturnPath, default_routes};
+use vipcast_host::net::{Links, MarkMask};
+use vipcast_protocols::bgp::{PeerKey, PeerStatus};
+use vipcast_runtime::clock::{now, sleep_until, timeout_at};
+use vipcast_runtime::publish;
+use vipcast_runtime::tasks::Tasks;
 
 /// How often gateways are read and the kernel state is verified, for changes that cause no notification.
 const RESYNC_INTERVAL: Duration = Duration::from_secs(30);
@@ -29,22 +29,22 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(3);
 const REMOVE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The state from which the return paths are derived.
-pub(crate) struct Subscriptions {
-    pub(crate) facts: publish::Receiver<Facts>,
-    pub(crate) announcer: publish::Receiver<AnnouncerState>,
-    pub(crate) links: publish::Receiver<Links>,
-    pub(crate) peers: publish::Receiver<BTreeMap<PeerKey, PeerStatus>>,
+pub struct Subscriptions {
+    pub facts: publish::Receiver<Facts>,
+    pub announcer: publish::Receiver<AnnouncerState>,
+    pub links: publish::Receiver<Links>,
+    pub peers: publish::Receiver<BTreeMap<PeerKey, PeerStatus>>,
     /// The addresses that have left this node, but whose replies it still sends.
-    pub(crate) carried: publish::Receiver<BTreeSet<IpAddr>>,
+    pub carried: publish::Receiver<BTreeSet<IpAddr>>,
 }
 
 /// Removes the kernel state on request.
-pub(crate) struct Handle {
+pub struct Handle {
     stop: publish::Sender<()>,
 }
 
 impl Handle {
-    pub(crate) async fn remove(self) {
+    pub async fn remove(self) {
         // The task drops its receiver when it has removed the state.
         self.stop.send(());
         let completion = timeout_at(now() + REMOVE_TIMEOUT, self.stop.closed()).await;
@@ -55,7 +55,7 @@ impl Handle {
 }
 
 /// Starts the task. `interface` is the default interface of VIPs.
-pub(crate) fn start(tasks: &mut Tasks, inputs: Subscriptions, interface: &str, fwmark_mask: u32) -> Handle {
+pub fn start(tasks: &mut Tasks, inputs: Subscriptions, interface: &str, fwmark_mask: u32) -> Handle {
     let (stop, stop_rx) = publish::channel(());
     tasks.spawn("return path", run(inputs, interface.to_owned(), MarkMask::new(fwmark_mask), stop_rx));
     Handle { stop }

@@ -9,12 +9,12 @@ use std::collections::BTreeSet;
 
 use self::installer::InstalledRoutes;
 pub(crate) use self::installer::RouteInstaller;
-use crate::announcer::backend::{Backend, Directives};
-use crate::base::keyed::Set;
-use crate::base::observed::{BackendStatus, Recipient};
-use crate::base::publish;
-use crate::base::vip::{Facts, Vip};
-use crate::host::net::{self, Addresses};
+use crate::backend::{Backend, Directives};
+use vipcast_base::keyed::Set;
+use vipcast_base::observed::{BackendStatus, Recipient};
+use vipcast_base::vip::{Facts, Vip};
+use vipcast_host::net::{self, Addresses};
+use vipcast_runtime::publish;
 
 /// The announcer's handle to the routing table task.
 #[derive(Debug)]
@@ -123,9 +123,9 @@ mod tests {
     use rand::{RngExt as _, SeedableRng as _};
 
     use super::*;
-    use crate::announcer::backend::Directive;
-    use crate::base::time::{Instant, Until};
-    use crate::base::vip::Announcement;
+    use crate::backend::Directive;
+    use vipcast_base::time::{Instant, Until};
+    use vipcast_base::vip::Announcement;
 
     const TABLE_ID: u32 = 198;
 

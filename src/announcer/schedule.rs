@@ -6,7 +6,7 @@
 pub(super) mod reference;
 
 use super::backend::Directive;
-use crate::base::vip::{DesiredVip, Facts, Leftovers, Vip};
+use vipcast_base::vip::{DesiredVip, Facts, Leftovers, Vip};
 
 /// Whether one VIP is bound, and by which run.
 #[derive(Clone, Copy, Debug)]
@@ -64,9 +64,9 @@ pub(super) fn directive(
 mod tests {
     use super::reference::{BoundAddresses, Steps, plan_directives, steps};
     use super::*;
-    use crate::base::keyed::Set;
-    use crate::base::time::{Instant, Until};
-    use crate::base::vip::{Announcement, Claim, Grant, Interface, Nodes, Preference, Tenure};
+    use vipcast_base::keyed::Set;
+    use vipcast_base::time::{Instant, Until};
+    use vipcast_base::vip::{Announcement, Claim, Grant, Interface, Nodes, Preference, Tenure};
 
     const NOW: Instant = Instant::from_boot(std::time::Duration::ZERO);
 
@@ -108,7 +108,7 @@ mod tests {
     /// The directives and the steps.
     fn plan(facts: &Facts, observed: Observed) -> (Vec<(Vip, Directive)>, Steps) {
         let addresses = BoundAddresses { bound: vip_set(observed.bound), leftover: vip_set(observed.leftover) };
-        let (mut desired, _) = crate::base::vip::desired_of(facts, |_| true, NOW);
+        let (mut desired, _) = vipcast_base::vip::desired_of(facts, |_| true, NOW);
         let directives = plan_directives(facts, &desired, &addresses);
         desired.retain(|_, desired| desired.is_bound());
         let steps = steps(&desired, &directives, &addresses, &vip_set(observed.outstanding));

@@ -16,12 +16,12 @@ use super::change_log::{log_changes, log_failures};
 use super::job::Job;
 use super::operation::FinishedJob;
 use super::reconciler::{BindPolicy, Reconciler};
-use crate::base::clock::{Timer, now};
-use crate::base::keyed::Set;
-use crate::base::observed::{AnnouncerState, BackendStatus};
-use crate::base::publish;
-use crate::base::time::Instant;
-use crate::base::vip::{Facts, Vip};
+use vipcast_base::keyed::Set;
+use vipcast_base::observed::{AnnouncerState, BackendStatus};
+use vipcast_base::time::Instant;
+use vipcast_base::vip::{Facts, Vip};
+use vipcast_runtime::clock::{Timer, now};
+use vipcast_runtime::publish;
 
 /// How long a shutdown waits for withdrawals before it unbinds the VIPs regardless. The process then exits, which
 /// closes its sessions.
@@ -29,7 +29,7 @@ const FINAL_WITHDRAWAL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The task that reconciles VIPs with [`Facts`] and publishes their [`AnnouncerState`].
 #[derive(Debug)]
-pub(crate) struct Announcer<B, M, R> {
+pub struct Announcer<B, M, R> {
     reconciler: Reconciler,
     /// Performs the kernel requests.
     binder: Arc<B>,
@@ -52,7 +52,7 @@ pub(crate) struct Announcer<B, M, R> {
 impl<B: Binder, M: Backend, R: Stream<Item = Option<IpAddr>> + Unpin> Announcer<B, M, R> {
     /// `leftover` holds the VIPs that a previous run left bound. The policy must agree with how `binder` lets them
     /// expire.
-    pub(crate) fn new(
+    pub fn new(
         binder: B,
         leftover: BTreeSet<Vip>,
         policy: BindPolicy,
@@ -84,7 +84,7 @@ impl<B: Binder, M: Backend, R: Stream<Item = Option<IpAddr>> + Unpin> Announcer<
     ///
     /// # Errors
     /// If a timer cannot be created.
-    pub(crate) async fn run(mut self) -> std::io::Result<()> {
+    pub async fn run(mut self) -> std::io::Result<()> {
         let mut timer = Timer::new()?;
         let mut deadline = self.advance();
         loop {

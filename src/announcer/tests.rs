@@ -18,18 +18,20 @@ use super::binder::Outcomes;
 use super::job::Job;
 use super::operation::{JobError, Operation, Request};
 use super::{Announcer, Backend};
-use crate::announcer::backend::{Directive, Directives};
-use crate::announcer::binder::Binder;
-use crate::announcer::reconciler::BindPolicy;
-use crate::base::captured_log::CapturedLog;
-use crate::base::clock::now;
-use crate::base::keyed::Map;
-use crate::base::observed::{AnnouncerState, BackendStatus, BindFailure};
-use crate::base::publish;
-use crate::base::time::{Instant, Until};
-use crate::base::vip::{Claim, Facts, Grant, Leftovers, Nodes, ObjectName, Owner, Preference, Tenure, Vip, by_address};
-use crate::host::namespace::expect_idle;
-use crate::host::net::Binding;
+use crate::backend::{Directive, Directives};
+use crate::binder::Binder;
+use crate::reconciler::BindPolicy;
+use vipcast_base::keyed::Map;
+use vipcast_base::observed::{AnnouncerState, BackendStatus, BindFailure};
+use vipcast_base::time::{Instant, Until};
+use vipcast_base::vip::{
+    Claim, Facts, Grant, Leftovers, Nodes, ObjectName, Owner, Preference, Tenure, Vip, by_address,
+};
+use vipcast_host::namespace::expect_idle;
+use vipcast_host::net::Binding;
+use vipcast_runtime::captured_log::CapturedLog;
+use vipcast_runtime::clock::now;
+use vipcast_runtime::publish;
 
 /// A binder that records its calls in order.
 #[derive(Clone)]
@@ -523,7 +525,7 @@ async fn shared_addresses_that_are_left_in_place_stay_until_their_lifetime_ends(
     harness.bound_count(101).await;
     harness.facts.send(Facts { grants: withdraw(Leftovers::Foreign).grants, ..first });
     harness.bound_count(1).await;
-    assert!(Some(now() + crate::base::time::LATE) >= end);
+    assert!(Some(now() + vipcast_base::time::LATE) >= end);
 }
 
 #[tokio::test]

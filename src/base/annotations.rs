@@ -5,7 +5,7 @@
 
 /// How an annotation is validated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub enum Kind {
     /// The feature that reads it also validates it.
     Parsed,
     /// Any value but `true` or `false` is reported, in the order of the table, and counts as `false`.
@@ -21,8 +21,8 @@ pub(crate) enum Kind {
 /// Declares a constant for each key, and [`TABLE`].
 macro_rules! annotations {
     ($($(#[$doc:meta])* $name:ident = $key:literal, $kind:ident $(($($detail:literal),+))?;)*) => {
-        $($(#[$doc])* pub(crate) const $name: &str = $key;)*
-        pub(crate) const TABLE: &[(&str, Kind)] = &[$(($name, Kind::$kind $(($($detail),+))?)),*];
+        $($(#[$doc])* pub const $name: &str = $key;)*
+        pub const TABLE: &[(&str, Kind)] = &[$(($name, Kind::$kind $(($($detail),+))?)),*];
     };
 }
 
@@ -115,7 +115,7 @@ annotations! {
 }
 
 /// The keys of one kind, in the order of the table.
-pub(crate) fn keys_of(wanted: Kind) -> impl Iterator<Item = &'static str> {
+pub fn keys_of(wanted: Kind) -> impl Iterator<Item = &'static str> {
     TABLE.iter().filter(move |(_, kind)| *kind == wanted).map(|(key, _)| *key)
 }
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::base::message::Message;
+use crate::message::Message;
 
 /// Why an API call failed.
 #[derive(Clone, Debug, thiserror::Error, PartialEq, Eq)]
@@ -24,13 +24,13 @@ pub enum CallError {
 #[error("{message}")]
 pub struct ServerFailure {
     /// What the failure shows about the server. The retry policy acts on it.
-    pub(crate) fault: Fault,
-    pub(crate) message: Message,
+    pub fault: Fault,
+    pub message: Message,
 }
 
 /// Why a server has not answered a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Fault {
+pub enum Fault {
     /// No connection could be opened, so the request was not sent.
     Unreachable,
     /// The server has not loaded its RBAC rules yet.
@@ -76,20 +76,20 @@ pub enum Rejection {
 
 impl CallError {
     /// A failure that shows nothing in particular about the server.
-    pub(crate) fn unavailable(message: impl Into<Message>) -> Self {
+    pub fn unavailable(message: impl Into<Message>) -> Self {
         Self::Unavailable(ServerFailure { fault: Fault::Other, message: message.into() })
     }
 
-    pub(crate) fn forbidden(message: impl Into<Message>) -> Self {
+    pub fn forbidden(message: impl Into<Message>) -> Self {
         Self::Forbidden(ServerFailure { fault: Fault::Account, message: message.into() })
     }
 
     /// The call took longer than `limit`.
-    pub(crate) fn timeout(limit: Duration) -> Self {
+    pub fn timeout(limit: Duration) -> Self {
         Self::unavailable(format!("timed out after {limit:?}"))
     }
 
-    pub(crate) fn message(&self) -> Message {
+    pub fn message(&self) -> Message {
         match self {
             Self::Rejected(rejection) => rejection.to_string().into(),
             Self::Unavailable(failure) | Self::Forbidden(failure) => failure.message.clone(),

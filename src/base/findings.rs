@@ -11,33 +11,33 @@ use serde::{Deserialize, Serialize};
 use super::keyed::Set;
 
 /// All current findings, the most severe first.
-pub(crate) type Findings = Set<Finding>;
+pub type Findings = Set<Finding>;
 
 /// One thing that is wrong. The texts are not escaped, and hold no secret.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(crate) struct Finding {
-    pub(crate) severity: Severity,
-    pub(crate) object: Object,
-    pub(crate) code: Code,
+pub struct Finding {
+    pub severity: Severity,
+    pub object: Object,
+    pub code: Code,
     /// What is wrong with the object, which it need not name again.
-    pub(crate) cause: String,
+    pub cause: String,
     /// What the operator can do, in the imperative.
-    pub(crate) remedy: String,
+    pub remedy: String,
     /// A shell command that applies the remedy.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) command: Option<String>,
+    pub command: Option<String>,
     /// The code of a finding of the same node that explains this one, if that finding exists.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) caused_by: Option<Code>,
+    pub caused_by: Option<Code>,
     /// Only the node itself knows it.
     #[serde(skip)]
-    pub(crate) auth_failure: Option<AuthFailure>,
+    pub auth_failure: Option<AuthFailure>,
 }
 
 /// Which credentials an error shows to be wrong. It is set where the error arises, and travels beside the text. The
 /// process exits if they come from a file that has been replaced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) enum AuthFailure {
+pub enum AuthFailure {
     /// No trusted CA has signed the server's certificate.
     UnknownCa,
     /// A server has sent a TLS alert about the client's certificate.
@@ -61,7 +61,7 @@ pub(crate) enum AuthFailure {
 /// How much a finding matters. The more severe value sorts first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum Severity {
+pub enum Severity {
     /// Something does not work.
     Error,
     /// It works, but with a limitation, or not as intended.
@@ -72,15 +72,15 @@ pub(crate) enum Severity {
 
 /// What a finding is about.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(crate) struct Object {
-    pub(crate) kind: Kind,
-    pub(crate) name: String,
+pub struct Object {
+    pub kind: Kind,
+    pub name: String,
 }
 
 /// The kinds of objects, in the order of the list: causes come before their effects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum Kind {
+pub enum Kind {
     Setting,
     Interface,
     Peer,
@@ -99,10 +99,10 @@ pub(crate) enum Kind {
 
 /// The stable name of a type of finding, in snake case. Each check declares its codes as constants.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(crate) struct Code(Cow<'static, str>);
+pub struct Code(Cow<'static, str>);
 
 impl Finding {
-    pub(crate) fn new(
+    pub fn new(
         severity: Severity,
         code: Code,
         object: Object,
@@ -121,34 +121,34 @@ impl Finding {
         }
     }
 
-    pub(crate) fn error(code: Code, object: Object, cause: impl Into<String>, remedy: impl Into<String>) -> Self {
+    pub fn error(code: Code, object: Object, cause: impl Into<String>, remedy: impl Into<String>) -> Self {
         Self::new(Severity::Error, code, object, cause, remedy)
     }
 
-    pub(crate) fn warning(code: Code, object: Object, cause: impl Into<String>, remedy: impl Into<String>) -> Self {
+    pub fn warning(code: Code, object: Object, cause: impl Into<String>, remedy: impl Into<String>) -> Self {
         Self::new(Severity::Warning, code, object, cause, remedy)
     }
 
-    pub(crate) fn with_command(self, command: impl Into<String>) -> Self {
+    pub fn with_command(self, command: impl Into<String>) -> Self {
         Self { command: Some(command.into()), ..self }
     }
 
-    pub(crate) fn caused_by(self, code: Option<Code>) -> Self {
+    pub fn caused_by(self, code: Option<Code>) -> Self {
         Self { caused_by: code, ..self }
     }
 
-    pub(crate) fn is_advice(&self) -> bool {
+    pub fn is_advice(&self) -> bool {
         self.severity == Severity::Advice
     }
 
     /// The cause and the remedy, for a place that already names the object.
-    pub(crate) fn message(&self) -> String {
+    pub fn message(&self) -> String {
         format!("{}; {}", self.cause, self.remedy)
     }
 }
 
 impl Severity {
-    pub(crate) const fn name(self) -> &'static str {
+    pub const fn name(self) -> &'static str {
         match self {
             Self::Error => "error",
             Self::Warning => "warning",
@@ -159,17 +159,17 @@ impl Severity {
 
 impl Kind {
     /// The object of this kind that has `name`.
-    pub(crate) fn named(self, name: impl fmt::Display) -> Object {
+    pub fn named(self, name: impl fmt::Display) -> Object {
         Object { kind: self, name: name.to_string() }
     }
 }
 
 impl Code {
-    pub(crate) const fn new(name: &'static str) -> Self {
+    pub const fn new(name: &'static str) -> Self {
         Self(Cow::Borrowed(name))
     }
 
-    pub(crate) fn as_str(&self) -> &str {
+    pub fn as_str(&self) -> &str {
         &self.0
     }
 }
@@ -197,7 +197,7 @@ impl fmt::Display for Finding {
 }
 
 /// Lists the first few items, and counts the rest.
-pub(crate) fn summarize(items: impl IntoIterator<Item = impl fmt::Display>) -> String {
+pub fn summarize(items: impl IntoIterator<Item = impl fmt::Display>) -> String {
     const MAX_SHOWN: usize = 3;
     let mut items = items.into_iter();
     let shown: Vec<String> = items.by_ref().take(MAX_SHOWN).map(|item| item.to_string()).collect();

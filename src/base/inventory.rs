@@ -6,14 +6,14 @@ use std::ops::Deref;
 use ipnetwork::IpNetwork;
 
 /// The label that the kubelet sets to the hostname.
-pub(crate) const HOSTNAME_LABEL: &str = "kubernetes.io/hostname";
+pub const HOSTNAME_LABEL: &str = "kubernetes.io/hostname";
 
 /// The Nodes by name. Empty if the account cannot list them.
 ///
 /// vipcast runs under its host's name by default, which need not be that of the Node. A lookup therefore also accepts
 /// a hostname label that only one Node has. Iteration yields each Node once, under its own name.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Inventory {
+pub struct Inventory {
     nodes: BTreeMap<String, NodeInfo>,
     /// The names of the Nodes with each hostname label, apart from labels that are the name of a Node.
     by_hostname: BTreeMap<String, Vec<String>>,
@@ -21,18 +21,18 @@ pub(crate) struct Inventory {
 
 impl Inventory {
     /// The Node with this name or hostname label, and its own name.
-    pub(crate) fn get_key_value(&self, name: &str) -> Option<(&String, &NodeInfo)> {
+    pub fn get_key_value(&self, name: &str) -> Option<(&String, &NodeInfo)> {
         match self.by_hostname.get(name).map(Vec::as_slice) {
             Some([only]) => self.nodes.get_key_value(only),
             Some(_) | None => self.nodes.get_key_value(name),
         }
     }
 
-    pub(crate) fn get(&self, name: &str) -> Option<&NodeInfo> {
+    pub fn get(&self, name: &str) -> Option<&NodeInfo> {
         self.get_key_value(name).map(|(_, node)| node)
     }
 
-    pub(crate) fn contains_key(&self, name: &str) -> bool {
+    pub fn contains_key(&self, name: &str) -> bool {
         self.get(name).is_some()
     }
 
@@ -47,17 +47,17 @@ impl Inventory {
     }
 
     /// Each name that a lookup accepts, with its Node.
-    pub(crate) fn by_any_name(&self) -> impl Iterator<Item = (&String, &NodeInfo)> {
+    pub fn by_any_name(&self) -> impl Iterator<Item = (&String, &NodeInfo)> {
         let by_hostname = self.by_hostname.keys().filter_map(|hostname| Some((hostname, self.get(hostname)?)));
         self.nodes.iter().chain(by_hostname)
     }
 
-    pub(crate) fn insert(&mut self, name: String, node: NodeInfo) {
+    pub fn insert(&mut self, name: String, node: NodeInfo) {
         self.nodes.insert(name, node);
         self.index_hostnames();
     }
 
-    pub(crate) fn remove(&mut self, name: &str) -> Option<NodeInfo> {
+    pub fn remove(&mut self, name: &str) -> Option<NodeInfo> {
         let removed = self.nodes.remove(name);
         self.index_hostnames();
         removed
@@ -82,20 +82,20 @@ impl FromIterator<(String, NodeInfo)> for Inventory {
 
 /// The parts of a Node that decide whether it can serve an address.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct NodeInfo {
-    pub(crate) uid: String,
-    pub(crate) labels: BTreeMap<String, String>,
+pub struct NodeInfo {
+    pub uid: String,
+    pub labels: BTreeMap<String, String>,
     /// False if the Node reports that it is not Ready, or that its network is unavailable.
-    pub(crate) is_ready: bool,
+    pub is_ready: bool,
     /// Whether the condition `NetworkUnavailable` is true.
-    pub(crate) is_network_unavailable: bool,
+    pub is_network_unavailable: bool,
     /// The Node's `spec.podCIDRs`.
-    pub(crate) pod_networks: Vec<IpNetwork>,
+    pub pod_networks: Vec<IpNetwork>,
 }
 
 #[cfg(test)]
 mod tests {
-    use crate::base::inventory::*;
+    use crate::inventory::*;
 
     #[test]
     fn a_hostname_label_finds_a_node_unless_it_is_ambiguous_or_another_nodes_name() {

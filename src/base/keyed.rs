@@ -14,28 +14,28 @@ use std::ops::{Deref, DerefMut};
 use imbl::{OrdMap, OrdSet, ordmap, ordset};
 
 /// An ordered map whose copies share storage.
-pub(crate) struct Map<K, V>(OrdMap<K, V>);
+pub struct Map<K, V>(OrdMap<K, V>);
 
 /// An ordered set whose copies share storage.
-pub(crate) struct Set<K>(OrdSet<K>);
+pub struct Set<K>(OrdSet<K>);
 
 /// How the value of one key differs between two versions of a [`Map`].
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Change<'a, K, V> {
-    pub(crate) key: &'a K,
-    pub(crate) old: Option<&'a V>,
-    pub(crate) new: Option<&'a V>,
+pub struct Change<'a, K, V> {
+    pub key: &'a K,
+    pub old: Option<&'a V>,
+    pub new: Option<&'a V>,
 }
 
 impl<K, V> Map<K, V> {
-    pub(crate) fn new() -> Self {
+    pub fn new() -> Self {
         Self(OrdMap::new())
     }
 }
 
 impl<K: Ord, V: PartialEq> Map<K, V> {
     /// The differences from `earlier`, in the order of the keys.
-    pub(crate) fn changes_since<'a>(&'a self, earlier: &'a Self) -> impl Iterator<Item = Change<'a, K, V>> {
+    pub fn changes_since<'a>(&'a self, earlier: &'a Self) -> impl Iterator<Item = Change<'a, K, V>> {
         earlier.0.diff(&self.0).map(|item| match item {
             ordmap::DiffItem::Add(key, new) => Change { key, old: None, new: Some(new) },
             ordmap::DiffItem::Remove(key, old) => Change { key, old: Some(old), new: None },
@@ -46,14 +46,14 @@ impl<K: Ord, V: PartialEq> Map<K, V> {
     }
 
     /// The keys that were added, removed or given another value since `earlier`.
-    pub(crate) fn changed_keys<'a>(&'a self, earlier: &'a Self) -> impl Iterator<Item = &'a K> {
+    pub fn changed_keys<'a>(&'a self, earlier: &'a Self) -> impl Iterator<Item = &'a K> {
         self.changes_since(earlier).map(|change| change.key)
     }
 }
 
 impl<K: Ord + Clone, V: Clone> Map<K, V> {
     /// Sets or removes the value of `key`, and returns whether it changed. An equal value leaves the storage shared.
-    pub(crate) fn put(&mut self, key: K, value: Option<V>) -> bool
+    pub fn put(&mut self, key: K, value: Option<V>) -> bool
     where
         V: PartialEq,
     {
@@ -68,8 +68,8 @@ impl<K: Ord + Clone, V: Clone> Map<K, V> {
     }
 
     /// Removes the entries that `keep` rejects. Visits every entry.
-    #[cfg(test)]
-    pub(crate) fn retain(&mut self, mut keep: impl FnMut(&K, &V) -> bool) {
+    #[cfg(any(test, feature = "testing"))]
+    pub fn retain(&mut self, mut keep: impl FnMut(&K, &V) -> bool) {
         let before = self.0.clone();
         for (key, value) in &before {
             if !keep(key, value) {
@@ -80,21 +80,21 @@ impl<K: Ord + Clone, V: Clone> Map<K, V> {
 }
 
 impl<K> Set<K> {
-    pub(crate) fn new() -> Self {
+    pub fn new() -> Self {
         Self(OrdSet::new())
     }
 }
 
 impl<K: Ord> Set<K> {
     /// The keys that were added or removed since `earlier`, in order.
-    pub(crate) fn changed_keys<'a>(&'a self, earlier: &'a Self) -> impl Iterator<Item = &'a K> {
+    pub fn changed_keys<'a>(&'a self, earlier: &'a Self) -> impl Iterator<Item = &'a K> {
         earlier.0.diff(&self.0).map(|(ordset::DiffItem::Add(key) | ordset::DiffItem::Remove(key))| key)
     }
 }
 
 impl<K: Ord + Clone> Set<K> {
     /// Adds `key`, and returns whether it is new.
-    pub(crate) fn insert(&mut self, key: K) -> bool {
+    pub fn insert(&mut self, key: K) -> bool {
         // An edit would copy shared storage even if it changed nothing.
         if self.0.contains(&key) {
             return false;
@@ -103,7 +103,7 @@ impl<K: Ord + Clone> Set<K> {
     }
 
     /// Removes `key`, and returns whether it was there.
-    pub(crate) fn remove<Q: Ord + ?Sized>(&mut self, key: &Q) -> bool
+    pub fn remove<Q: Ord + ?Sized>(&mut self, key: &Q) -> bool
     where
         K: Borrow<Q>,
     {
@@ -114,13 +114,13 @@ impl<K: Ord + Clone> Set<K> {
     }
 
     /// Adds or removes `key`, and returns whether the set changed.
-    pub(crate) fn put(&mut self, key: K, is_member: bool) -> bool {
+    pub fn put(&mut self, key: K, is_member: bool) -> bool {
         if is_member { self.insert(key) } else { self.remove(&key) }
     }
 
     /// Removes the keys that `keep` rejects. Visits every key.
-    #[cfg(test)]
-    pub(crate) fn retain(&mut self, mut keep: impl FnMut(&K) -> bool) {
+    #[cfg(any(test, feature = "testing"))]
+    pub fn retain(&mut self, mut keep: impl FnMut(&K) -> bool) {
         let before = self.0.clone();
         for key in &before {
             if !keep(key) {

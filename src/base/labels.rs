@@ -2,27 +2,27 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-pub(crate) const MAX_REQUIREMENTS: usize = 32;
+pub const MAX_REQUIREMENTS: usize = 32;
 
 /// The labels of an object.
-pub(crate) type Labels = BTreeMap<String, String>;
+pub type Labels = BTreeMap<String, String>;
 
 /// A label selector in the syntax of `kubectl --selector`. The empty selector matches every object.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Selector(pub(crate) Vec<Requirement>);
+pub struct Selector(pub Vec<Requirement>);
 
 /// A condition on one label.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Requirement {
-    pub(crate) key: String,
+pub struct Requirement {
+    pub key: String,
     /// `None` tests only whether the key exists.
-    pub(crate) values: Option<BTreeSet<String>>,
-    pub(crate) is_negated: bool,
+    pub values: Option<BTreeSet<String>>,
+    pub is_negated: bool,
 }
 
 impl Selector {
     /// `None` if the text is invalid, or has more than [`MAX_REQUIREMENTS`] requirements.
-    pub(crate) fn parse(text: &str) -> Option<Self> {
+    pub fn parse(text: &str) -> Option<Self> {
         if text.is_empty() {
             return Some(Self::default());
         }
@@ -37,12 +37,12 @@ impl Selector {
     }
 
     /// How many requirements a text has, whether they are valid or not.
-    pub(crate) fn count_requirements(text: &str) -> usize {
+    pub fn count_requirements(text: &str) -> usize {
         split_requirements(text).count()
     }
 
     /// Whether an object matches. An object with unknown labels matches only the empty selector.
-    pub(crate) fn matches(&self, labels: Option<&Labels>) -> bool {
+    pub fn matches(&self, labels: Option<&Labels>) -> bool {
         let Some(labels) = labels else { return self.0.is_empty() };
         self.0.iter().all(|requirement| requirement.matches(labels))
     }

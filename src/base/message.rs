@@ -6,36 +6,36 @@ use super::findings::{AuthFailure, Code, Finding, Object, Severity};
 
 /// What is wrong, before the object and the severity are known. Nothing parses its texts.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) struct Message {
-    pub(crate) cause: String,
-    pub(crate) remedy: Option<String>,
-    pub(crate) auth_failure: Option<AuthFailure>,
+pub struct Message {
+    pub cause: String,
+    pub remedy: Option<String>,
+    pub auth_failure: Option<AuthFailure>,
 }
 
 impl Message {
-    pub(crate) fn new(cause: impl Into<String>, remedy: impl Into<String>) -> Self {
+    pub fn new(cause: impl Into<String>, remedy: impl Into<String>) -> Self {
         Self::plain(cause).with_remedy(Some(remedy.into()))
     }
 
     /// A cause without a remedy of its own.
-    pub(crate) fn plain(cause: impl Into<String>) -> Self {
+    pub fn plain(cause: impl Into<String>) -> Self {
         Self { cause: cause.into(), remedy: None, auth_failure: None }
     }
 
-    pub(crate) fn with_remedy(self, remedy: Option<String>) -> Self {
+    pub fn with_remedy(self, remedy: Option<String>) -> Self {
         Self { remedy, ..self }
     }
 
-    pub(crate) fn with_auth_failure(self, auth_failure: Option<AuthFailure>) -> Self {
+    pub fn with_auth_failure(self, auth_failure: Option<AuthFailure>) -> Self {
         Self { auth_failure, ..self }
     }
 
     /// Puts `prefix` directly before the cause.
-    pub(crate) fn prefixed(self, prefix: impl fmt::Display) -> Self {
+    pub fn prefixed(self, prefix: impl fmt::Display) -> Self {
         Self { cause: format!("{prefix}{}", self.cause), ..self }
     }
 
-    pub(crate) fn into_finding(self, severity: Severity, code: Code, object: Object, default_remedy: &str) -> Finding {
+    pub fn into_finding(self, severity: Severity, code: Code, object: Object, default_remedy: &str) -> Finding {
         let remedy = self.remedy.unwrap_or_else(|| default_remedy.to_owned());
         Finding { auth_failure: self.auth_failure, ..Finding::new(severity, code, object, self.cause, remedy) }
     }
@@ -69,7 +69,7 @@ impl fmt::Display for Message {
 }
 
 /// Lets tests compare a message with the line that an operator reads.
-#[cfg(test)]
+#[cfg(any(test, feature = "testing"))]
 impl<T: AsRef<str>> PartialEq<T> for Message {
     fn eq(&self, expected: &T) -> bool {
         let line = self.to_string();
@@ -80,7 +80,7 @@ impl<T: AsRef<str>> PartialEq<T> for Message {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::findings::Kind;
+    use crate::findings::Kind;
 
     #[test]
     fn no_punctuation_moves_text_into_the_remedy() {

@@ -7,28 +7,28 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use crate::base::keyed::{Map, Set};
-use crate::base::message::Message;
-use crate::base::time::Instant;
-use crate::base::vip::Vip;
+use crate::keyed::{Map, Set};
+use crate::message::Message;
+use crate::time::Instant;
+use crate::vip::Vip;
 
 /// The current state of this node's VIPs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct AnnouncerState {
+pub struct AnnouncerState {
     /// The VIPs that are on this node: bound, or answered for by the process instead.
-    pub(crate) bound: Set<Vip>,
+    pub bound: Set<Vip>,
     /// The VIPs that this node has given up, and that the kernel still has for traffic from outdated routes. They are
     /// not in `bound`.
-    pub(crate) retained: Set<Vip>,
+    pub retained: Set<Vip>,
     /// The last bind or unbind error of each VIP.
-    pub(crate) failures: Map<Vip, BindFailure>,
+    pub failures: Map<Vip, BindFailure>,
     /// The advertisement state.
-    pub(crate) backend: BackendStatus,
+    pub backend: BackendStatus,
 }
 
 impl AnnouncerState {
     /// Whether the bound addresses, their failures or the warnings differ.
-    pub(crate) fn bindings_differ(&self, other: &Self) -> bool {
+    pub fn bindings_differ(&self, other: &Self) -> bool {
         self.bound != other.bound
             || self.retained != other.retained
             || self.failures != other.failures
@@ -36,7 +36,7 @@ impl AnnouncerState {
     }
 
     /// The VIPs whose traffic this node accepts, whether or not it owns them.
-    pub(crate) fn bound_or_retained(&self) -> Set<Vip> {
+    pub fn bound_or_retained(&self) -> Set<Vip> {
         let mut vips = self.bound.clone();
         vips.extend(self.retained.iter().copied());
         vips
@@ -45,15 +45,15 @@ impl AnnouncerState {
 
 /// A failure to bind or unbind an address.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct BindFailure {
+pub struct BindFailure {
     /// A fragment that fits after "failed to ".
-    pub(crate) text: Message,
-    pub(crate) cause: BindCause,
+    pub text: Message,
+    pub cause: BindCause,
 }
 
 /// What may end a [`BindFailure`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum BindCause {
+pub enum BindCause {
     /// It concerns this node alone, so a failover may.
     Local,
     /// Every node would fail in the same way, as with an address conflict.
@@ -63,19 +63,19 @@ pub(crate) enum BindCause {
 }
 
 impl BindFailure {
-    pub(crate) fn local(text: impl Into<Message>) -> Self {
+    pub fn local(text: impl Into<Message>) -> Self {
         Self { text: text.into(), cause: BindCause::Local }
     }
 
-    pub(crate) fn everywhere(text: impl Into<Message>) -> Self {
+    pub fn everywhere(text: impl Into<Message>) -> Self {
         Self { text: text.into(), cause: BindCause::Everywhere }
     }
 
-    pub(crate) fn timeout(text: impl Into<Message>) -> Self {
+    pub fn timeout(text: impl Into<Message>) -> Self {
         Self { text: text.into(), cause: BindCause::Timeout }
     }
 
-    pub(crate) fn is_everywhere(&self) -> bool {
+    pub fn is_everywhere(&self) -> bool {
         self.cause == BindCause::Everywhere
     }
 }
@@ -88,30 +88,30 @@ impl fmt::Display for BindFailure {
 
 /// A LAN or routing table to which a VIP is advertised. BGP peers are reported in their own status.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Recipient {
+pub struct Recipient {
     /// Its display name.
-    pub(crate) name: String,
+    pub name: String,
     /// When the advertisement began.
-    pub(crate) since: Instant,
+    pub since: Instant,
 }
 
 /// The advertisement state that a backend reports.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct BackendStatus {
+pub struct BackendStatus {
     /// VIPs that may still attract traffic: advertised, or withdrawn without confirmation.
-    pub(crate) outstanding: Set<Vip>,
+    pub outstanding: Set<Vip>,
     /// VIPs advertised to all reachable recipients, with the term of the advertisement.
-    pub(crate) advertised: Map<Vip, u64>,
+    pub advertised: Map<Vip, u64>,
     /// VIPs that another host has claimed since this node last announced them.
-    pub(crate) contested: Set<Vip>,
+    pub contested: Set<Vip>,
     /// Where each VIP is advertised.
-    pub(crate) recipients: Map<Vip, Vec<Recipient>>,
+    pub recipients: Map<Vip, Vec<Recipient>>,
     /// VIPs that this node cannot announce on the LAN although another node might, with the reason.
-    pub(crate) lan_errors: Map<Vip, String>,
+    pub lan_errors: Map<Vip, String>,
     /// VIPs whose route this node cannot install in its routing table, with a reason that fits after "failed to ".
-    pub(crate) route_errors: Map<Vip, String>,
+    pub route_errors: Map<Vip, String>,
     /// Problems to show in the status.
-    pub(crate) warnings: Map<Vip, Message>,
+    pub warnings: Map<Vip, Message>,
 }
 
 impl BackendStatus {
@@ -130,7 +130,7 @@ impl BackendStatus {
 
 /// How many of several backends must report a VIP as advertised, or as contested, for it to count.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Agreement {
+pub enum Agreement {
     /// Each backend handles every VIP.
     All,
     /// Each VIP is handled by one backend.
@@ -139,7 +139,7 @@ pub(crate) enum Agreement {
 
 /// The state of several backends together. An update visits only the VIPs whose state has changed.
 #[derive(Debug)]
-pub(crate) struct CombinedStatus {
+pub struct CombinedStatus {
     agreement: Agreement,
     /// The state of each backend at the last update.
     backends: Vec<BackendStatus>,
@@ -148,12 +148,12 @@ pub(crate) struct CombinedStatus {
 }
 
 impl CombinedStatus {
-    pub(crate) fn new(agreement: Agreement) -> Self {
+    pub fn new(agreement: Agreement) -> Self {
         Self { agreement, backends: Vec::new(), combined: BackendStatus::default() }
     }
 
     /// Combines the current states of the enabled backends. Returns `None` if there are none.
-    pub(crate) fn update(&mut self, backends: impl IntoIterator<Item = BackendStatus>) -> Option<BackendStatus> {
+    pub fn update(&mut self, backends: impl IntoIterator<Item = BackendStatus>) -> Option<BackendStatus> {
         let mut backends: Vec<BackendStatus> = backends.into_iter().collect();
         // Earlier states are matched by position, which is lost when a backend is enabled or disabled.
         if backends.len() != self.backends.len() {
@@ -220,7 +220,7 @@ mod tests {
     use proptest::test_runner::RngSeed;
 
     use super::*;
-    use crate::base::time::Instant;
+    use crate::time::Instant;
 
     fn vip(last: u8) -> Vip {
         Vip::new([192, 0, 2, last].into())

@@ -9,87 +9,87 @@ use std::time::Duration;
 
 use secrecy::SecretString;
 
-use crate::base::message::Message;
-use crate::base::vip::{Attributes, PeerHost};
-use crate::wire::bgp::Family;
+use crate::message::Message;
+use crate::vip::{Attributes, PeerHost};
+use vipcast_wire::bgp::Family;
 
 /// The well-known TCP port of BGP (RFC 4271 §8.2.1).
-pub(crate) const BGP_PORT: u16 = 179;
+pub const BGP_PORT: u16 = 179;
 /// The shortest hold time other than zero (RFC 4271 §4.2).
-pub(crate) const MIN_HOLD_SECONDS: u64 = 3;
+pub const MIN_HOLD_SECONDS: u64 = 3;
 /// The ratio that RFC 4271 §4.4 suggests.
-pub(crate) const KEEPALIVES_PER_HOLD_TIME: u32 = 3;
+pub const KEEPALIVES_PER_HOLD_TIME: u32 = 3;
 
 /// The configuration of a peer.
 #[derive(Clone, Debug)]
-pub(crate) struct PeerSettings {
+pub struct PeerSettings {
     /// The peer's address, or its interface if unnumbered.
-    pub(crate) host: PeerHost,
+    pub host: PeerHost,
     /// The peer's TCP port.
-    pub(crate) port: u16,
+    pub port: u16,
     /// The expected peer AS. `None` accepts any external AS.
-    pub(crate) asn: Option<u32>,
+    pub asn: Option<u32>,
     /// A description for logs and status.
-    pub(crate) description: Option<String>,
+    pub description: Option<String>,
     /// The initial TCP-MD5 key (RFC 2385), 1 to 80 bytes.
-    pub(crate) password: Option<SecretString>,
+    pub password: Option<SecretString>,
     /// The file that the password was read from. The caller watches it and reports changes.
-    pub(crate) password_file: Option<PathBuf>,
+    pub password_file: Option<PathBuf>,
     /// The TTL policy: default, multihop or GTSM.
-    pub(crate) hops: Hops,
+    pub hops: Hops,
     /// Which side initiates the connection.
-    pub(crate) connect: Connect,
+    pub connect: Connect,
     /// The source address or interface.
-    pub(crate) source: LocalEnd,
+    pub source: LocalEnd,
     /// VIPs, which are never used as source address or next hop. Advertised addresses are always excluded.
-    pub(crate) avoid_source: Vec<IpAddr>,
+    pub avoid_source: Vec<IpAddr>,
     /// The address families advertised in the OPEN.
-    pub(crate) families: BTreeSet<Family>,
+    pub families: BTreeSet<Family>,
     /// Whether no setting names the families. vipcast then chooses them; see [`Self::chooses_families`].
-    pub(crate) has_default_families: bool,
+    pub has_default_families: bool,
     /// Whether to reject a peer that does not support all of `families` (RFC 5492 §5).
-    pub(crate) require_families: bool,
+    pub require_families: bool,
     /// Whether we offer IPv4 routes with an IPv6 next hop (RFC 8950).
-    pub(crate) extended_next_hop: bool,
+    pub extended_next_hop: bool,
     /// The next hop of IPv4 routes, regardless of transport. `None` uses the session's local address or another address
     /// on its interface.
-    pub(crate) next_hop_v4: Option<Ipv4Addr>,
+    pub next_hop_v4: Option<Ipv4Addr>,
     /// The next hop of IPv6 routes, as above.
-    pub(crate) next_hop_v6: Option<Ipv6Addr>,
+    pub next_hop_v6: Option<Ipv6Addr>,
     /// Additional path attributes. Those of a VIP take precedence.
-    pub(crate) attributes: Attributes,
+    pub attributes: Attributes,
     /// BFD parameters (RFC 5880). With `None`, failure detection relies on the hold timer.
-    pub(crate) bfd: Option<BfdSettings>,
+    pub bfd: Option<BfdSettings>,
     /// The Shutdown Communication (RFC 9003). `None` uses the text of the stop request.
-    pub(crate) shutdown_text: Option<String>,
+    pub shutdown_text: Option<String>,
     /// How long routes carry the GRACEFUL_SHUTDOWN community (RFC 8326) before they are withdrawn on shutdown.
-    pub(crate) graceful_shutdown: Option<Duration>,
+    pub graceful_shutdown: Option<Duration>,
     /// Allows a loopback next hop even if neither end of the session is a loopback address.
-    pub(crate) loopback_next_hop: bool,
+    pub loopback_next_hop: bool,
     /// A fixed pause between connection attempts, which replaces the backoff.
-    pub(crate) connect_retry: Option<Duration>,
+    pub connect_retry: Option<Duration>,
     /// The VRF device to which the session is bound.
-    pub(crate) vrf: Option<String>,
+    pub vrf: Option<String>,
     /// The declarations that share the session.
-    pub(crate) names: PeerNames,
+    pub names: PeerNames,
     /// The speaker settings of the declaration that decides the session. `None` if the flags do.
-    pub(crate) overrides: Option<SpeakerOverrides>,
+    pub overrides: Option<SpeakerOverrides>,
 }
 
 /// The settings that a declared peer chooses for itself, and that the flags set for all of their peers at once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct SpeakerOverrides {
-    pub(crate) local_as: u32,
-    pub(crate) router_id: Option<Ipv4Addr>,
-    pub(crate) hold_time: Duration,
-    pub(crate) keepalive: Duration,
-    pub(crate) graceful_restart: bool,
+pub struct SpeakerOverrides {
+    pub local_as: u32,
+    pub router_id: Option<Ipv4Addr>,
+    pub hold_time: Duration,
+    pub keepalive: Duration,
+    pub graceful_restart: bool,
 }
 
 impl PeerSettings {
     /// Creates an active peer with default settings. Unnumbered sessions run over IPv6, so they enable extended next
     /// hop encoding for IPv4 routes.
-    pub(crate) fn new(host: PeerHost, port: u16, asn: Option<u32>) -> Self {
+    pub fn new(host: PeerHost, port: u16, asn: Option<u32>) -> Self {
         let extended_next_hop = matches!(host, PeerHost::Interface(_));
         Self {
             host,
@@ -121,41 +121,41 @@ impl PeerSettings {
     }
 
     /// Whether vipcast may offer fewer or other families than `families`.
-    pub(crate) const fn chooses_families(&self) -> bool {
+    pub const fn chooses_families(&self) -> bool {
         self.has_default_families && !self.require_families && self.overrides.is_none()
     }
 
     /// The family of the peer's address. An unnumbered peer is reached over IPv6.
-    pub(crate) fn transport(&self) -> Family {
+    pub fn transport(&self) -> Family {
         self.host.address().map_or(Family::Ipv6Unicast, |address| Family::of(address.into()))
     }
 
     /// The key that identifies this peer.
-    pub(crate) fn key(&self) -> PeerKey {
+    pub fn key(&self) -> PeerKey {
         PeerKey { host: self.host.clone(), port: self.port }
     }
 
     /// The peer's name in messages.
-    pub(crate) fn name(&self) -> String {
+    pub fn name(&self) -> String {
         self.key().to_string()
     }
 
     /// The configured description, for use as a log field.
-    pub(crate) fn description(&self) -> Option<&str> {
+    pub fn description(&self) -> Option<&str> {
         self.description.as_deref()
     }
 
     /// Whether a declaration decides the session's settings, and not the flags.
-    pub(crate) const fn is_declared(&self) -> bool {
+    pub const fn is_declared(&self) -> bool {
         self.overrides.is_some()
     }
 
-    pub(crate) fn requests_graceful_restart(&self) -> bool {
+    pub fn requests_graceful_restart(&self) -> bool {
         self.overrides.is_some_and(|overrides| overrides.graceful_restart)
     }
 
     /// Whether incoming connections from this peer are accepted.
-    pub(crate) const fn accepts_incoming(&self) -> bool {
+    pub const fn accepts_incoming(&self) -> bool {
         match self.connect {
             Connect::Active => false,
             Connect::Passive | Connect::Both => true,
@@ -164,27 +164,27 @@ impl PeerSettings {
 }
 
 /// The name of the API object that declares a peer.
-pub(crate) type PeerName = Arc<str>;
+pub type PeerName = Arc<str>;
 
 /// The names by which routes select one session. Peers that only flags configure have none.
-pub(crate) type PeerNames = Arc<BTreeSet<PeerName>>;
+pub type PeerNames = Arc<BTreeSet<PeerName>>;
 
 /// Why the speaker has rejected a declared peer, or does not honour all of its settings.
-pub(crate) type PeerProblems = BTreeMap<PeerName, Message>;
+pub type PeerProblems = BTreeMap<PeerName, Message>;
 
 /// A peer of this node that an API object declares. It has its own values for what flags set for all peers.
 #[derive(Clone, Debug)]
-pub(crate) struct DeclaredPeer {
-    pub(crate) name: PeerName,
-    pub(crate) settings: PeerSettings,
-    pub(crate) local_as: u32,
+pub struct DeclaredPeer {
+    pub name: PeerName,
+    pub settings: PeerSettings,
+    pub local_as: u32,
     /// `None` uses the speaker's.
-    pub(crate) router_id: Option<Ipv4Addr>,
+    pub router_id: Option<Ipv4Addr>,
     /// Whole seconds: 0 or at least 3.
-    pub(crate) hold_time: Duration,
-    pub(crate) keepalive: Duration,
+    pub hold_time: Duration,
+    pub keepalive: Duration,
     /// Whether Graceful Restart (RFC 4724) is offered.
-    pub(crate) graceful_restart: bool,
+    pub graceful_restart: bool,
 }
 
 /// Identifies a peer by host and port.

@@ -6,7 +6,7 @@ use super::message::Message;
 
 /// Whether this node can use the API.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) enum ProviderAccess {
+pub enum ProviderAccess {
     /// It can, or it does not need to.
     #[default]
     Available,
@@ -18,7 +18,7 @@ pub(crate) enum ProviderAccess {
 
 /// The progress of the assignments of the control plane's addresses.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) enum AssignmentProgress {
+pub enum AssignmentProgress {
     /// The node has the addresses that it needs, or there is no provider.
     #[default]
     Complete,
@@ -31,7 +31,7 @@ pub(crate) enum AssignmentProgress {
 }
 
 impl AssignmentProgress {
-    pub(crate) const fn auth_failure(&self) -> Option<AuthFailure> {
+    pub const fn auth_failure(&self) -> Option<AuthFailure> {
         match self {
             Self::Complete | Self::Incomplete => None,
             Self::SomeRefused(reason) | Self::AllRefused(reason) => reason.auth_failure,
@@ -41,15 +41,15 @@ impl AssignmentProgress {
 
 /// The state of the provider. The default applies without one.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct ProviderStatus {
-    pub(crate) access: ProviderAccess,
-    pub(crate) assignments: AssignmentProgress,
+pub struct ProviderStatus {
+    pub access: ProviderAccess,
+    pub assignments: AssignmentProgress,
 }
 
 /// The state for each kind of address.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct ProviderStatuses {
-    pub(crate) control_plane: ProviderStatus,
+pub struct ProviderStatuses {
+    pub control_plane: ProviderStatus,
     /// A refused address of one Service does not affect the others, so only the access varies.
-    pub(crate) services: ProviderStatus,
+    pub services: ProviderStatus,
 }

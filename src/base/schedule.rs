@@ -3,14 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 
-use crate::base::time::Instant;
+use crate::time::Instant;
 
 /// The address that sorts before all others.
-pub(crate) const FIRST_ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
+pub const FIRST_ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
 
 /// A priority queue in which each key appears once and can be moved or removed.
 #[derive(Clone, Debug)]
-pub(crate) struct Schedule<K, T = Instant> {
+pub struct Schedule<K, T = Instant> {
     times: BTreeMap<K, T>,
     order: BTreeSet<(T, K)>,
 }
@@ -22,52 +22,52 @@ impl<K, T> Default for Schedule<K, T> {
 }
 
 impl<K: Ord + Clone, T: Copy + Ord> Schedule<K, T> {
-    pub(crate) fn get(&self, key: &K) -> Option<T> {
+    pub fn get(&self, key: &K) -> Option<T> {
         self.times.get(key).copied()
     }
 
     /// Sets or replaces the time of a key.
-    pub(crate) fn insert(&mut self, key: K, at: T) {
+    pub fn insert(&mut self, key: K, at: T) {
         self.remove(&key);
         self.times.insert(key.clone(), at);
         self.order.insert((at, key));
     }
 
-    pub(crate) fn remove(&mut self, key: &K) {
+    pub fn remove(&mut self, key: &K) {
         if let Some((key, at)) = self.times.remove_entry(key) {
             self.order.remove(&(at, key));
         }
     }
 
     /// Sets or removes the time of a key.
-    pub(crate) fn put(&mut self, key: K, at: Option<T>) {
+    pub fn put(&mut self, key: K, at: Option<T>) {
         match at {
             Some(at) => self.insert(key, at),
             None => self.remove(&key),
         }
     }
 
-    pub(crate) fn keys(&self) -> impl Iterator<Item = &K> {
+    pub fn keys(&self) -> impl Iterator<Item = &K> {
         self.times.keys()
     }
 
     /// The earliest time.
-    pub(crate) fn next(&self) -> Option<T> {
+    pub fn next(&self) -> Option<T> {
         self.order.first().map(|(at, _)| *at)
     }
 
     /// The latest time.
-    pub(crate) fn last(&self) -> Option<T> {
+    pub fn last(&self) -> Option<T> {
         self.order.last().map(|(at, _)| *at)
     }
 
     /// The keys whose time is at most `limit`.
-    pub(crate) fn due(&self, limit: T) -> impl Iterator<Item = K> {
+    pub fn due(&self, limit: T) -> impl Iterator<Item = K> {
         self.order.iter().take_while(move |(at, _)| *at <= limit).map(|(_, key)| key.clone())
     }
 
     /// Removes the earliest key, if it is due.
-    pub(crate) fn pop_due(&mut self, now: T) -> Option<K> {
+    pub fn pop_due(&mut self, now: T) -> Option<K> {
         if now < self.next()? {
             return None;
         }
@@ -79,7 +79,7 @@ impl<K: Ord + Clone, T: Copy + Ord> Schedule<K, T> {
 
 impl<T: Copy + Ord> Schedule<IpAddr, T> {
     /// The addresses whose time is in `low..=high`.
-    pub(crate) fn between(&self, low: T, high: T) -> impl Iterator<Item = IpAddr> {
+    pub fn between(&self, low: T, high: T) -> impl Iterator<Item = IpAddr> {
         let from_low = self.order.range((low, FIRST_ADDRESS)..);
         from_low.take_while(move |(at, _)| *at <= high).map(|(_, address)| *address)
     }

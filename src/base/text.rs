@@ -5,13 +5,13 @@ use std::borrow::Cow;
 use std::fmt::Write as _;
 
 /// The most bytes of one cell in a terminal's table. The longest name of a Node fits.
-pub(crate) const MAX_CELL: usize = 256;
+pub const MAX_CELL: usize = 256;
 /// The most bytes of one message in a terminal, on the page or in a metric's label.
-pub(crate) const MAX_MESSAGE: usize = 2048;
+pub const MAX_MESSAGE: usize = 2048;
 
 /// Shortens the text to at most `limit` bytes by omitting its middle. A message ends with its remedy, and a list with a
 /// count.
-pub(crate) fn elide(text: &str, limit: usize) -> Cow<'_, str> {
+pub fn elide(text: &str, limit: usize) -> Cow<'_, str> {
     const GAP: &str = "...";
     if text.len() <= limit {
         return text.into();
@@ -30,7 +30,7 @@ fn needs_escape(c: char) -> bool {
 }
 
 /// The text on one line, with control and bidirectional formatting characters as Rust escapes.
-pub(crate) fn escape(text: &str) -> String {
+pub fn escape(text: &str) -> String {
     let mut escaped = String::with_capacity(text.len());
     for c in text.chars() {
         if needs_escape(c) { escaped.extend(c.escape_default()) } else { escaped.push(c) }
@@ -40,7 +40,7 @@ pub(crate) fn escape(text: &str) -> String {
 
 /// An equivalent JSON document in which the characters that JSON allows unescaped, such as C1 controls, are escaped
 /// too.
-pub(crate) fn escape_json(json: &str) -> String {
+pub fn escape_json(json: &str) -> String {
     let mut escaped = String::with_capacity(json.len());
     for c in json.chars() {
         // In valid JSON, a character below the space is white space between tokens.

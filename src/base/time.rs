@@ -1,7 +1,7 @@
 //! Instants and expiry times on CLOCK_BOOTTIME.
 //!
 //! `std::time::Instant` stops during suspend, so a lease measured with it could be used after it expired. These types
-//! use CLOCK_BOOTTIME instead. This module is pure; [`crate::base::clock`] reads the clock.
+//! use CLOCK_BOOTTIME instead. This module is pure; [`vipcast_runtime::clock`] reads the clock.
 //!
 //! It also has the timers that several areas share, the [`lifetime`] of a kernel address, and the [`LogThrottle`].
 
@@ -20,19 +20,19 @@ const REPEAT_INTERVAL: Duration = Duration::from_secs(60);
 
 // The daemon's timers from which `vipcast check` also estimates outages.
 /// A successor promises not to take over for this many heartbeat intervals after it has received a heartbeat.
-pub(crate) const PROMISE_INTERVALS: u32 = 5;
+pub const PROMISE_INTERVALS: u32 = 5;
 /// The minimum time that a leader holds the lease before a health-related handover, if the lease has moved repeatedly.
 /// It damps flapping when all nodes are unstable.
 pub const DWELL: Duration = Duration::from_secs(10);
 /// How long the loss of all BGP sessions is tolerated. A session that a router resets is back within this time.
 pub const SESSION_LOSS_GRACE: Duration = Duration::from_secs(1);
 /// An expiring address is unbound this much early, so that its connections can still be reset.
-pub(crate) const UNBIND_LEAD: Duration = Duration::from_millis(250);
+pub const UNBIND_LEAD: Duration = Duration::from_millis(250);
 /// The most by which the period of a health check is lengthened or shortened.
-pub(crate) const CHECK_JITTER_PER_MILLE: u32 = 100;
+pub const CHECK_JITTER_PER_MILLE: u32 = 100;
 /// How long the default health check waits for its server while another one answers. `/readyz` queries etcd twice, so
 /// it takes just over 3 s if etcd takes 1.5 s. With the longest period before the check, the total stays below 5 s.
-pub(crate) const LONE_SILENCE_LIMIT: Duration = Duration::from_millis(3800);
+pub const LONE_SILENCE_LIMIT: Duration = Duration::from_millis(3800);
 
 /// A point in time: the duration since the machine booted, suspend included (CLOCK_BOOTTIME).
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -143,7 +143,7 @@ struct LoggedMessage {
 impl LogThrottle {
     /// Returns whether `reason` should be logged, and if so records it. The first reason is always logged, and a
     /// different one after a minute. Digits are ignored, as in the growing age of an expired certificate.
-    pub(crate) fn should_log(&mut self, now: Instant, reason: &str) -> bool {
+    pub fn should_log(&mut self, now: Instant, reason: &str) -> bool {
         let is_due = match &self.last {
             None => true,
             Some(last) => now >= last.at + REPEAT_INTERVAL && !eq_ignoring_digits(&last.reason, reason),

@@ -19,26 +19,26 @@ mod role;
 mod via;
 
 pub use attributes::{Attributes, PeerHost};
-pub(crate) use attributes::{FenceAttributes, Preference, RESTING_MED};
-pub(crate) use claim::{Claim, Nodes};
+pub use attributes::{FenceAttributes, Preference, RESTING_MED};
+pub use claim::{Claim, Nodes};
 pub use claim::{Interface, Owner};
 pub use condition::NodeHealth;
-pub(crate) use condition::{Condition, HealthCause, HealthImpairment};
-pub(crate) use deadline::{Deadline, Deadlines, GrantKey};
-#[cfg(test)]
-pub(crate) use desired::desired_of;
-pub(crate) use desired::{Announcement, DesiredVip, VipSet};
-#[cfg(test)]
-pub(crate) use facts::by_address;
-pub(crate) use facts::{Facts, ServiceClaims};
-pub(crate) use grant::{Grant, Tenure};
+pub use condition::{Condition, HealthCause, HealthImpairment};
+pub use deadline::{Deadline, Deadlines, GrantKey};
+#[cfg(any(test, feature = "testing"))]
+pub use desired::desired_of;
+pub use desired::{Announcement, DesiredVip, VipSet};
+#[cfg(any(test, feature = "testing"))]
+pub use facts::by_address;
+pub use facts::{Facts, ServiceClaims};
+pub use grant::{Grant, Tenure};
 pub use grant::{Leftovers, WITHDRAW_LEAD};
-pub(crate) use lifetimes::Lifetimes;
-pub(crate) use masks::KubeVipMasks;
-pub(crate) use peering::Peering;
-pub(crate) use retention::{Retention, RetentionPolicy};
-pub(crate) use role::{Assignment, Rank, Role, RoleGrant};
-pub(crate) use via::{Route, Via};
+pub use lifetimes::Lifetimes;
+pub use masks::KubeVipMasks;
+pub use peering::Peering;
+pub use retention::{Retention, RetentionPolicy};
+pub use role::{Assignment, Rank, Role, RoleGrant};
+pub use via::{Route, Via};
 
 use std::fmt;
 use std::net::IpAddr;

@@ -16,14 +16,14 @@ use std::io::{IsTerminal as _, Write as _, stderr, stdout};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use crate::base::sandbox;
-use crate::base::text::escape;
 use crate::commands::preflight::{Layout, PreflightReport};
 use crate::daemon::reload::ConfigLoader;
 use crate::daemon::status::document::BUILD;
 use crate::daemon::{app, telemetry};
-use crate::settings::options::{METAL_KEY_FILE, PROVIDER_CONFIG};
-use crate::settings::{Checked, Config, ConfigErrors, Diagnostic, RuntimeInputs, describe_outages, schema};
+use vipcast_base::text::escape;
+use vipcast_runtime::sandbox;
+use vipcast_settings::options::{METAL_KEY_FILE, PROVIDER_CONFIG};
+use vipcast_settings::{Checked, Config, ConfigErrors, Diagnostic, RuntimeInputs, describe_outages, schema};
 
 use args::{Action, CheckFlags, DaemonArgs, Flags};
 use control::{Caller, ControlRequest, DrainFlags, Outcome};

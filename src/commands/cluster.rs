@@ -26,10 +26,6 @@ use std::time::Duration;
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::ConfigMap;
 
-use crate::base::clock::wall;
-use crate::base::findings::summarize;
-use crate::controller::metallb::Object;
-use crate::integrations::kube::workstation::Selection;
 pub(crate) use address::Address;
 use api::Api;
 use data::{ClusterData, NodeResponse, Service, statuses};
@@ -39,6 +35,10 @@ use nodes::query_all;
 pub(crate) use overview::Overview;
 use pod::Pod;
 pub(crate) use table::render;
+use vipcast_base::findings::summarize;
+use vipcast_controller::metallb::Object;
+use vipcast_integrations::kube::workstation::Selection;
+use vipcast_runtime::clock::wall;
 
 /// The pools of kube-vip-cloud-provider, shown if no node allocates addresses itself.
 const DEFAULT_POOL: &str = "kube-system/kubevip";

@@ -25,17 +25,17 @@ use std::fmt;
 
 use serde::Serialize;
 
-use crate::base::findings::{self, Severity};
 use crate::daemon::app::WORKER_THREADS;
 use crate::daemon::checks::permissions;
-use crate::host::net::LinkWatch;
-use crate::settings::{Config, ConfigErrors, Diagnostic};
+use vipcast_base::findings::{self, Severity};
+use vipcast_host::net::LinkWatch;
+use vipcast_settings::{Config, ConfigErrors, Diagnostic};
 
 /// The outcome of a check. The variants are ordered by severity, so that the maximum of several
 /// verdicts is the worst.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Verdict {
+pub(crate) enum Verdict {
     /// The check passed.
     #[serde(rename = "good")]
     Pass,
@@ -61,17 +61,17 @@ impl fmt::Display for Verdict {
 
 /// The result of one check.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Check {
+pub(crate) struct Check {
     /// The subject, such as "peer 10.0.0.1:179".
-    pub check: String,
+    pub(crate) check: String,
     /// The outcome.
-    pub verdict: Verdict,
+    pub(crate) verdict: Verdict,
     /// What was found, one sentence.
-    pub finding: String,
+    pub(crate) finding: String,
     /// The suggested fix.
-    pub remedy: Option<String>,
+    pub(crate) remedy: Option<String>,
     /// A command that applies the fix.
-    pub command: Option<String>,
+    pub(crate) command: Option<String>,
 }
 
 impl Check {
@@ -122,7 +122,7 @@ impl Check {
 
 /// The results of all checks.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct PreflightReport {
+pub(crate) struct PreflightReport {
     checks: Vec<Check>,
 }
 

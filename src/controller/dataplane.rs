@@ -1,7 +1,7 @@
 //! Sets up what Services need in this node's kernel besides their addresses.
 
-pub(crate) mod connections;
-pub(crate) mod effects;
+pub mod connections;
+pub mod effects;
 pub(super) mod egress;
 pub(super) mod firewall;
 pub(super) mod flush;

@@ -1,9 +1,9 @@
 //! The codes of the findings about Services and pools. Performs no I/O.
 
-use crate::base::findings::{Code, Finding, Kind, Object, Severity};
-use crate::base::message::Message;
-use crate::base::vip::ObjectName;
-use crate::settings::distance;
+use vipcast_base::findings::{Code, Finding, Kind, Object, Severity};
+use vipcast_base::message::Message;
+use vipcast_base::vip::ObjectName;
+use vipcast_settings::distance;
 
 /// A setting of a Service is invalid, or an address that it requests is refused.
 pub(super) const INVALID_REQUEST: Code = Code::new("invalid_request");
@@ -17,7 +17,7 @@ pub(super) const NOT_ADVERTISED: Code = Code::new("not_advertised");
 pub(crate) const NO_ELIGIBLE_NODE: Code = Code::new("no_eligible_node");
 pub(super) const NO_BGP_SESSION: Code = Code::new("service_without_session");
 /// This node is drained, and no other advertises the Service.
-pub(crate) const LAST_NODE_DRAINED: Code = Code::new("last_node_drained");
+pub const LAST_NODE_DRAINED: Code = Code::new("last_node_drained");
 pub(super) const OUTSIDE_POOL: Code = Code::new("outside_pool");
 pub(super) const OUTSIDE_SUBNET: Code = Code::new("service_outside_subnet");
 pub(super) const WRONG_INTERFACE: Code = Code::new("service_wrong_interface");

@@ -1,10 +1,10 @@
-//! Finds the Services that an input affects.
+//! Finds the Services that an input affects. Pure.
 
 use std::borrow::Borrow;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use crate::base::vip::ObjectName;
+use vipcast_base::vip::ObjectName;
 
 /// Maps each key to its Services. Most keys have one, for which a sorted list is much smaller than a set.
 #[derive(Clone, Debug)]

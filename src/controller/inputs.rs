@@ -3,4 +3,4 @@
 pub(crate) mod follow;
 pub(super) mod host;
 mod metrics;
-pub(crate) mod reservations;
+pub mod reservations;

@@ -4,8 +4,8 @@ mod allocator;
 mod dhcp;
 pub(super) mod ledger;
 mod recording;
-pub(crate) mod source;
-pub(crate) mod usage;
+pub mod source;
+pub mod usage;
 
 pub(crate) use {allocator::Allocator, dhcp::DhcpLeaser};
 

@@ -5,12 +5,12 @@
 //!                              └─► declared peers ─► speaker
 //! ```
 
-pub(crate) mod access;
+pub mod access;
 mod advertisements;
 mod bfd;
 mod communities;
 mod crds;
-pub(crate) mod forecast;
+pub mod forecast;
 mod object;
 mod parent;
 mod peers;
@@ -25,9 +25,9 @@ mod tests;
 mod translate;
 mod watch;
 
-pub(crate) use crds::definitions;
-pub(crate) use object::{Kind, Object};
+pub use crds::definitions;
+pub use object::{Kind, Object};
 pub(crate) use status::StatusWriter;
-pub(crate) use store::Store;
-pub(crate) use translate::{NodeView, Translator};
+pub use store::Store;
+pub use translate::{NodeView, Translator};
 pub(crate) use watch::{Inputs, start};

@@ -12,10 +12,10 @@ mod local;
 mod log;
 pub(crate) mod output;
 pub(super) mod owners;
-pub(crate) mod placer;
+pub mod placer;
 pub(crate) mod profile;
-pub(crate) mod proxy;
-pub(crate) mod settings;
+pub mod proxy;
+pub mod settings;
 mod setup;
 mod yielding;
 

@@ -1,9 +1,9 @@
 //! The declared pools, and the rules by which a Service gets their addresses. Performs no I/O.
 
 pub(super) mod choice;
-pub(crate) mod config_map;
-pub(crate) mod model;
-pub(crate) mod node_addresses;
+pub mod config_map;
+pub mod model;
+pub mod node_addresses;
 pub(super) mod renumbering;
 
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use self::model::Model;
 
 /// The declared pools.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Pools {
+pub enum Pools {
     /// kube-vip's ConfigMap. A Service uses the pool of its namespace, and its annotations record the allocation.
     ConfigMap(Arc<Pool>),
     /// MetalLB's objects. A Service may use several pools, and its status records the allocation.

@@ -1,4 +1,4 @@
-//! Caches Services and their endpoints, and derives from them which addresses this node serves.
+//! Caches Services and their endpoints, and derives from them which addresses this node serves. Pure.
 //!
 //! Each edit of the cache marks the Services and addresses that it affects. [`ServiceCache::reconcile`] evaluates
 //! those. This file has the cache and its edits. An evaluation has these steps:
@@ -48,55 +48,55 @@ use self::admission::{Admission, ClusterReserved};
 use self::advertised::PoolObjects;
 pub(super) use self::interfaces::{Interfaces, LanInterface};
 use self::output::Overwrites;
-pub use self::output::ReservedBy;
-pub(crate) use self::output::{DesiredServices, Reconciled, ServiceVerdict};
+pub(crate) use self::output::ReservedBy;
+pub use self::output::{DesiredServices, Reconciled, ServiceVerdict};
 use self::reserved::{Reservations, Reserved};
 use self::results::Results;
 use self::services::{ServiceOptions, ServiceTable};
 pub(super) use self::serving::dedicated_lease;
 use self::titles::Titles;
-pub(crate) use self::unserved::UnservedReason;
-use crate::base::ip_version::IpVersion;
-use crate::base::keyed::{Map, Set};
-use crate::base::labels::Labels;
-use crate::base::vip::{ObjectName, PeerHost, Vip};
-use crate::controller::pools::Pools;
-use crate::controller::request::egress::Pods;
-use crate::controller::request::endpoints::{EndpointCache, EndpointSync, SliceSummary};
-use crate::controller::request::ignored::ignored_input;
-use crate::controller::request::names::Names;
-use crate::controller::request::needs::PodCache;
-use crate::controller::request::pooled::PooledService;
-use crate::controller::request::readiness::API_SERVICE;
-use crate::controller::request::record::Record;
-use crate::controller::request::{AddressSource, Readiness, ServiceObject, ServiceRequest, pooled, read};
-use crate::settings::ServicesConfig;
+pub use self::unserved::UnservedReason;
+use crate::pools::Pools;
+use crate::request::egress::Pods;
+use crate::request::endpoints::{EndpointCache, EndpointSync, SliceSummary};
+use crate::request::ignored::ignored_input;
+use crate::request::names::Names;
+use crate::request::needs::PodCache;
+use crate::request::pooled::PooledService;
+use crate::request::readiness::API_SERVICE;
+use crate::request::record::Record;
+use crate::request::{AddressSource, Readiness, ServiceObject, ServiceRequest, pooled, read};
+use vipcast_base::ip_version::IpVersion;
+use vipcast_base::keyed::{Map, Set};
+use vipcast_base::labels::Labels;
+use vipcast_base::vip::{ObjectName, PeerHost, Vip};
+use vipcast_settings::ServicesConfig;
 
 /// The host state that reconciliation depends on. A copy is cheap.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct HostState {
+pub struct HostState {
     /// The node name.
-    pub(crate) node: String,
+    pub node: String,
     /// All addresses on the host, including those that another program has bound for Services.
-    pub(crate) addresses: Set<IpAddr>,
+    pub addresses: Set<IpAddr>,
     /// Addresses that another program may have added as VIPs.
-    pub(crate) floating: Set<IpAddr>,
+    pub floating: Set<IpAddr>,
     /// The VIPs that this process has bound.
-    pub(crate) bound: Set<Vip>,
+    pub bound: Set<Vip>,
     /// The BGP peers.
-    pub(crate) peers: BTreeSet<PeerHost>,
+    pub peers: BTreeSet<PeerHost>,
     /// The names of its interfaces.
-    pub(crate) interfaces: Set<String>,
+    pub interfaces: Set<String>,
     /// Addresses that no Service can have.
-    pub(crate) reserved: Map<IpAddr, ReservedBy>,
+    pub reserved: Map<IpAddr, ReservedBy>,
     /// The addresses of all nodes; `None` until the Nodes are listed.
-    pub(crate) nodes: Option<Set<IpAddr>>,
+    pub nodes: Option<Set<IpAddr>>,
     /// The addresses for which another host on the LAN answers, each with its error message.
-    pub(crate) answered_elsewhere: Map<IpAddr, String>,
+    pub answered_elsewhere: Map<IpAddr, String>,
     /// The unannounced addresses for which this node has found no other host.
-    pub(crate) vacant: Set<IpAddr>,
+    pub vacant: Set<IpAddr>,
     /// What all nodes reserve.
-    pub(crate) cluster: ClusterReserved,
+    pub cluster: ClusterReserved,
 }
 
 impl HostState {
@@ -150,7 +150,7 @@ struct Dirty {
 }
 
 impl ServiceCache {
-    pub(crate) fn empty(config: ServicesConfig) -> Self {
+    pub fn empty(config: ServicesConfig) -> Self {
         Self {
             address_limit: addresses::address_limit(config.election),
             config,
@@ -175,12 +175,12 @@ impl ServiceCache {
 
     /// Replaces all Services.
     #[cfg(test)]
-    pub fn replace(&mut self, all: impl Iterator<Item = ServiceObject>) {
+    pub(crate) fn replace(&mut self, all: impl Iterator<Item = ServiceObject>) {
         self.replace_labelled(all.map(|object| (object, Labels::new())));
     }
 
     /// Replaces all Services, each of which comes with its labels.
-    pub(crate) fn replace_labelled(&mut self, all: impl Iterator<Item = (ServiceObject, Labels)>) {
+    pub fn replace_labelled(&mut self, all: impl Iterator<Item = (ServiceObject, Labels)>) {
         let mut deleted: BTreeSet<ObjectName> = self.services.names().cloned().collect();
         for (object, labels) in all {
             deleted.remove(&object.full_name());
@@ -194,7 +194,7 @@ impl ServiceCache {
     }
 
     /// Adds or updates a Service.
-    pub(crate) fn apply(&mut self, object: &ServiceObject) {
+    pub fn apply(&mut self, object: &ServiceObject) {
         self.apply_labelled(object, Labels::new());
     }
 
@@ -237,7 +237,7 @@ impl ServiceCache {
     }
 
     /// Removes a Service.
-    pub(crate) fn remove(&mut self, name: &ObjectName) {
+    pub fn remove(&mut self, name: &ObjectName) {
         self.services.remove(name, &mut self.dirty);
         self.options.remove(name);
         self.records.remove(name);
@@ -313,7 +313,7 @@ impl ServiceCache {
     }
 
     /// Adds or updates an EndpointSlice or Endpoints object, or removes it if `readiness` is `None`.
-    pub(crate) fn apply_endpoints(&mut self, service: ObjectName, object: String, readiness: Option<Readiness>) {
+    pub fn apply_endpoints(&mut self, service: ObjectName, object: String, readiness: Option<Readiness>) {
         match readiness {
             Some(readiness) => self.apply_slice(service, SliceSummary::new(object, &readiness)),
             None => {
@@ -434,7 +434,7 @@ impl ServiceCache {
 /// Services affect each other only through an address, the limit of addresses and the limit of VLANs.
 impl ServiceCache {
     /// Computes the desired state for this host.
-    pub(crate) fn reconcile(&mut self, host: &HostState) -> Reconciled {
+    pub fn reconcile(&mut self, host: &HostState) -> Reconciled {
         let mut dirty = self.take_dirty(host);
         for address in &dirty.addresses {
             if self.has_services {

@@ -5,6 +5,6 @@ pub(crate) mod events;
 pub(super) mod neighbours;
 pub(super) mod reported_vips;
 pub(super) mod status;
-pub(crate) mod usage;
+pub mod usage;
 
-pub(crate) use self::diagnosis::DrainSurvey;
+pub use self::diagnosis::DrainSurvey;

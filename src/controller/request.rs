@@ -1,4 +1,4 @@
-//! Parses and validates the spec and annotations of one Service, into a [`ServiceRequest`].
+//! Parses and validates the spec and annotations of one Service, into a [`ServiceRequest`]. Pure.
 //!
 //! Parsing never fails. An invalid setting is left out and adds a message to [`ServiceRequest::errors`], which
 //! becomes an Event. This file reads kube-vip's annotations; [`pooled`] reads MetalLB's.
@@ -8,7 +8,7 @@ pub(super) mod annotations;
 mod dhcp;
 pub(super) mod egress;
 pub(super) mod endpoints;
-pub(crate) mod evidence;
+pub mod evidence;
 pub(super) mod flush;
 pub(super) mod hints;
 pub(super) mod ignored;
@@ -32,23 +32,24 @@ pub(super) use self::addresses::names_family;
 use self::addresses::{address_texts, former_addresses, missing_family_warning, override_warning, parse_addresses};
 use self::dhcp::extract_dhcp_requests;
 use self::evidence::Mark;
+pub use self::object::ServiceObject;
 pub(super) use self::object::or_default;
 #[cfg(test)]
 pub(crate) use self::object::{Ingress, StatusCondition};
 pub(super) use self::object::{PROTOCOLS, TCP};
-pub use self::object::{Port, ServiceObject, ServiceSpec, ServiceStatus};
+pub(crate) use self::object::{Port, ServiceSpec, ServiceStatus};
 pub(crate) use self::options::KeepConnections;
 use self::options::{annotation_warnings, parse_bgp_options, parse_interface, parse_lease};
 pub use self::readiness::Readiness;
 use self::record::Record;
-use crate::base::annotations::{
+use vipcast_base::annotations::{
     ANY_NODE, IGNORE, INTERFACE, LEASE, LEASED_IPV4, LEASED_IPV6, OWN_ELECTION, SKIP_PORT_FILTER, VIP_HOST,
     WITHOUT_ENDPOINTS,
 };
-use crate::base::ip_version::IpVersion;
-use crate::base::message::Message;
-use crate::base::vip::{Attributes, Interface, ObjectName};
-use crate::settings::ServicesConfig;
+use vipcast_base::ip_version::IpVersion;
+use vipcast_base::message::Message;
+use vipcast_base::vip::{Attributes, Interface, ObjectName};
+use vipcast_settings::ServicesConfig;
 
 /// The IPv4 and the IPv6 address that were leased by DHCP.
 pub(super) const LEASED: [&str; 2] = [LEASED_IPV4, LEASED_IPV6];
@@ -63,7 +64,7 @@ pub(super) const MAX_ADDRESSES: usize = 16;
 
 /// Where the addresses of a Service come from.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum AddressSource {
+pub enum AddressSource {
     /// The address annotation or `spec.loadBalancerIP`, which the user or the allocator has set.
     Explicit,
     /// The status, which another controller has written or, with MetalLB's pools, the allocator.
@@ -77,7 +78,7 @@ pub(crate) enum AddressSource {
 
 /// A request for an address by DHCP.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct DhcpRequest {
+pub struct DhcpRequest {
     /// Selects DHCPv4 or DHCPv6.
     pub(crate) family: IpVersion,
     /// The hostname to send.
@@ -90,67 +91,67 @@ pub(crate) struct DhcpRequest {
 
 /// The validated request of a Service.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct ServiceRequest {
+pub struct ServiceRequest {
     /// Distinguishes the Service from a later one with the same name.
-    pub(crate) uid: String,
+    pub uid: String,
     /// The creation time. The older Service wins an address conflict.
-    pub(crate) created: i64,
+    pub created: i64,
     /// The valid addresses.
-    pub(crate) addresses: Vec<IpAddr>,
+    pub addresses: Vec<IpAddr>,
     /// Whether any requested address is invalid.
-    pub(crate) has_invalid_address: bool,
+    pub has_invalid_address: bool,
     /// The addresses that vipcast has written to its status, and that it no longer requests. It keeps them while its
     /// request fails.
-    pub(crate) former_addresses: Box<[IpAddr]>,
+    pub former_addresses: Box<[IpAddr]>,
     /// The addresses to lease by DHCP.
-    pub(crate) dhcp_requests: Vec<DhcpRequest>,
+    pub dhcp_requests: Vec<DhcpRequest>,
     /// The source of the addresses.
-    pub(crate) address_source: AddressSource,
+    pub address_source: AddressSource,
     /// Whether `spec.loadBalancerIP` is set, even to an invalid value.
-    pub(crate) has_spec_address: bool,
+    pub has_spec_address: bool,
     /// Whether the allocator has chosen its IPv6 address, if it has one.
-    pub(crate) is_ipv6_allocated: bool,
+    pub is_ipv6_allocated: bool,
     /// Its IP families, starting with the primary one.
-    pub(crate) families: Vec<IpVersion>,
+    pub families: Vec<IpVersion>,
     /// Whether a dual-stack Service accepts a single family.
-    pub(crate) allows_single_stack: bool,
+    pub allows_single_stack: bool,
     /// Sorted and distinct. A set would take ten times the memory for a single port.
-    pub(crate) ports: Box<[Port]>,
+    pub ports: Box<[Port]>,
     /// Whether only nodes with an endpoint serve it.
-    pub(crate) is_local: bool,
+    pub is_local: bool,
     /// The pod selector, kept only for policy Local, where it restricts address sharing.
-    pub(crate) selector: BTreeMap<String, String>,
+    pub selector: BTreeMap<String, String>,
     /// Whether the Service is announced without endpoints.
-    pub(crate) allows_no_endpoints: bool,
+    pub allows_no_endpoints: bool,
     /// The interface to bind to; `None` for the default.
-    pub(crate) interface: Option<Interface>,
+    pub interface: Option<Interface>,
     /// The lease whose holder serves the Service, if it names one.
-    pub(crate) lease: Option<ObjectName>,
+    pub lease: Option<ObjectName>,
     /// Whether the Service requests a dedicated lease.
-    pub(crate) wants_dedicated_lease: bool,
+    pub wants_dedicated_lease: bool,
     /// The BGP attributes; `None` if the annotation is invalid.
-    pub(crate) attributes: Option<Attributes>,
+    pub attributes: Option<Attributes>,
     /// The addresses in its status.
-    pub(crate) ingress: Vec<IpAddr>,
+    pub ingress: Vec<IpAddr>,
     /// Whether vipcast wrote the ingress addresses, as the condition [`ASSIGNED`] shows.
-    pub(crate) is_status_ours: bool,
+    pub is_status_ours: bool,
     /// What the status records about those addresses.
-    pub(crate) marks: BTreeSet<Mark>,
+    pub marks: BTreeSet<Mark>,
     /// Whether it is being deleted, and waits for a cloud provider.
-    pub(crate) awaits_cleanup: bool,
+    pub awaits_cleanup: bool,
     /// Whether it has the finalizer of a cloud provider or of ServiceLB.
-    pub(crate) has_cleanup_finalizer: bool,
+    pub has_cleanup_finalizer: bool,
     /// The node named by the `vipHost` annotation.
-    pub(crate) vip_host: Option<String>,
+    pub vip_host: Option<String>,
     /// Whether the Service is exempt from port filtering.
-    pub(crate) skips_port_filter: bool,
-    pub(crate) keep_connections: KeepConnections,
+    pub skips_port_filter: bool,
+    pub keep_connections: KeepConnections,
     /// Whether it has a `spec.loadBalancerClass`.
-    pub(crate) has_class: bool,
+    pub has_class: bool,
     /// `spec.loadBalancerSourceRanges`.
-    pub(crate) source_ranges: Vec<IpNetwork>,
+    pub source_ranges: Vec<IpNetwork>,
     /// The errors in its settings. Each becomes an Event.
-    pub(crate) errors: Vec<Message>,
+    pub errors: Vec<Message>,
 }
 
 impl ServiceRequest {

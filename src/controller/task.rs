@@ -12,91 +12,91 @@ use std::sync::Arc;
 
 use tokio::sync::mpsc;
 
-use crate::base::findings::Findings;
-use crate::base::observed::AnnouncerState;
-use crate::base::peer::{DeclaredPeer, PeerProblems};
-use crate::base::publish;
-use crate::base::publisher::Publisher;
-use crate::base::tasks::Tasks;
-use crate::base::vip::{Facts, Nodes, ObjectName};
-use crate::controller::dataplane::effects::{Effects, Reporter};
-use crate::controller::dataplane::locator::Locator;
-use crate::controller::dataplane::{connections, egress, firewall, flush, vlan};
-use crate::controller::inputs::follow::{lan_interface, new_cache, run_reconciler};
-use crate::controller::inputs::host::{HostWatch, Prober};
-use crate::controller::inputs::reservations::{self, services_lease};
-use crate::controller::ipam::ledger::PoolErrors;
-use crate::controller::ipam::source::{PoolSource, watch_pool};
-use crate::controller::ipam::{Allocator, DhcpLeaser, usage};
-use crate::controller::metallb;
-use crate::controller::placement::proxy::DataPlane;
-use crate::controller::placement::{Channels, PlacementSetup, owners};
-use crate::controller::pools::config_map::Pool;
-use crate::controller::reconcile::{DesiredServices, HostState, Reconciled};
-use crate::controller::report::events::DiagnosisInputs;
-use crate::controller::report::neighbours::watch_neighbours;
-use crate::controller::report::reported_vips;
-use crate::controller::writer::ServiceWriter;
-use crate::controller::writer::reporting::Reporting;
-use crate::host::net::Links;
-use crate::integrations::kube::Endpoints;
-use crate::integrations::kube::context::Kubernetes;
-use crate::integrations::kube::events::Notice;
-use crate::integrations::kube::nodes::NodeWatch;
-use crate::ownership::election::OtherNode;
-use crate::ownership::election::groups::Leases;
-use crate::ownership::election::store::SharedStore;
-use crate::ownership::election::store::kubernetes::KubernetesStore;
-use crate::ownership::election::store::owned::{OwnedStore, Owners};
-use crate::ownership::liveness::Liveness;
-use crate::ownership::placement::Placements;
-use crate::ownership::placement::records::Records;
-use crate::protocols::bgp::{PeerKey, PeerStatus};
-use crate::settings::{Config, LeaseConfig, LeaseStoreKind, ServicesConfig};
+use crate::dataplane::effects::{Effects, Reporter};
+use crate::dataplane::locator::Locator;
+use crate::dataplane::{connections, egress, firewall, flush, vlan};
+use crate::inputs::follow::{lan_interface, new_cache, run_reconciler};
+use crate::inputs::host::{HostWatch, Prober};
+use crate::inputs::reservations::{self, services_lease};
+use crate::ipam::ledger::PoolErrors;
+use crate::ipam::source::{PoolSource, watch_pool};
+use crate::ipam::{Allocator, DhcpLeaser, usage};
+use crate::metallb;
+use crate::placement::proxy::DataPlane;
+use crate::placement::{Channels, PlacementSetup, owners};
+use crate::pools::config_map::Pool;
+use crate::reconcile::{DesiredServices, HostState, Reconciled};
+use crate::report::events::DiagnosisInputs;
+use crate::report::neighbours::watch_neighbours;
+use crate::report::reported_vips;
+use crate::writer::ServiceWriter;
+use crate::writer::reporting::Reporting;
+use vipcast_base::findings::Findings;
+use vipcast_base::observed::AnnouncerState;
+use vipcast_base::peer::{DeclaredPeer, PeerProblems};
+use vipcast_base::vip::{Facts, Nodes, ObjectName};
+use vipcast_host::net::Links;
+use vipcast_integrations::kube::Endpoints;
+use vipcast_integrations::kube::context::Kubernetes;
+use vipcast_integrations::kube::events::Notice;
+use vipcast_integrations::kube::nodes::NodeWatch;
+use vipcast_ownership::election::groups::Leases;
+use vipcast_ownership::election::store::SharedStore;
+use vipcast_ownership::election::store::kubernetes::KubernetesStore;
+use vipcast_ownership::election::store::owned::{OwnedStore, Owners};
+use vipcast_ownership::liveness::Liveness;
+use vipcast_ownership::placement::Placements;
+use vipcast_ownership::placement::records::Records;
+use vipcast_ownership_core::election::OtherNode;
+use vipcast_protocols::bgp::{PeerKey, PeerStatus};
+use vipcast_runtime::publish;
+use vipcast_runtime::publisher::Publisher;
+use vipcast_runtime::tasks::Tasks;
+use vipcast_settings::{Config, LeaseConfig, LeaseStoreKind, ServicesConfig};
 
 /// The state of this node that the Service controller reads, and the facts that it adds to.
-pub(crate) struct ControllerInputs {
-    pub(crate) facts: publish::Sender<Facts>,
-    pub(crate) announcer: publish::Receiver<AnnouncerState>,
-    pub(crate) links: publish::Receiver<Links>,
-    pub(crate) peers: publish::Receiver<BTreeMap<PeerKey, PeerStatus>>,
+pub struct ControllerInputs {
+    pub facts: publish::Sender<Facts>,
+    pub announcer: publish::Receiver<AnnouncerState>,
+    pub links: publish::Receiver<Links>,
+    pub peers: publish::Receiver<BTreeMap<PeerKey, PeerStatus>>,
     /// Like `peers`, but a route wakes nobody.
-    pub(crate) sessions: publish::Receiver<BTreeMap<PeerKey, PeerStatus>>,
+    pub sessions: publish::Receiver<BTreeMap<PeerKey, PeerStatus>>,
     /// Like `announcer`, but an advertisement wakes nobody.
-    pub(crate) bindings: publish::Receiver<AnnouncerState>,
+    pub bindings: publish::Receiver<AnnouncerState>,
     /// The peers of this node that API objects declare.
-    pub(crate) declared_peers: publish::Sender<Vec<DeclaredPeer>>,
+    pub declared_peers: publish::Sender<Vec<DeclaredPeer>>,
     /// What the speaker does not honour of them.
-    pub(crate) peer_problems: publish::Receiver<PeerProblems>,
+    pub peer_problems: publish::Receiver<PeerProblems>,
     /// The virtual IPs of the control plane.
-    pub(crate) vips: publish::Receiver<Vec<IpAddr>>,
-    pub(crate) liveness: Liveness,
-    pub(crate) data_plane: publish::Receiver<DataPlane>,
-    pub(crate) findings: publish::Sender<Findings>,
+    pub vips: publish::Receiver<Vec<IpAddr>>,
+    pub liveness: Liveness,
+    pub data_plane: publish::Receiver<DataPlane>,
+    pub findings: publish::Sender<Findings>,
 }
 
 /// The outputs of the Service controller.
-pub(crate) struct ControllerOutputs {
-    pub(crate) desired: publish::Receiver<DesiredServices>,
-    pub(crate) placements: publish::Receiver<Placements>,
-    pub(crate) effects: publish::Receiver<Effects>,
+pub struct ControllerOutputs {
+    pub desired: publish::Receiver<DesiredServices>,
+    pub placements: publish::Receiver<Placements>,
+    pub effects: publish::Receiver<Effects>,
     /// The addresses that have left this node, but whose replies it still sends.
-    pub(crate) carried: publish::Sender<BTreeSet<IpAddr>>,
-    pub(crate) pool_usage: publish::Sender<usage::Usages>,
-    pub(crate) drain_survey: publish::Sender<super::report::DrainSurvey>,
+    pub carried: publish::Sender<BTreeSet<IpAddr>>,
+    pub pool_usage: publish::Sender<usage::Usages>,
+    pub drain_survey: publish::Sender<super::report::DrainSurvey>,
     /// The leases that Services need.
-    pub(crate) leases: publish::Receiver<Leases>,
+    pub leases: publish::Receiver<Leases>,
     /// The other nodes, if no election reports them.
-    pub(crate) neighbours: Option<publish::Receiver<Vec<OtherNode>>>,
+    pub neighbours: Option<publish::Receiver<Vec<OtherNode>>>,
     /// Placement, which starts after the elections. It adds the claims of Services to the facts.
-    pub(crate) placement: Option<PlacementSetup>,
+    pub placement: Option<PlacementSetup>,
     /// The owners of this node's Leases and of per-Service leases.
     owners: publish::Receiver<Owners>,
 }
 
 impl ControllerOutputs {
     /// Completes once the first lists have been reconciled.
-    pub(crate) fn listed(&self) -> impl Future<Output = ()> + use<> {
+    pub fn listed(&self) -> impl Future<Output = ()> + use<> {
         let mut desired = self.desired.clone();
         async move {
             let _ = desired.wait_for(|desired| !desired.is_incomplete).await;
@@ -104,7 +104,7 @@ impl ControllerOutputs {
     }
 
     /// Makes `store` set owner references if it is the Kubernetes API.
-    pub(crate) fn with_owners(&self, config: &Config, store: SharedStore) -> SharedStore {
+    pub fn with_owners(&self, config: &Config, store: SharedStore) -> SharedStore {
         if config.lease_store != LeaseStoreKind::Kubernetes || self.placement.is_none() {
             return store;
         }
@@ -127,7 +127,7 @@ fn spawn_reservation(
 }
 
 /// Starts the controller if Services are enabled. `interface` is the default interface.
-pub(crate) fn start(
+pub fn start(
     tasks: &mut Tasks,
     config: &Config,
     kubernetes: Option<&Kubernetes>,

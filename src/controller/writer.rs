@@ -10,12 +10,12 @@ pub(super) mod watch;
 
 use tokio::sync::mpsc;
 
-use crate::base::publish;
-use crate::base::text::elide;
-use crate::base::vip::Facts;
-use crate::controller::reconcile::{DesiredServices, ServiceVerdict};
-use crate::integrations::kube::Endpoints;
-use crate::integrations::kube::events::{Notice, Subject};
+use crate::reconcile::{DesiredServices, ServiceVerdict};
+use vipcast_base::text::elide;
+use vipcast_base::vip::Facts;
+use vipcast_integrations::kube::Endpoints;
+use vipcast_integrations::kube::events::{Notice, Subject};
+use vipcast_runtime::publish;
 
 /// The reason of an Event about a Service without an address.
 pub(super) const NO_ADDRESS: &str = "NoAddress";
@@ -51,14 +51,14 @@ impl ServiceWriter {
 }
 
 /// Queues an Event. A full queue drops it.
-pub(crate) fn enqueue(queue: &mpsc::Sender<Notice>, notice: Notice) {
+pub fn enqueue(queue: &mpsc::Sender<Notice>, notice: Notice) {
     let text = elide(&notice.text, MAX_MESSAGE).into_owned();
     let _ = queue.try_send(Notice { text, ..notice });
 }
 
 impl ServiceVerdict {
     /// The Service as the involved object of an Event.
-    pub(crate) fn subject(&self) -> Subject {
+    pub fn subject(&self) -> Subject {
         let (namespace, name) = self.name.parts();
         Subject::service(namespace, name, &self.request.uid)
     }

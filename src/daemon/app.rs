@@ -16,23 +16,23 @@ use std::net::IpAddr;
 use std::process::ExitCode;
 use std::sync::Arc;
 
-use crate::base::tasks::{self, Tasks};
-use crate::base::vip::Facts;
-use crate::base::{memory, publish};
 use crate::daemon::checks::mounts::{MountTable, MountedFiles};
 use crate::daemon::control::endpoints::serve_endpoints;
 use crate::daemon::control::starting::WaitingNode;
 use crate::daemon::http::{self, Alive, NodeAddresses};
 use crate::daemon::reload::{ConfigLoader, ReloadInputs, startup};
 use crate::daemon::shutdown::{SignalStream, Signals, death_on_demand, die, hang_on_demand};
-use crate::host::listen::wildcard;
-use crate::host::net::{self, LinkWatch};
-use crate::integrations::children::reap_orphans;
-use crate::integrations::kube::nodes::NodeWatch;
-use crate::integrations::provider::{self, Reported};
-use crate::ownership::election::store;
-use crate::protocols::bgp;
-use crate::settings::Config;
+use vipcast_base::vip::Facts;
+use vipcast_host::listen::wildcard;
+use vipcast_host::net::{self, LinkWatch};
+use vipcast_integrations::children::reap_orphans;
+use vipcast_integrations::kube::nodes::NodeWatch;
+use vipcast_integrations::provider::{self, Reported};
+use vipcast_ownership::election::store;
+use vipcast_protocols::bgp;
+use vipcast_runtime::tasks::{self, Tasks};
+use vipcast_runtime::{memory, publish};
+use vipcast_settings::Config;
 use wiring::start_components;
 
 /// With two workers, routes can still be withdrawn if one hangs. If both hang, the watchdog thread closes the sessions.

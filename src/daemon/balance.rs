@@ -14,7 +14,7 @@ mod silence;
 mod transfer;
 
 pub(crate) use servers::follow;
-pub use servers::{Backend, Backends, ProbeProtocol};
+pub(crate) use servers::{Backend, Backends, ProbeProtocol};
 
 use std::collections::BTreeMap;
 use std::io;
@@ -34,8 +34,8 @@ use rustix::time::Timespec;
 use servers::{Candidates, Connection};
 use socket2::{Domain, Protocol, SockRef, Socket, TcpKeepalive, Type};
 
-use crate::base::clock::now;
-use crate::base::time::{Instant, LogThrottle};
+use vipcast_base::time::{Instant, LogThrottle};
+use vipcast_runtime::clock::now;
 
 /// After this timeout, the next backend is tried.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(200);
@@ -62,7 +62,7 @@ const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
 ///
 /// # Errors
 /// If the port is in use or cannot be bound.
-pub fn listen(address: SocketAddr) -> io::Result<(u16, Vec<TcpListener>)> {
+pub(crate) fn listen(address: SocketAddr) -> io::Result<(u16, Vec<TcpListener>)> {
     let listener = bind(address)?;
     Ok((listener.local_addr()?.port(), vec![listener]))
 }
@@ -86,7 +86,7 @@ fn bind(address: SocketAddr) -> io::Result<TcpListener> {
 ///
 /// # Errors
 /// When a thread cannot be started.
-pub fn serve(listeners: Vec<TcpListener>, backends: &Arc<Backends>, redirected_only: bool) -> io::Result<()> {
+pub(crate) fn serve(listeners: Vec<TcpListener>, backends: &Arc<Backends>, redirected_only: bool) -> io::Result<()> {
     let cpu_count = available_parallelism().map_or(1, usize::from);
     let epolls = (0..cpu_count).map(|_| epoll::create(CreateFlags::CLOEXEC).map(Arc::new));
     let epolls = epolls.collect::<Result<Vec<_>, _>>()?;

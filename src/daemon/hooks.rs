@@ -11,14 +11,14 @@ mod schedule;
 
 use std::sync::Arc;
 
-use crate::base::observed::AnnouncerState;
-use crate::base::publish;
-use crate::base::tasks::Tasks;
-use crate::base::vip::Facts;
-use crate::integrations::command;
-use crate::settings::Config;
-use crate::settings::hooks::{Hook, Hooks};
 use runner::Runner;
+use vipcast_base::observed::AnnouncerState;
+use vipcast_base::vip::Facts;
+use vipcast_integrations::command;
+use vipcast_runtime::publish;
+use vipcast_runtime::tasks::Tasks;
+use vipcast_settings::Config;
+use vipcast_settings::hooks::{Hook, Hooks};
 
 pub(crate) use schedule::{Event, Outcome, Progress};
 

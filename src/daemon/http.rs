@@ -22,7 +22,7 @@ use tokio::time::{sleep, timeout};
 
 pub(crate) use self::destinations::NodeAddresses;
 use self::destinations::Restriction;
-use crate::host::listen;
+use vipcast_host::listen;
 
 /// At this limit, a new connection closes the oldest one, so idle clients cannot lock out kubelet's probes.
 const MAX_CONNECTIONS: usize = 32;
@@ -34,23 +34,23 @@ const BUFFER_SIZE: usize = 8 * 1024;
 const ACCEPT_BACKOFF: Duration = Duration::from_secs(1);
 
 /// The content type of plain text.
-pub const TEXT: &str = "text/plain; charset=utf-8";
+pub(crate) const TEXT: &str = "text/plain; charset=utf-8";
 
 /// An HTTP response.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Page {
+pub(crate) struct Page {
     /// The status code.
-    pub status: StatusCode,
+    pub(crate) status: StatusCode,
     /// The content type.
-    pub kind: &'static str,
+    pub(crate) kind: &'static str,
     /// The response body.
-    pub body: Bytes,
+    pub(crate) body: Bytes,
 }
 
 impl Page {
     /// A 200 response with this content type.
     #[must_use]
-    pub fn new(kind: &'static str, body: impl Into<Bytes>) -> Self {
+    pub(crate) fn new(kind: &'static str, body: impl Into<Bytes>) -> Self {
         Self { status: StatusCode::OK, kind, body: body.into() }
     }
 }
@@ -71,7 +71,7 @@ pub(crate) trait Pages: Send + Sync + 'static {
 /// The liveness endpoint of kube-vip's manifests (`health_check_port`): `/healthz` and `/livez` return 200 while the
 /// process is responsive. For node health, use `/readyz` or `vipcast status --ready`.
 #[derive(Debug)]
-pub struct Alive;
+pub(crate) struct Alive;
 
 impl Pages for Alive {
     async fn page(&self, visit: &Visit) -> Option<Page> {

@@ -20,21 +20,21 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::base::clock::{Timer, now};
-use crate::base::observed::AnnouncerState;
-use crate::base::publish;
-use crate::base::tasks::Error;
-use crate::base::time::Instant;
-use crate::base::vip::{Facts, Vip};
 use crate::daemon::shutdown::SignalStream;
-use crate::integrations::provider::Reported;
-use crate::protocols::bgp::SpeakerHandle;
-use crate::settings::{Config, ConfigErrors};
 use file::WatchedFile;
 pub(crate) use loader::ConfigLoader;
 #[cfg(test)]
 pub(crate) use status::Rejection;
 pub(crate) use status::{ReloadEvent, ReloadStatus};
+use vipcast_base::observed::AnnouncerState;
+use vipcast_base::time::Instant;
+use vipcast_base::vip::{Facts, Vip};
+use vipcast_integrations::provider::Reported;
+use vipcast_protocols::bgp::SpeakerHandle;
+use vipcast_runtime::clock::{Timer, now};
+use vipcast_runtime::publish;
+use vipcast_runtime::tasks::Error;
+use vipcast_settings::{Config, ConfigErrors};
 
 /// The interval between reads of the configuration file.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);

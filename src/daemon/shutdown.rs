@@ -16,7 +16,7 @@ const HANGING_TASKS: usize = 16;
 
 /// SIGTERM and SIGINT.
 #[derive(Debug)]
-pub struct Signals {
+pub(crate) struct Signals {
     term: Signal,
     interrupt: Signal,
 }
@@ -26,12 +26,12 @@ impl Signals {
     ///
     /// # Errors
     /// When the kernel refuses the handlers.
-    pub fn new() -> io::Result<Self> {
+    pub(crate) fn new() -> io::Result<Self> {
         Ok(Self { term: signal(SignalKind::terminate())?, interrupt: signal(SignalKind::interrupt())? })
     }
 
     /// The next signal's name.
-    pub async fn next(&mut self) -> &'static str {
+    pub(crate) async fn next(&mut self) -> &'static str {
         tokio::select! {
             _ = self.term.recv() => "SIGTERM",
             _ = self.interrupt.recv() => "SIGINT",
@@ -40,7 +40,7 @@ impl Signals {
 
     /// Exits immediately on the next signal. The kernel closes the sessions, so routers drop the routes, but the VIPs
     /// stay bound and the lease is not released.
-    pub async fn exit_at_next(mut self) {
+    pub(crate) async fn exit_at_next(mut self) {
         let name = self.next().await;
         tracing::warn!(
             signal = name,
@@ -54,14 +54,14 @@ impl Signals {
 
 /// A signal that triggers an action without terminating the process.
 #[derive(Debug)]
-pub struct SignalStream(Signal);
+pub(crate) struct SignalStream(Signal);
 
 impl SignalStream {
     /// SIGHUP, which reloads the configuration. Must be called inside a tokio runtime.
     ///
     /// # Errors
     /// When the kernel refuses the handler.
-    pub fn to_reload() -> io::Result<Self> {
+    pub(crate) fn to_reload() -> io::Result<Self> {
         Ok(Self(signal(SignalKind::hangup())?))
     }
 
@@ -69,12 +69,12 @@ impl SignalStream {
     ///
     /// # Errors
     /// When the kernel refuses the handler.
-    pub fn to_print() -> io::Result<Self> {
+    pub(crate) fn to_print() -> io::Result<Self> {
         Ok(Self(signal(SignalKind::user_defined1())?))
     }
 
     /// Waits for the next signal. Cancel-safe.
-    pub async fn next(&mut self) {
+    pub(crate) async fn next(&mut self) {
         if self.0.recv().await.is_none() {
             std::future::pending().await
         }
@@ -82,7 +82,7 @@ impl SignalStream {
 }
 
 /// Fault injection for test builds: blocks every runtime thread on SIGUSR2. Never returns.
-pub async fn hang_on_demand() {
+pub(crate) async fn hang_on_demand() {
     wait_for_fault_signal(SignalKind::user_defined2()).await;
     tracing::warn!(event = "fault_hang", "fault injection: hanging the runtime");
     for _ in 0..HANGING_TASKS {
@@ -93,13 +93,13 @@ pub async fn hang_on_demand() {
 
 /// Fault injection for test builds: returns on SIGALRM, which requests an exit when this node next leads. Never returns
 /// in other builds.
-pub async fn death_on_demand() {
+pub(crate) async fn death_on_demand() {
     wait_for_fault_signal(SignalKind::alarm()).await;
     tracing::warn!(event = "fault_exit", "fault injection: exiting at the next term");
 }
 
 /// Ends the process as SIGKILL would: nothing is withdrawn, unbound or released.
-pub fn die() -> ! {
+pub(crate) fn die() -> ! {
     std::process::exit(FORCED_EXIT_CODE)
 }
 

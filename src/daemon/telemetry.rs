@@ -18,8 +18,8 @@ use tracing_subscriber::util::SubscriberInitExt as _;
 use tracing_subscriber::{Layer as _, Registry, fmt, registry};
 
 use self::queue::Queue;
-use crate::base::text::{escape, escape_json};
-use crate::settings::{LogConfig, LogFormat, LogLevel};
+use vipcast_base::text::{escape, escape_json};
+use vipcast_settings::{LogConfig, LogFormat, LogLevel};
 
 /// The size of the log queue: several thousand lines.
 const QUEUE_BYTES: usize = 1 << 20;
@@ -32,7 +32,7 @@ static FILTER_HANDLE: OnceLock<Handle<Targets, Registry>> = OnceLock::new();
 static QUEUE: OnceLock<Arc<Queue>> = OnceLock::new();
 
 /// Starts logging. It has no effect if the process already has a subscriber.
-pub fn init(config: LogConfig) {
+pub(crate) fn init(config: LogConfig) {
     let writer = move || LineWriter(config.format);
     let layer = match config.format {
         LogFormat::Text => fmt::layer().with_writer(writer).with_ansi(false).boxed(),
@@ -110,7 +110,7 @@ impl Write for LineWriter {
 }
 
 /// Changes the log level.
-pub fn set_level(level: LogLevel) {
+pub(crate) fn set_level(level: LogLevel) {
     if let Some(handle) = FILTER_HANDLE.get() {
         // This fails only if the subscriber has been dropped.
         let _ = handle.modify(|filter| *filter = filter_for(level));
@@ -149,11 +149,14 @@ fn filter_for(level: LogLevel) -> Targets {
         .with_default(libraries)
         .with_target("kube_client", LevelFilter::OFF)
         .with_target("hickory", LevelFilter::OFF)
+        // A target is a prefix, so this includes `vipcast_protocols` and the other crates.
         .with_target(env!("CARGO_CRATE_NAME"), vipcast)
 }
 
 #[cfg(test)]
 mod tests {
+    use std::any::type_name;
+
     use tracing::Level;
 
     use super::*;
@@ -167,11 +170,19 @@ mod tests {
 
     #[test]
     fn vipcast_logs_from_the_configured_level() {
-        let target = "vipcast::bgp::peer";
+        let target = module_path!();
         assert_eq!(enabled_levels(target, LogLevel::Debug), [Level::DEBUG, Level::INFO, Level::WARN, Level::ERROR]);
         assert_eq!(enabled_levels(target, LogLevel::Info), [Level::INFO, Level::WARN, Level::ERROR]);
         assert_eq!(enabled_levels(target, LogLevel::Warn), [Level::WARN, Level::ERROR]);
         assert_eq!(enabled_levels(target, LogLevel::Error), [Level::ERROR]);
+    }
+
+    #[test]
+    fn the_other_crates_of_vipcast_log_from_the_configured_level() {
+        for target in [type_name::<LogLevel>(), type_name::<vipcast_protocols::bgp::PeerStatus>()] {
+            assert!(filter_for(LogLevel::Debug).would_enable(target, &Level::DEBUG), "{target}");
+            assert!(!filter_for(LogLevel::Info).would_enable(target, &Level::DEBUG), "{target}");
+        }
     }
 
     #[test]

@@ -7,8 +7,8 @@ use std::time::Duration;
 use socket2::{Domain, Socket, Type};
 use tokio::time::sleep;
 
-use crate::base::clock::now;
-use crate::base::time::LogThrottle;
+use vipcast_base::time::LogThrottle;
+use vipcast_runtime::clock::now;
 
 /// Delay between bind attempts.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -50,7 +50,7 @@ pub async fn bind_with_retry<T>(
 
 /// Whether a socket would accept connections to `address` if the node had that address. A bind conflicts with exactly
 /// those sockets. With SO_REUSEADDR it ignores connections, and does not keep a starting server from the port.
-pub(crate) fn has_listener(address: SocketAddr) -> io::Result<bool> {
+pub fn has_listener(address: SocketAddr) -> io::Result<bool> {
     let socket = Socket::new(Domain::for_address(address), Type::STREAM, None)?;
     socket.set_reuse_address(true)?;
     // Only the leader has a VIP, so the bind must not require the address.

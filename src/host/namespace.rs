@@ -4,6 +4,8 @@
 //! new namespace. The threads and programs that it starts afterwards inherit that, so it must use a single-threaded
 //! runtime. The kernel removes the namespace when they have ended.
 
+#![expect(clippy::expect_used, clippy::panic, clippy::unwrap_used, reason = "a panic fails the test")]
+
 use std::fs::{self, File};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::os::fd::{AsFd, AsRawFd};
@@ -16,14 +18,14 @@ use rustix::time::{ClockId, clock_gettime};
 use tokio::net::TcpSocket;
 
 /// The timeout for immediate events, generous enough for a busy machine.
-pub(crate) const TIMEOUT: Duration = Duration::from_secs(20);
+pub const TIMEOUT: Duration = Duration::from_secs(20);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Is held for reading while any test runs a program.
 static PROGRAMS: RwLock<()> = RwLock::new(());
 
 /// Moves this thread into a new network namespace, which has only the loopback interface.
-pub(crate) fn isolate() {
+pub fn isolate() {
     #[expect(deprecated, reason = "only unsharing descriptors is unsound; the replacement is an unsafe function")]
     rustix::thread::unshare(UnshareFlags::NEWNET).expect("the test needs root");
     // A new namespace copies some of the host's settings.
@@ -37,19 +39,19 @@ pub(crate) fn isolate() {
 }
 
 /// Takes a capability from this thread and the threads that it starts, or gives it back.
-pub(crate) fn set_capability(capability: CapabilitySet, is_effective: bool) {
+pub fn set_capability(capability: CapabilitySet, is_effective: bool) {
     let mut sets = rustix::thread::capabilities(None).unwrap();
     sets.effective.set(capability, is_effective);
     rustix::thread::set_capabilities(None, sets).unwrap();
 }
 
 /// Makes `socket` fail as it does without free descriptors, in this thread and in all that it starts afterwards.
-pub(crate) fn exhaust_sockets() {
+pub fn exhaust_sockets() {
     fail_system_call(libc::SYS_socket);
 }
 
 /// The same for timers.
-pub(crate) fn exhaust_timers() {
+pub fn exhaust_timers() {
     fail_system_call(libc::SYS_timerfd_create);
 }
 
@@ -72,7 +74,7 @@ fn fail_system_call(number: libc::c_long) {
 }
 
 /// Does something in a thread of its own, so that it can restrict that. The thread may use this one's runtime.
-pub(crate) fn in_other_thread<T: Send>(action: impl FnOnce() -> T + Send) -> T {
+pub fn in_other_thread<T: Send>(action: impl FnOnce() -> T + Send) -> T {
     let runtime = tokio::runtime::Handle::current();
     let in_runtime = || {
         let _entered = runtime.enter();
@@ -83,7 +85,7 @@ pub(crate) fn in_other_thread<T: Send>(action: impl FnOnce() -> T + Send) -> T {
 
 /// A loopback address that refuses connections for as long as the socket exists. The port of a closed listener would
 /// not do: another test may take it, or have a copy of the listener in a child process.
-pub(crate) fn closed_port() -> (TcpSocket, SocketAddr) {
+pub fn closed_port() -> (TcpSocket, SocketAddr) {
     let socket = TcpSocket::new_v4().unwrap();
     socket.bind((Ipv4Addr::LOCALHOST, 0).into()).unwrap();
     let address = socket.local_addr().unwrap();
@@ -91,12 +93,12 @@ pub(crate) fn closed_port() -> (TcpSocket, SocketAddr) {
 }
 
 /// Writes a setting below `/proc/sys/net`.
-pub(crate) fn sysctl(path: &str, value: &str) {
+pub fn sysctl(path: &str, value: &str) {
     fs::write(format!("/proc/sys/net/{path}"), value).unwrap();
 }
 
 /// Runs a program that must succeed, and returns its output.
-pub(crate) fn run(program: &str, arguments: &str) -> String {
+pub fn run(program: &str, arguments: &str) -> String {
     let _running = PROGRAMS.read().unwrap();
     let output = Command::new(program).args(arguments.split(' ')).output().unwrap();
     assert!(output.status.success(), "{program} {arguments}: {}", String::from_utf8_lossy(&output.stderr));
@@ -105,21 +107,21 @@ pub(crate) fn run(program: &str, arguments: &str) -> String {
 
 /// Keeps all tests from running programs. A new child process briefly has a copy of every socket, so only then does
 /// closing a socket free its address at once.
-pub(crate) fn pause_programs() -> RwLockWriteGuard<'static, ()> {
+pub fn pause_programs() -> RwLockWriteGuard<'static, ()> {
     PROGRAMS.write().unwrap()
 }
 
-pub(crate) fn ip(arguments: &str) -> String {
+pub fn ip(arguments: &str) -> String {
     run("ip", arguments)
 }
 
 /// Awaits an event that must come.
-pub(crate) async fn expect<T>(what: &str, event: impl Future<Output = T>) -> T {
+pub async fn expect<T>(what: &str, event: impl Future<Output = T>) -> T {
     tokio::time::timeout(TIMEOUT, event).await.unwrap_or_else(|_| panic!("timed out waiting for {what}"))
 }
 
 /// Polls for a state of the kernel.
-pub(crate) async fn until(what: &str, mut is_reached: impl FnMut() -> bool) {
+pub async fn until(what: &str, mut is_reached: impl FnMut() -> bool) {
     let polling = async {
         while !is_reached() {
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -129,7 +131,7 @@ pub(crate) async fn until(what: &str, mut is_reached: impl FnMut() -> bool) {
 }
 
 /// Fails if a task in this thread spins. It measures CPU time and wakeups, so a busy machine cannot make it fail.
-pub(crate) async fn expect_idle() {
+pub async fn expect_idle() {
     const PERIOD: Duration = Duration::from_secs(1);
     let cpu_time = || Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap();
     let wakeups = || tokio::runtime::Handle::current().metrics().worker_park_count(0);
@@ -142,10 +144,11 @@ pub(crate) async fn expect_idle() {
 }
 
 /// Another host, to which this thread's namespace can be cabled.
-pub(crate) struct Neighbor(File);
+pub struct Neighbor(File);
 
 impl Neighbor {
-    pub(crate) fn new() -> Self {
+    #[expect(clippy::new_without_default, reason = "it creates a namespace, which is no default value")]
+    pub fn new() -> Self {
         let thread = std::thread::spawn(|| {
             isolate();
             own_namespace()
@@ -154,7 +157,7 @@ impl Neighbor {
     }
 
     /// Does something in its namespace. A socket stays in the namespace in which it was opened.
-    pub(crate) fn enter<T>(&self, action: impl FnOnce() -> T) -> T {
+    pub fn enter<T>(&self, action: impl FnOnce() -> T) -> T {
         let home = own_namespace();
         move_into_link_name_space(self.0.as_fd(), Some(LinkNameSpaceType::Network)).unwrap();
         let result = action();
@@ -162,18 +165,18 @@ impl Neighbor {
         result
     }
 
-    pub(crate) fn ip(&self, arguments: &str) -> String {
+    pub fn ip(&self, arguments: &str) -> String {
         self.enter(|| ip(arguments))
     }
 
     /// The name of its namespace for `ip`.
-    pub(crate) fn path(&self) -> String {
+    pub fn path(&self) -> String {
         format!("/proc/{}/fd/{}", std::process::id(), self.0.as_raw_fd())
     }
 
     /// Adds a link that has this name at both ends, and waits until it works. This end is `fe80::1`, and the
     /// neighbor's `fe80::2`.
-    pub(crate) async fn cable(&self, name: &str) {
+    pub async fn cable(&self, name: &str) {
         ip(&format!("link add {name} type veth peer name {name} netns {}", self.path()));
         let set_up = |address| {
             ip(&format!("link set {name} addrgenmode none"));
@@ -187,7 +190,7 @@ impl Neighbor {
 }
 
 /// Whether the kernel has noticed the link's carrier, after which it sends packets on it.
-pub(crate) fn is_up(name: &str) -> bool {
+pub fn is_up(name: &str) -> bool {
     ip(&format!("link show {name}")).contains("state UP")
         && ip(&format!("-6 route show table local dev {name}")).contains("ff00::/8")
 }

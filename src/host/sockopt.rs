@@ -2,15 +2,14 @@
 //! unsafe code.
 #![expect(unsafe_code, reason = "kernel interfaces without a safe wrapper; each block says why it is sound")]
 
-pub(crate) mod datagram;
+pub mod datagram;
 mod local_addresses;
 mod md5;
-pub(crate) mod scheduling;
+pub mod scheduling;
 
-use std::io;
 use std::net::IpAddr;
 use std::os::fd::{AsFd, AsRawFd};
-use std::ptr;
+use std::{io, ptr};
 
 pub use self::local_addresses::{LocalAddress, local_addresses};
 pub use self::md5::{MAX_KEY_LENGTH, remove_md5_key, set_md5_key};

@@ -52,7 +52,7 @@ impl Children {
 }
 
 /// Does the job of an init process.
-pub(crate) async fn reap_orphans() -> Infallible {
+pub async fn reap_orphans() -> Infallible {
     loop {
         let delay = Children::lock().reap();
         tokio::time::sleep(delay).await;

@@ -12,9 +12,9 @@ use tokio::sync::OwnedSemaphorePermit;
 
 use super::children::Child;
 use super::failure::{Failure, MAX_OUTPUT, secret_parts};
-use crate::base::sandbox::{Restriction, Sandbox};
-use crate::settings::hooks::{Placeholder, Program};
-use crate::settings::options::OPTIONS;
+use vipcast_runtime::sandbox::{Restriction, Sandbox};
+use vipcast_settings::hooks::{Placeholder, Program};
+use vipcast_settings::options::OPTIONS;
 
 /// The execute permissions of the owner, the group and others.
 const EXECUTE_BITS: u32 = 0o111;
@@ -27,7 +27,7 @@ const SYSTEMD_VARIABLES: [&str; 3] = ["NOTIFY_SOCKET", "WATCHDOG_PID", "WATCHDOG
 
 /// Why a program cannot be started.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum ProgramError {
+pub enum ProgramError {
     #[error("{} is not an executable file; run chmod +x on it", .0.display())]
     NotExecutable(PathBuf),
     #[error("{}: {source}; check the path and that it is mounted into the pod", .path.display())]
@@ -45,7 +45,7 @@ pub(crate) enum ProgramError {
 }
 
 /// Checks that the program exists and is executable. Blocks.
-pub(crate) fn inspect(Program { path, .. }: &Program) -> Result<(), ProgramError> {
+pub fn inspect(Program { path, .. }: &Program) -> Result<(), ProgramError> {
     let sandbox = Sandbox::current();
     let sandboxed = |restriction| ProgramError::Sandboxed { path: path.clone(), restriction };
     let file = std::fs::metadata(path).map_err(|source| {
@@ -65,7 +65,7 @@ pub(crate) fn inspect(Program { path, .. }: &Program) -> Result<(), ProgramError
 ///
 /// `values` replace the placeholders, and are also passed as `VIPCAST_*` variables. The `permit` is released once all
 /// processes of the group are gone, which takes indefinitely if one is in uninterruptible sleep.
-pub(crate) async fn run(
+pub async fn run(
     program: &Program,
     values: &[(Placeholder, String)],
     permit: Option<OwnedSemaphorePermit>,

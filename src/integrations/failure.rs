@@ -2,10 +2,10 @@
 
 use std::cmp::Reverse;
 
-use crate::base::message::Message;
+use vipcast_base::message::Message;
 
 /// The number of bytes of a command's output or of a response that are captured.
-pub(crate) const MAX_OUTPUT: usize = 2048;
+pub const MAX_OUTPUT: usize = 2048;
 /// The number of characters of that output that are logged, after secrets have been redacted.
 const MAX_LOGGED_CHARS: usize = MAX_OUTPUT / 2;
 /// Shorter strings, such as `Bearer` or `assign`, are not treated as secrets.
@@ -13,20 +13,20 @@ const MIN_SECRET_LENGTH: usize = 8;
 
 /// Why an attempt failed.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Failure {
+pub struct Failure {
     /// Contains no secret and no output, because it appears in the unauthenticated status.
-    pub(crate) reason: Message,
+    pub reason: Message,
     /// What the command or the server wrote, without the secrets that vipcast passed to it.
-    pub(crate) output: String,
+    pub output: String,
 }
 
 impl Failure {
-    pub(crate) fn new(reason: impl ToString) -> Self {
+    pub fn new(reason: impl ToString) -> Self {
         Self { reason: reason.to_string().into(), output: String::new() }
     }
 
     /// Keeps the start of `output`, with each of the `secrets` replaced by `***`.
-    pub(crate) fn with_output(reason: impl Into<Message>, output: &[u8], secrets: &[String]) -> Self {
+    pub fn with_output(reason: impl Into<Message>, output: &[u8], secrets: &[String]) -> Self {
         let mut secrets: Vec<&String> = secrets.iter().filter(|secret| !secret.is_empty()).collect();
         // One secret may contain another, so the longest are replaced first.
         secrets.sort_by_key(|secret| Reverse(secret.len()));
@@ -39,6 +39,6 @@ impl Failure {
 }
 
 /// The parts of an argument, URL or header value that are long enough to be credentials.
-pub(crate) fn secret_parts(text: &str) -> impl Iterator<Item = String> {
+pub fn secret_parts(text: &str) -> impl Iterator<Item = String> {
     text.split([' ', '/', '?', '&', '=', ':', '"']).filter(|part| part.len() >= MIN_SECRET_LENGTH).map(str::to_owned)
 }

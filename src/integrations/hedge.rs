@@ -11,24 +11,24 @@ use std::time::Duration;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 
-use crate::base::call::{CallError, Rejection};
+use vipcast_base::call::{CallError, Rejection};
 
 /// The fractions of a call's timeout after which the second copy, and each further one, is sent.
 const FIRST_DELAY_DIVISOR: u32 = 9;
 const LATER_DELAY_DIVISOR: u32 = 3;
 
 /// How long a call with this timeout waits for the first server alone: about half a second for a timeout of 5 s.
-pub(crate) fn first_delay(timeout: Duration) -> Duration {
+pub fn first_delay(timeout: Duration) -> Duration {
     timeout / FIRST_DELAY_DIVISOR
 }
 
 /// The interval between further copies. They are needed because etcd silently drops proposals while its leader changes.
-pub(crate) fn later_delay(timeout: Duration) -> Duration {
+pub fn later_delay(timeout: Duration) -> Duration {
     timeout / LATER_DELAY_DIVISOR
 }
 
 /// Chooses the servers `S` for one call.
-pub(crate) trait Policy<S> {
+pub trait Policy<S> {
     /// Returns a server when the next copy is due.
     fn poll_next_server(&mut self, cx: &mut Context<'_>) -> Poll<S>;
 
@@ -38,7 +38,7 @@ pub(crate) trait Policy<S> {
 
 /// What a call does after a server has failed.
 #[derive(Debug)]
-pub(crate) enum Next<S> {
+pub enum Next<S> {
     /// Sends a copy to this server at once.
     Send(S),
     /// Waits for the other copies.
@@ -49,15 +49,15 @@ pub(crate) enum Next<S> {
 
 /// The result that ended a call, and the server that it came from.
 #[derive(Debug)]
-pub(crate) struct Response<S, T> {
-    pub(crate) server: S,
-    pub(crate) result: Result<T, CallError>,
+pub struct Response<S, T> {
+    pub server: S,
+    pub result: Result<T, CallError>,
 }
 
 /// Sends `request` to `first`, and then to the servers that `policy` chooses. Returns `None` after `timeout`.
 ///
 /// Each copy outlives the call, and must end by itself.
-pub(crate) async fn call<S, T, F>(
+pub async fn call<S, T, F>(
     policy: &mut impl Policy<S>,
     first: S,
     timeout: Duration,

@@ -4,21 +4,25 @@
 
 pub(crate) mod annotations;
 mod dhcp;
-pub(crate) mod metal;
+pub mod metal;
 mod names;
 mod node;
 mod publisher;
 
 pub use publisher::Reported;
 
-use {
-    crate::base::publish, crate::integrations::kube::nodes::NodeWatch, crate::settings::Config,
-    futures::FutureExt as _, metal::MetalProvider, node::NodeProvider, publisher::Publisher, std::future::Future,
-    std::net::IpAddr,
-};
+use crate::kube::nodes::NodeWatch;
+use futures::FutureExt as _;
+use metal::MetalProvider;
+use node::NodeProvider;
+use publisher::Publisher;
+use std::future::Future;
+use std::net::IpAddr;
+use vipcast_runtime::publish;
+use vipcast_settings::Config;
 
 /// Returns the task that runs the configured providers, and their output. API requests never go through `vips`.
-pub(crate) fn watch(
+pub fn watch(
     config: &Config,
     vips: publish::Receiver<Vec<IpAddr>>,
     nodes: &NodeWatch,

@@ -1,10 +1,10 @@
-//! Derives the control-plane VIP claims and their leases from the configuration.
+//! Derives the control-plane VIP claims and their leases from the configuration. Pure.
 
-use crate::base::vip::{Claim, Nodes, ObjectName, Vip};
-use crate::settings::{Config, LeaseConfig};
+use vipcast_base::vip::{Claim, Nodes, ObjectName, Vip};
+use vipcast_settings::{Config, LeaseConfig};
 
 /// The claims for the configured control-plane VIPs.
-pub(crate) fn of_control_plane(config: &Config) -> Vec<Claim> {
+pub fn of_control_plane(config: &Config) -> Vec<Claim> {
     config.vips.iter().map(|vip| control_plane_claim(config, *vip)).collect()
 }
 
@@ -21,7 +21,7 @@ fn control_plane_claim(config: &Config, vip: Vip) -> Claim {
 }
 
 /// The leases of the control-plane VIPs, starting with the main one. They differ only in name.
-pub(crate) fn leases(config: &Config) -> Vec<LeaseConfig> {
+pub fn leases(config: &Config) -> Vec<LeaseConfig> {
     let Some(main) = &config.election else { return Vec::new() };
     let mut names: Vec<&String> = config.vip_leases.values().collect();
     names.sort_unstable();

@@ -3,43 +3,43 @@
 //! `vipcast drain` or a cordon starts a drain. If the node advertises routes, it first marks them for graceful shutdown
 //! (RFC 8326) and waits for the configured period. Then it leaves the elections and withdraws its VIPs.
 
-pub(crate) mod cordon;
+pub mod cordon;
 mod marker;
 
 use std::path::Path;
 use std::time::Duration;
 
-use crate::base::clock::{Timer, now};
-use crate::base::publish;
-use crate::base::tasks::Error;
-use crate::base::time::Instant;
-use crate::protocols::bgp::SpeakerHandle;
 use marker::Marker;
 pub(crate) use marker::MarkerError;
+use vipcast_base::time::Instant;
+use vipcast_protocols::bgp::SpeakerHandle;
+use vipcast_runtime::clock::{Timer, now};
+use vipcast_runtime::publish;
+use vipcast_runtime::tasks::Error;
 
 /// Why the node is drained, and how far the drain has progressed. The node is drained while either request is active.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct DrainState {
+pub struct DrainState {
     /// A request by `vipcast drain`.
-    pub(crate) manual: Option<ManualDrain>,
+    pub manual: Option<ManualDrain>,
     /// Whether the Node is cordoned.
-    pub(crate) cordoned: bool,
+    pub cordoned: bool,
     /// When the current drain began.
-    pub(crate) since: Option<Instant>,
+    pub since: Option<Instant>,
     /// Whether the graceful shutdown period has passed, so that routes are withdrawn.
-    pub(crate) is_effective: bool,
+    pub is_effective: bool,
 }
 
 /// A manual drain request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct ManualDrain {
+pub struct ManualDrain {
     /// Whether the drain survives a restart.
-    pub(crate) persistent: bool,
+    pub persistent: bool,
 }
 
 impl DrainState {
     /// Whether a drain is requested, manually or by a cordon. It may not be effective yet.
-    pub(crate) const fn is_wanted(&self) -> bool {
+    pub const fn is_wanted(&self) -> bool {
         self.manual.is_some() || self.cordoned
     }
 
@@ -67,7 +67,7 @@ impl DrainState {
 
 /// The handle behind `vipcast drain` and `vipcast undrain`.
 #[derive(Debug)]
-pub(crate) struct DrainControl {
+pub struct DrainControl {
     /// The state that [`run`] executes and the status reports.
     state: publish::Sender<DrainState>,
     /// The file that records a persistent drain. `None` without a control socket.
@@ -76,7 +76,7 @@ pub(crate) struct DrainControl {
 
 impl DrainControl {
     /// Restores a persistent drain from the marker beside the control socket.
-    pub(crate) fn new(socket: Option<&Path>) -> Self {
+    pub fn new(socket: Option<&Path>) -> Self {
         let marker = socket.map(Marker::beside);
         let mut state = DrainState::default();
         if marker.as_ref().is_some_and(Marker::is_present_at_startup) {
@@ -88,12 +88,12 @@ impl DrainControl {
     }
 
     /// The channel on which the [`DrainState`] is published.
-    pub(crate) fn drains(&self) -> publish::Sender<DrainState> {
+    pub fn drains(&self) -> publish::Sender<DrainState> {
         self.state.clone()
     }
 
     /// Starts a manual drain. A persistent drain stays persistent until it is ended.
-    pub(crate) fn drain(&self, persistent: bool) -> Result<(), MarkerError> {
+    pub fn drain(&self, persistent: bool) -> Result<(), MarkerError> {
         // The marker comes first, so that a drain which cannot be made persistent does not start.
         if persistent && let Some(marker) = &self.marker {
             marker.create()?;
@@ -106,7 +106,7 @@ impl DrainControl {
     }
 
     /// Ends a manual drain.
-    pub(crate) fn undrain(&self) -> Result<(), MarkerError> {
+    pub fn undrain(&self) -> Result<(), MarkerError> {
         if let Some(marker) = &self.marker {
             marker.remove()?;
         }
@@ -125,7 +125,7 @@ pub(crate) fn set_cordoned(state: &publish::Sender<DrainState>, cordoned: bool) 
 }
 
 /// Executes drains: marks routes for graceful shutdown, waits for the configured period, then sets `drained`.
-pub(crate) async fn run(
+pub async fn run(
     state: publish::Sender<DrainState>,
     speaker: SpeakerHandle,
     drained: publish::Sender<bool>,

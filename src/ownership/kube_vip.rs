@@ -1,7 +1,5 @@
-//! What lets vipcast share a cluster with kube-vip.
+//! What lets vipcast share etcd with kube-vip, which holds an election of its own there.
 
 mod etcd_interlock;
-pub(crate) mod holder;
 
 pub(super) use etcd_interlock::Interlock;
-pub(crate) use holder::Holder;

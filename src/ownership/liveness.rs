@@ -1,59 +1,16 @@
-//! Failure detection on the data path, for early takeover and holdover.
-//!
-//! A leader names up to two successors in its Lease and sends them heartbeats. Each acknowledgement is a promise not to
-//! take over for five intervals. The leader relies on it for four, and fences itself when it has no promise left. A
-//! successor claims the Lease by compare-and-swap once the promises of all successors have expired at the same time.
-//!
-//! ```text
-//! elections, placement ─ Interest ─► Detector ─ Evidence ─► Session (Guard, Holdover)
-//!                                     ▲    │
-//!                      UDP, neighbor probes ▼
-//! ```
-//!
-//! | Term | Meaning |
-//! |---|---|
-//! | leader | The holder of an election Lease, or an owner of Service addresses |
-//! | group | A leader and the successors that its Lease names |
-//! | fenced | The leader has no promise left, and stops relying on its Lease until a later write is confirmed |
-//! | path | The network on which clients reach the node |
-//! | witness | A gateway or router. Its answers to ARP or NDP show that the node's own path works. |
-//! | holdover | An owner keeps serving while the lease store is down |
-//!
-//! Heartbeats only supply evidence; the lease store remains the arbiter. `auth`, `client`, `incident`,
-//! `neighbor_probe`, `path`, `sockets`, `startup`, `thread` and `uplink_probe` connect the other modules, which are
-//! pure, to the daemon.
+//! Connects the failure detector of [`vipcast_ownership_core::liveness`] to its thread, its sockets and the daemon.
 
-mod announce_mode;
 mod auth;
 mod client;
-mod contact;
-pub(crate) mod detector;
-mod evidence;
-mod family;
-mod guard;
-mod holdover;
 mod incident;
-pub(crate) mod message;
 mod neighbor_probe;
 mod path;
-mod rack;
 mod sockets;
 mod startup;
-mod store_health;
-#[cfg(test)]
-pub(crate) mod tests;
 mod thread;
 mod uplink_probe;
 
-pub(crate) use announce_mode::AnnounceMode;
-pub(crate) use client::{Client, Liveness, Summary};
-pub(crate) use contact::{Contact, Group, Key};
-pub(crate) use evidence::Opinion;
-pub(crate) use evidence::{Evidence, Interest, Path, Pause, PauseCause};
-#[cfg(test)]
-pub(crate) use evidence::{Promise, Quality};
-pub(crate) use guard::{Guard, Protection};
-pub(crate) use holdover::{Extension, Holdover};
-pub(crate) use incident::Incident;
-pub(crate) use startup::start;
-pub(crate) use store_health::StoreHealth;
+pub(crate) use client::Client;
+pub use client::{Liveness, Summary};
+pub use incident::Incident;
+pub use startup::start;

@@ -6,18 +6,18 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use crate::base::clock::now;
-use crate::base::publish;
-use crate::base::time::Instant;
-use crate::base::vip::Peering;
-use crate::protocols::bgp::{PeerKey, PeerStatus};
-use crate::settings::Config;
+use vipcast_base::time::Instant;
+use vipcast_base::vip::Peering;
+use vipcast_protocols::bgp::{PeerKey, PeerStatus};
+use vipcast_runtime::clock::now;
+use vipcast_runtime::publish;
+use vipcast_settings::Config;
 
 /// How often a silent session is checked, because a received message causes no event.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Follows this node's AS numbers. The value is `None` without BGP.
-pub(crate) fn watch_peering(
+pub fn watch_peering(
     config: &Config,
     mut peers: publish::Receiver<BTreeMap<PeerKey, PeerStatus>>,
 ) -> publish::Receiver<Option<Peering>> {
@@ -57,7 +57,7 @@ fn summarize_peering(default_local_as: u32, peers: &BTreeMap<PeerKey, PeerStatus
 }
 
 /// Whether the peer is a routing daemon on this node: at a loopback address, or at the node's own.
-pub(crate) fn is_on_this_host(key: &PeerKey, status: &PeerStatus) -> bool {
+pub fn is_on_this_host(key: &PeerKey, status: &PeerStatus) -> bool {
     let source = status.local.map(|local| local.ip());
     key.host.is_loopback() || source.is_some_and(|source| source.is_loopback() || Some(source) == key.host.address())
 }
@@ -66,9 +66,7 @@ pub(crate) fn is_on_this_host(key: &PeerKey, status: &PeerStatus) -> bool {
 ///
 /// When a router hangs or loses power, the nodes' hold timers expire up to a keepalive interval apart. A node that has
 /// not noticed yet must not look like a better leader than one that has.
-pub(crate) fn watch_silent_sessions(
-    peers: publish::Receiver<BTreeMap<PeerKey, PeerStatus>>,
-) -> publish::Receiver<usize> {
+pub fn watch_silent_sessions(peers: publish::Receiver<BTreeMap<PeerKey, PeerStatus>>) -> publish::Receiver<usize> {
     let (sender, receiver) = publish::channel(0);
     tokio::spawn(publish_silent_count(peers, sender));
     receiver
@@ -106,7 +104,7 @@ async fn publish_silent_count(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::protocols::bgp::PeerHost;
+    use vipcast_protocols::bgp::PeerHost;
 
     #[test]
     fn a_routing_daemon_on_the_node_is_recognized_at_any_address_that_proves_it() {

@@ -1,8 +1,8 @@
 //! How long routers may keep this node's routes after it fails, and when they are known to have dropped them. A
 //! successor's routes must beat them until then.
 
-pub(crate) mod retention;
-pub(crate) mod sync;
+pub mod retention;
+pub mod sync;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,21 +10,21 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 use self::sync::{Reachability, RouterSync};
-use crate::base::clock::now;
-use crate::base::publish::{self, Receiver, Sender};
-use crate::base::vip::{Condition, Facts, RetentionPolicy};
-use crate::host::net::Links;
-use crate::ownership::liveness::Evidence;
-use crate::ownership::session::STALE_ROUTE_LIFETIME;
-use crate::protocols::bgp::{PeerKey, PeerStatus};
-use crate::settings::{Config, ROUTER_SLACK};
+use vipcast_base::vip::{Condition, Facts, RetentionPolicy};
+use vipcast_host::net::Links;
+use vipcast_ownership_core::liveness::Evidence;
+use vipcast_ownership_core::session::STALE_ROUTE_LIFETIME;
+use vipcast_protocols::bgp::{PeerKey, PeerStatus};
+use vipcast_runtime::clock::now;
+use vipcast_runtime::publish::{self, Receiver, Sender};
+use vipcast_settings::{Config, ROUTER_SLACK};
 
 /// The longest time that the Lease's `vipcast.io/stale` annotation can hold.
 const FOREVER: Duration = Duration::from_secs(u32::MAX as u64);
 
 /// How long a router may keep a failed peer's routes: the hold time, with slack for routers that act late. Without a
 /// hold time, that is effectively forever.
-pub(crate) fn stale_bound(hold_time: Option<Duration>) -> Duration {
+pub fn stale_bound(hold_time: Option<Duration>) -> Duration {
     match hold_time {
         Some(hold_time) if !hold_time.is_zero() => hold_time * ROUTER_SLACK,
         Some(_) | None => FOREVER,
@@ -32,22 +32,22 @@ pub(crate) fn stale_bound(hold_time: Option<Duration>) -> Duration {
 }
 
 /// How long a fence has to beat such a route. It may have passed routers whose timers are unknown.
-pub(crate) fn fence_bound(hold_time: Option<Duration>) -> Duration {
+pub fn fence_bound(hold_time: Option<Duration>) -> Duration {
     stale_bound(hold_time).max(STALE_ROUTE_LIFETIME)
 }
 
 /// The node's state that [`watch`] follows.
-pub(crate) struct Subscriptions {
-    pub(crate) for_control_plane: Receiver<Condition>,
-    pub(crate) for_services: Receiver<Condition>,
-    pub(crate) peers: Receiver<BTreeMap<PeerKey, PeerStatus>>,
-    pub(crate) links: Receiver<Links>,
-    pub(crate) evidence: Receiver<Evidence>,
+pub struct Subscriptions {
+    pub for_control_plane: Receiver<Condition>,
+    pub for_services: Receiver<Condition>,
+    pub peers: Receiver<BTreeMap<PeerKey, PeerStatus>>,
+    pub links: Receiver<Links>,
+    pub evidence: Receiver<Evidence>,
 }
 
 /// Keeps [`Facts::retention`] up to date. Returns whether this node's routers have just the routes that it currently
 /// advertises, which is never so without BGP.
-pub(crate) fn watch(config: &Config, mut inputs: Subscriptions, facts: Sender<Facts>) -> Receiver<bool> {
+pub fn watch(config: &Config, mut inputs: Subscriptions, facts: Sender<Facts>) -> Receiver<bool> {
     if !config.bgp.is_on {
         return publish::constant(false);
     }

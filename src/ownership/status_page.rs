@@ -7,8 +7,8 @@ use std::sync::LazyLock;
 
 use serde::{Deserialize, Serialize};
 
-use crate::host::net::Identity;
-use crate::settings::Config;
+use vipcast_host::net::Identity;
+use vipcast_settings::Config;
 
 /// The URL of this node's status page, if other hosts can reach it.
 pub(crate) fn status_page_url(config: &Config) -> Option<String> {
@@ -26,24 +26,24 @@ pub(crate) fn status_page_url(config: &Config) -> Option<String> {
 }
 
 /// The URL of the status page served at `address`.
-pub(crate) fn status_page_at(address: SocketAddr) -> String {
+pub fn status_page_at(address: SocketAddr) -> String {
     format!("http://{address}/")
 }
 
 /// What a client on another host must present to read the names of Services, namespaces and pools.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(into = "String", try_from = "String")]
-pub(crate) struct StatusKey(u128);
+pub struct StatusKey(u128);
 
 impl StatusKey {
     /// The query parameter with the key, for a link.
-    pub(crate) const PARAMETER: &str = "key";
+    pub const PARAMETER: &str = "key";
     /// The request header with the key. Unlike `Authorization`, it passes the API server's proxy, and unlike the
     /// parameter it is in no audit log.
-    pub(crate) const HEADER: &str = "vipcast-key";
+    pub const HEADER: &str = "vipcast-key";
 
     /// The key of this process, or `None` if it needs none. Keys travel over plain HTTP, so each ends with its process.
-    pub(crate) fn of_process(config: &Config) -> Option<Self> {
+    pub fn of_process(config: &Config) -> Option<Self> {
         static KEY: LazyLock<StatusKey> = LazyLock::new(|| StatusKey(rand::random()));
         if config.services.is_none() || config.has_public_status {
             return None;
@@ -51,12 +51,12 @@ impl StatusKey {
         Some(*KEY)
     }
 
-    pub(crate) fn parse(text: &str) -> Option<Self> {
+    pub fn parse(text: &str) -> Option<Self> {
         u128::from_str_radix(text, 16).ok().map(Self)
     }
 
     /// The secret as text.
-    pub(crate) fn expose(self) -> String {
+    pub fn expose(self) -> String {
         format!("{:032x}", self.0)
     }
 }
@@ -83,16 +83,16 @@ impl TryFrom<String> for StatusKey {
 
 /// A key, and the process that it belongs to. Other releases read it, so the fields cannot be renamed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct PublishedKey {
-    pub(crate) node: String,
+pub struct PublishedKey {
+    pub node: String,
     /// The status port, which distinguishes the processes of a node.
-    pub(crate) port: u16,
-    pub(crate) key: StatusKey,
+    pub port: u16,
+    pub key: StatusKey,
 }
 
 impl PublishedKey {
     /// `None` if the process needs no key, or has no status page.
-    pub(crate) fn of_process(config: &Config) -> Option<Self> {
+    pub fn of_process(config: &Config) -> Option<Self> {
         let key = StatusKey::of_process(config)?;
         Some(Self { node: config.node_name.clone(), port: config.http?.port(), key })
     }

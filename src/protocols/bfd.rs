@@ -17,9 +17,10 @@ mod service;
 mod socket;
 mod thread;
 
+pub use service::SessionStatus;
 #[cfg(test)]
 pub(crate) use service::tests::scripted_handle;
-pub(crate) use service::{Service, SessionHandle, SessionStatus};
-pub use socket::{HopMode, Path};
+pub(crate) use service::{Service, SessionHandle};
+pub(crate) use socket::{HopMode, Path};
 
-pub use crate::base::peer::BfdSettings;
+pub(crate) use vipcast_base::peer::BfdSettings;

@@ -9,13 +9,13 @@
 //! The speaker stores no received routes and does not manage leases. Each route carries an expiry time, after which
 //! nothing is sent that would keep the route alive.
 
-pub(crate) mod adj_out;
+pub mod adj_out;
 mod changes;
-pub(crate) mod fsm;
+pub mod fsm;
 pub(crate) mod gtsm;
 pub(crate) mod keys;
 pub(crate) mod lookup;
-pub(crate) mod md5;
+pub mod md5;
 pub(crate) mod next_hops;
 mod route_set;
 mod settings;
@@ -36,20 +36,21 @@ pub(crate) mod watchdog;
 
 pub use changes::Changes;
 pub use next_hops::HostAddresses;
-pub(crate) use route_set::RouteSet;
+pub use route_set::RouteSet;
 pub use settings::PeerKey;
-pub(crate) use settings::{PeerSettings, SpeakerConfig};
+pub use settings::{PeerSettings, SpeakerConfig};
 
-pub use crate::base::vip::PeerHost;
+pub use vipcast_base::vip::PeerHost;
 
 pub use adj_out::Advertised;
 pub use error::Error;
-pub(crate) use mismatch::Mismatch;
-pub(crate) use obstacle::Obstacle;
+pub use mismatch::Mismatch;
+pub use obstacle::Obstacle;
+pub use other_speaker::REMEDY as CONFLICT_REMEDY;
 pub use peer::{Direction, StatusMessage};
-pub(crate) use peer::{GracefulRestart, Loading, PeerStatus};
-pub(crate) use reach::{Probe, Reach, reach};
-pub(crate) use speaker::{Speaker, SpeakerHandle};
-pub(crate) use {other_speaker::REMEDY as CONFLICT_REMEDY, reach::connected_speaker};
+pub use peer::{GracefulRestart, Loading, PeerStatus};
+pub use reach::connected_speaker;
+pub use reach::{Probe, Reach, reach};
+pub use speaker::{Speaker, SpeakerHandle};
 
-pub(crate) use crate::base::peer::BGP_PORT;
+pub use vipcast_base::peer::BGP_PORT;

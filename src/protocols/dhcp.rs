@@ -14,12 +14,12 @@ use ring::digest::{SHA256, digest};
 
 use self::machine::{Action, Failure, Machine, Probe, RETRY_INTERVAL};
 use self::transport::Transport;
-use crate::base::clock::{now, sleep_until};
-use crate::base::ip_version::IpVersion;
-use crate::host::net::{self, Mac};
-use crate::protocols::dns;
-use crate::wire::dhcp::Client;
-use crate::wire::dhcp::message::Reply;
+use crate::dns;
+use vipcast_base::ip_version::IpVersion;
+use vipcast_host::net::{self, Mac};
+use vipcast_runtime::clock::{now, sleep_until};
+use vipcast_wire::dhcp::Client;
+use vipcast_wire::dhcp::message::Reply;
 
 /// How long the lookup of the VIP's name may delay a lease. It leaves time to try three name servers.
 const DNS_TIMEOUT: Duration = Duration::from_secs(2);
@@ -53,7 +53,7 @@ pub enum Error {
 impl Error {
     /// Whether the caller must stop using the previous address.
     #[must_use]
-    pub(crate) const fn revokes_address(&self) -> bool {
+    pub const fn revokes_address(&self) -> bool {
         matches!(self, Self::Refused(_) | Self::Unsettled(_))
     }
 
@@ -82,7 +82,7 @@ pub struct DhcpClient {
     family: IpVersion,
     machine: Machine,
     /// The delay from the end of the last attempt to the next one.
-    next_attempt_in: Duration,
+    pub next_attempt_in: Duration,
     /// The VIP's name: see [`Self::with_dns_name`].
     dns_name: Option<String>,
 }
@@ -114,7 +114,7 @@ impl DhcpClient {
 
     /// Never declines an address to which `name` resolves: the host that uses it is the VIP's owner, even if the server
     /// has lost the lease.
-    pub(crate) fn with_dns_name(self, name: &str) -> Self {
+    pub fn with_dns_name(self, name: &str) -> Self {
         Self { dns_name: Some(name.to_owned()), ..self }
     }
 
@@ -122,14 +122,14 @@ impl DhcpClient {
     ///
     /// # Errors
     /// If the attempt fails. The previous address stays usable unless [`Error::revokes_address`] is true.
-    pub(crate) async fn ensure_lease(&mut self) -> Result<IpAddr, Error> {
+    pub async fn ensure_lease(&mut self) -> Result<IpAddr, Error> {
         // Without a record, only the server can tell whether the host that uses an address is the VIP's owner.
         self.attempt(&|_| Probe::InUse).await
     }
 
     /// Like [`Self::ensure_lease`], for a VIP whose address is recorded where all nodes can read it. An address that is
     /// in use but is not the recorded one is a conflict, without consulting the server.
-    pub(crate) async fn ensure_recorded_lease(
+    pub async fn ensure_recorded_lease(
         &mut self,
         recorded_address: impl Fn() -> Option<IpAddr> + Sync,
     ) -> Result<IpAddr, Error> {
@@ -140,7 +140,7 @@ impl DhcpClient {
 
     /// How long to wait before the next call to [`Self::ensure_lease`].
     #[must_use]
-    pub(crate) const fn next_attempt_in(&self) -> Duration {
+    pub const fn next_attempt_in(&self) -> Duration {
         self.next_attempt_in
     }
 

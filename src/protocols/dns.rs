@@ -22,10 +22,10 @@ use futures::future::join_all;
 use tokio::net::TcpStream;
 
 use self::name_servers::NameServers;
-use crate::base::clock::{now, sleep_until};
-use crate::base::files;
-use crate::base::time::Instant;
-use crate::host::net::source_towards;
+use vipcast_base::time::Instant;
+use vipcast_host::net::source_towards;
+use vipcast_runtime::clock::{now, sleep_until};
+use vipcast_runtime::files;
 
 const HOSTS_FILE: &str = "/etc/hosts";
 const RESOLV_CONF: &str = "/etc/resolv.conf";
@@ -55,7 +55,7 @@ static CACHE: Cache = Cache::new();
 
 /// Resolves a host name or an IP literal, with or without brackets, to at least one address. IPv4 addresses come first.
 /// Takes at most three seconds. The error does not repeat the name.
-pub(crate) async fn lookup(host: &str) -> io::Result<Vec<IpAddr>> {
+pub async fn lookup(host: &str) -> io::Result<Vec<IpAddr>> {
     let host = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
     if let Ok(address) = host.parse() {
         return Ok(vec![address]);
@@ -69,7 +69,7 @@ pub(crate) async fn lookup(host: &str) -> io::Result<Vec<IpAddr>> {
 }
 
 /// Like [`lookup`], with a port. The error names the host.
-pub(crate) async fn socket_addrs(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
+pub async fn socket_addrs(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
     match lookup(host).await {
         Ok(addresses) => Ok(addresses.into_iter().map(|address| SocketAddr::new(address, port)).collect()),
         Err(error) => Err(io::Error::new(error.kind(), format!("failed to resolve {host}: {error}"))),
@@ -77,7 +77,7 @@ pub(crate) async fn socket_addrs(host: &str, port: u16) -> io::Result<Vec<Socket
 }
 
 /// Connects to `HOST:PORT`, trying each address of the host in turn.
-pub(crate) async fn connect(target: &str) -> io::Result<TcpStream> {
+pub async fn connect(target: &str) -> io::Result<TcpStream> {
     if let Ok(address) = target.parse::<SocketAddr>() {
         return TcpStream::connect(address).await;
     }
@@ -90,7 +90,7 @@ pub(crate) async fn connect(target: &str) -> io::Result<TcpStream> {
 }
 
 /// Resolves `names` periodically and reports each round's results, in the order of `names`. Never returns.
-pub(crate) async fn watch(names: &[String], mut report: impl FnMut(Vec<io::Result<Vec<IpAddr>>>)) {
+pub async fn watch(names: &[String], mut report: impl FnMut(Vec<io::Result<Vec<IpAddr>>>)) {
     let mut schedule = WatchSchedule::new();
     loop {
         let started = now();

@@ -6,12 +6,12 @@ use std::time::Duration;
 use super::BfdSettings;
 use super::quoting::Quoting;
 use super::scalar::{decimal, go_bool};
-use crate::base::message::Message;
+use vipcast_base::message::Message;
 
 /// The valid intervals, in milliseconds.
-pub(crate) const INTERVALS: RangeInclusive<u64> = MIN_MILLISECONDS..=MAX_MILLISECONDS;
+pub const INTERVALS: RangeInclusive<u64> = MIN_MILLISECONDS..=MAX_MILLISECONDS;
 /// The valid multipliers. Below 3, one lost and one late packet would end the session.
-pub(crate) const MULTIPLIERS: RangeInclusive<u8> = 3..=255;
+pub const MULTIPLIERS: RangeInclusive<u8> = 3..=255;
 const MIN_MILLISECONDS: u64 = 10;
 const MAX_MILLISECONDS: u64 = 1000;
 /// Values from this threshold up are read as microseconds. kube-vip documents milliseconds but uses the values as
@@ -28,8 +28,8 @@ const SYNTAX_ERROR: &str = "bfd is not \"enabled;rx;tx;multiplier\", as in true;
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct ParsedBfd {
     /// `None` if BFD is off.
-    pub settings: Option<BfdSettings>,
-    pub warnings: Vec<Message>,
+    pub(crate) settings: Option<BfdSettings>,
+    pub(crate) warnings: Vec<Message>,
 }
 
 /// Parses the field. An empty one turns BFD off, and an empty part selects its default.

@@ -32,12 +32,12 @@ impl Capability {
 
 impl Config {
     /// Whether the open connections of a Service without annotations outlast a planned move.
-    pub(crate) fn keeps_connections(&self) -> bool {
+    pub fn keeps_connections(&self) -> bool {
         self.places_services() && self.keep_connections.port != 0 && !self.keep_connections.limit.is_zero()
     }
 
     /// The required capabilities, with one entry per purpose.
-    pub(crate) fn capabilities(&self) -> Vec<Capability> {
+    pub fn capabilities(&self) -> Vec<Capability> {
         let peers = &self.bgp.peers;
         let accepts_connections = peers.iter().any(|peer| peer.connect != Connect::Active);
         let is_unnumbered = peers.iter().any(|peer| matches!(peer.host, PeerHost::Interface(_)));

@@ -45,7 +45,8 @@ mod unused;
 mod vip_options;
 mod vips;
 
-pub(crate) use addresses::{is_valid_vip, is_vip_host_name, parse_vip as virtual_ip};
+pub(crate) use addresses::is_vip_host_name;
+pub use addresses::{is_valid_vip, parse_vip as virtual_ip};
 pub(super) use addresses::{parse_control_plane_vip, quote_redacted};
 pub use facts::HostFacts;
 
@@ -75,11 +76,11 @@ pub enum Command {
 #[derive(Clone, Debug)]
 pub struct Checked {
     /// The configuration.
-    pub(crate) config: Config,
+    pub config: Config,
     /// Warnings about questionable settings.
     pub warnings: Vec<Diagnostic>,
     /// Notes about options that have no effect, as in kube-vip.
-    pub(crate) notes: Vec<Diagnostic>,
+    pub notes: Vec<Diagnostic>,
 }
 
 /// Validates raw options and builds the configuration.

@@ -7,21 +7,21 @@ use ipnetwork::IpNetwork;
 
 /// The settings that apply to the egress of all Services on this node.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct EgressConfig {
+pub struct EgressConfig {
     /// The pod networks besides the `podCIDRs` of the Nodes. Traffic to them is excluded from source translation.
-    pub(crate) pod_networks: Vec<IpNetwork>,
+    pub pod_networks: Vec<IpNetwork>,
     /// The Service networks, which are excluded in the same way.
-    pub(crate) service_networks: Vec<IpNetwork>,
+    pub service_networks: Vec<IpNetwork>,
     /// Whether pods and Services stay excluded whatever a Service requests.
-    pub(crate) always_excludes_cluster: bool,
+    pub always_excludes_cluster: bool,
     /// Whether kube-vip's nftables tables are removed at startup.
-    pub(crate) removes_kube_vip_tables: bool,
+    pub removes_kube_vip_tables: bool,
     /// The instance name in the names of those tables.
-    pub(crate) kube_vip_instance: Option<String>,
+    pub kube_vip_instance: Option<String>,
     /// The UDP port on which other nodes forward egress traffic to the owner of the VIP.
-    pub(crate) tunnel_port: u16,
+    pub tunnel_port: u16,
     /// The bits of packet and connection marks that vipcast may use. The return path shares them.
-    pub(crate) fwmark_mask: u32,
+    pub fwmark_mask: u32,
 }
 
 impl Default for EgressConfig {
@@ -41,16 +41,16 @@ impl Default for EgressConfig {
 
 /// How open connections outlast a planned move.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct KeepConnectionsConfig {
+pub struct KeepConnectionsConfig {
     /// How long they are kept, unless their Service says otherwise.
-    pub(crate) limit: Duration,
+    pub limit: Duration,
     /// The UDP port of their tunnel. With 0, none is kept.
-    pub(crate) port: u16,
+    pub port: u16,
 }
 
 impl KeepConnectionsConfig {
     /// The limit of a Service that asks for it with `"true"`, if none is configured.
-    pub(crate) const ANNOTATION_LIMIT: Duration = Duration::from_secs(300);
+    pub const ANNOTATION_LIMIT: Duration = Duration::from_secs(300);
     /// After a day, kube-proxy's conntrack setting has removed an idle connection anyway.
-    pub(crate) const MAX_SECONDS: u64 = 86_400;
+    pub const MAX_SECONDS: u64 = 86_400;
 }

@@ -1,11 +1,11 @@
 //! The settings that choose the attributes by which a new owner's route beats a stale one.
 
 use super::Config;
-use crate::wire::bgp::Origin;
+use vipcast_wire::bgp::Origin;
 
 /// The value of `--bgpFence`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum FenceMode {
+pub enum FenceMode {
     /// MED and LOCAL_PREF.
     Med,
     /// Also ORIGIN.
@@ -16,7 +16,7 @@ pub(crate) enum FenceMode {
 
 /// The value of `--bgpOrigin`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum OriginSetting {
+pub enum OriginSetting {
     Unset,
     Auto,
     /// All routes have this ORIGIN.
@@ -25,7 +25,7 @@ pub(crate) enum OriginSetting {
 
 /// What decides the ORIGIN of elected routes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub(crate) enum OriginFence {
+pub enum OriginFence {
     /// It is IGP.
     #[default]
     Off,
@@ -40,7 +40,7 @@ pub(crate) enum OriginFence {
 
 impl Config {
     /// The combined effect of the options on the ORIGIN.
-    pub(crate) fn origin_fence(&self) -> OriginFence {
+    pub fn origin_fence(&self) -> OriginFence {
         // iBGP carries no prepends, so beyond its own AS a standby route loses only by being INCOMPLETE.
         let has_ibgp_standbys = self.bgp.standby && self.bgp.has_ibgp_peer();
         match (self.bgp_fence, self.bgp_origin) {

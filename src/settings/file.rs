@@ -32,9 +32,7 @@ use serde::de::IgnoredAny;
 use super::mpbgp::MpBgp;
 use super::option_keys::Setting;
 use super::{ConfigErrors, Diagnostic, PeerSettings, describe_invisible};
-use crate::base::message::Message;
-use crate::base::vip::Vip;
-pub use place::Place;
+pub(crate) use place::Place;
 use place::Source;
 pub(super) use reference::{key_of, rows};
 pub use schema::schema;
@@ -42,34 +40,36 @@ use selection::{NODE_SELECTOR_KEY, NODES_KEY, OverrideFilter, Selection};
 use tree::{Node, Position, SyntaxError, Value};
 use type_errors::TypeErrors;
 pub(super) use value_type::ValueType;
-pub use values::FileOptions;
+pub(crate) use values::FileOptions;
+use vipcast_base::message::Message;
+use vipcast_base::vip::Vip;
 
 /// A per-peer or per-VIP setting in a file.
 #[derive(Clone)]
 pub(super) struct PlacedSetting {
-    pub place: Place,
+    pub(crate) place: Place,
     /// Its key in `--bgpPeerOptions` or `--vipOptions`.
-    pub key: &'static str,
-    pub setting: Setting,
+    pub(crate) key: &'static str,
+    pub(crate) setting: Setting,
 }
 
 /// A peer defined in a file.
 #[derive(Clone)]
 pub(super) struct FilePeer {
-    pub place: Place,
-    pub peer: PeerSettings,
+    pub(crate) place: Place,
+    pub(crate) peer: PeerSettings,
     /// The next-hop options of a peer in kube-vip's format.
-    pub mpbgp: MpBgp,
+    pub(crate) mpbgp: MpBgp,
     /// The settings that validation has yet to apply to `peer`.
-    pub settings: Vec<PlacedSetting>,
+    pub(crate) settings: Vec<PlacedSetting>,
 }
 
 /// A VIP's settings in a file.
 #[derive(Clone)]
 pub(super) struct FileVip {
-    pub place: Place,
-    pub vip: Vip,
-    pub settings: Vec<PlacedSetting>,
+    pub(crate) place: Place,
+    pub(crate) vip: Vip,
+    pub(crate) settings: Vec<PlacedSetting>,
 }
 
 /// A parsed configuration file. Not `Debug`, because it may contain passwords.
@@ -111,14 +111,14 @@ impl File {
 
     /// Whether any override has a `nodeSelector`.
     #[must_use]
-    pub fn wants_labels(&self) -> bool {
+    pub(crate) fn wants_labels(&self) -> bool {
         self.is_vipcast_format && self.overrides().any(|item| item.get(NODE_SELECTOR_KEY).is_some())
     }
 
     /// The option values and errors for a node with the given lowercase name and labels. Overrides that select labels
     /// are skipped if `labels` is `None`.
     #[must_use]
-    pub(crate) fn options_for(&self, node: &str, labels: Option<&BTreeMap<String, String>>) -> FileOptions {
+    pub fn options_for(&self, node: &str, labels: Option<&BTreeMap<String, String>>) -> FileOptions {
         let selection = Selection { node, labels };
         let mut options = self.convert_with_overrides(OverrideFilter::ForNode(&selection));
         for item in self.overrides() {
@@ -128,7 +128,7 @@ impl File {
     }
 
     /// The settings without overrides, then with each override alone, then with all of them.
-    pub(crate) fn variants(&self) -> Vec<FileOptions> {
+    pub fn variants(&self) -> Vec<FileOptions> {
         let count = self.overrides().count();
         let mut variants = vec![self.convert_with_overrides(OverrideFilter::None)];
         // Each override gets a document of its own, so that its cost does not depend on the number of the others.

@@ -2,15 +2,15 @@
 
 use std::fmt;
 
-use crate::base::message::Message;
-use crate::base::text::escape;
+use vipcast_base::message::Message;
+use vipcast_base::text::escape;
 
 /// One sentence about one option. Never holds a password.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Diagnostic {
     /// The name under which the option was set, with the alternative name in parentheses.
-    pub(crate) subject: String,
-    pub(crate) text: Message,
+    pub subject: String,
+    pub text: Message,
 }
 
 impl fmt::Display for Diagnostic {

@@ -10,33 +10,33 @@ pub(super) const TCP_SCHEME: &str = "tcp://";
 
 /// The health check of the server behind the VIPs. The thresholds are nonzero.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct HealthConfig {
+pub struct HealthConfig {
     /// What is checked.
-    pub(crate) target: HealthTarget,
+    pub target: HealthTarget,
     /// The name for SNI and certificate verification. Defaults to the URL's host.
-    pub(crate) server_name: Option<String>,
+    pub server_name: Option<String>,
     /// The CA certificate file. See [`HealthTarget`] for the default.
-    pub(crate) ca: Option<PathBuf>,
+    pub ca: Option<PathBuf>,
     /// The time from the start of one check to that of the next. A slower check delays the next one.
-    pub(crate) period: Duration,
+    pub period: Duration,
     /// The longest one check may take.
-    pub(crate) timeout: Duration,
+    pub timeout: Duration,
     /// Whether the other API servers decide how long a check may take, in place of `timeout`. This applies unless the
     /// target or any timing option is set.
-    pub(crate) compares_servers: bool,
+    pub compares_servers: bool,
     /// How long the node's own API server may stay silent while another one answers, if `timeout` would allow more.
-    pub(crate) lone_silence: Option<Duration>,
+    pub lone_silence: Option<Duration>,
     /// The number of consecutive failures that make the node unhealthy.
-    pub(crate) fall: u32,
+    pub fall: u32,
     /// The number of consecutive successes that restore health.
-    pub(crate) rise: u32,
+    pub rise: u32,
     /// Without an election: whether an unhealthy node advertises last-resort routes.
-    pub(crate) fail_open: bool,
+    pub fail_open: bool,
 }
 
 /// What is checked.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum HealthTarget {
+pub enum HealthTarget {
     /// `/readyz` of the local API server, verified with the CA of the kubeconfig or else the service account.
     Own {
         /// Its port on 127.0.0.1.
@@ -52,7 +52,7 @@ pub(crate) enum HealthTarget {
 
 impl HealthTarget {
     /// The URL of a check that has one. See the `Display` implementation.
-    pub(crate) fn url(&self) -> String {
+    pub fn url(&self) -> String {
         self.to_string()
     }
 

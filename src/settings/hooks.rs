@@ -21,7 +21,7 @@ const CREDENTIAL_NAMES: [&str; 6] = ["auth", "key", "pass", "secret", "sig", "to
 
 /// Why a command, URL or body is invalid. The message never quotes it, because it may hold credentials.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum HookError {
+pub enum HookError {
     #[error("is not a JSON array of strings (column {column}); expected a value such as {ARRAY_EXAMPLE}")]
     NotAnArray { column: usize },
     #[error(
@@ -50,31 +50,31 @@ pub(crate) enum HookError {
 
 /// The hooks of this node, and the settings that they share. At least one of `gain` and `loss` is set.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Hooks {
-    pub(crate) gain: Option<Hook>,
-    pub(crate) loss: Option<Hook>,
+pub struct Hooks {
+    pub gain: Option<Hook>,
+    pub loss: Option<Hook>,
     /// The VIPs that hooks run for. Empty means all.
-    pub(crate) addresses: Vec<IpNetwork>,
+    pub addresses: Vec<IpNetwork>,
     /// The timeout of one attempt.
-    pub(crate) timeout: Duration,
+    pub timeout: Duration,
     /// How often a failed attempt is repeated.
-    pub(crate) retries: u32,
+    pub retries: u32,
     /// A file with headers for the HTTP calls.
-    pub(crate) headers_file: Option<PathBuf>,
+    pub headers_file: Option<PathBuf>,
     /// The CA certificate file for HTTPS calls.
-    pub(crate) ca: Option<PathBuf>,
+    pub ca: Option<PathBuf>,
 }
 
 impl Hooks {
     /// Whether the hooks run for the VIP at `address`.
-    pub(crate) fn covers(&self, address: IpAddr) -> bool {
+    pub fn covers(&self, address: IpAddr) -> bool {
         self.addresses.is_empty() || self.addresses.iter().any(|network| network.contains(address))
     }
 }
 
 /// What runs on one event. It is displayed without arguments, credentials, path or query, which may be secret.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Hook {
+pub enum Hook {
     Command(Program),
     Http(HttpCall),
 }
@@ -90,14 +90,14 @@ impl fmt::Display for Hook {
 
 /// A command, which is run without a shell.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Program {
-    pub(crate) path: PathBuf,
-    pub(crate) arguments: Vec<Template>,
+pub struct Program {
+    pub path: PathBuf,
+    pub arguments: Vec<Template>,
 }
 
 impl Program {
     /// Parses arguments separated by white space, or a JSON array.
-    pub(crate) fn parse(text: &str) -> Result<Self, HookError> {
+    pub fn parse(text: &str) -> Result<Self, HookError> {
         let argv = split_command(text)?;
         if argv.iter().any(|argument| argument.contains('\0')) {
             return Err(HookError::Nul);
@@ -129,26 +129,26 @@ fn split_command(text: &str) -> Result<Vec<String>, HookError> {
 
 /// An HTTP request.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct HttpCall {
-    pub(crate) method: &'static str,
-    pub(crate) url: Url,
-    pub(crate) body: Option<Template>,
+pub struct HttpCall {
+    pub method: &'static str,
+    pub url: Url,
+    pub body: Option<Template>,
 }
 
 /// The URL of a hook, split so that only `origin` is ever displayed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Url {
+pub struct Url {
     /// `SCHEME://HOST[:PORT]`.
-    pub(crate) origin: String,
+    pub origin: String,
     /// `USER:PASSWORD`, percent-encoded.
-    pub(crate) login: Option<Template>,
+    pub login: Option<Template>,
     /// The path and the query.
-    pub(crate) target: Template,
+    pub target: Template,
 }
 
 impl Url {
     /// Parses an HTTP or HTTPS URL.
-    pub(crate) fn parse(text: &str) -> Result<Self, HookError> {
+    pub fn parse(text: &str) -> Result<Self, HookError> {
         let (scheme, rest) = text.trim().split_once("://").unwrap_or_default();
         let scheme = scheme.to_ascii_lowercase();
         if scheme != "http" && scheme != "https" {
@@ -180,7 +180,7 @@ impl Url {
     }
 
     /// Whether the URL has a password, or a query parameter that is named like a credential.
-    pub(crate) fn has_credentials(&self) -> bool {
+    pub fn has_credentials(&self) -> bool {
         let (_path, query) = self.target.0.split_once('?').unwrap_or_default();
         let query = query.to_ascii_lowercase();
         let mut names = query.split('&').filter_map(|pair| pair.split('=').next());
@@ -207,7 +207,7 @@ fn is_host_and_port(text: &str) -> bool {
 
 /// A value that describes the event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Placeholder {
+pub enum Placeholder {
     /// `gain` or `loss`.
     Event,
     /// The address, without a prefix length.
@@ -221,9 +221,9 @@ pub(crate) enum Placeholder {
 }
 
 impl Placeholder {
-    pub(crate) const ALL: [Self; 5] = [Self::Event, Self::Vip, Self::Node, Self::Term, Self::Services];
+    pub const ALL: [Self; 5] = [Self::Event, Self::Vip, Self::Node, Self::Term, Self::Services];
 
-    pub(crate) const fn name(self) -> &'static str {
+    pub const fn name(self) -> &'static str {
         match self {
             Self::Event => "event",
             Self::Vip => "vip",
@@ -250,11 +250,11 @@ impl Placeholder {
 
 /// Text with placeholders such as `{{vip}}`. It may be secret, so `Debug` hides it.
 #[derive(Clone, PartialEq, Eq)]
-pub(crate) struct Template(String);
+pub struct Template(String);
 
 impl Template {
     /// Checks that every `{{` starts a known placeholder.
-    pub(crate) fn parse(text: &str) -> Result<Self, HookError> {
+    pub fn parse(text: &str) -> Result<Self, HookError> {
         let mut after_braces = text.split("{{").skip(1);
         if after_braces.all(|rest| Placeholder::strip_leading(rest).is_some()) {
             return Ok(Self(text.to_owned()));
@@ -263,7 +263,7 @@ impl Template {
     }
 
     /// Replaces the placeholders. Their values are not expanded again.
-    pub(crate) fn expand(&self, value: impl Fn(Placeholder) -> String) -> String {
+    pub fn expand(&self, value: impl Fn(Placeholder) -> String) -> String {
         let mut parts = self.0.split("{{");
         let mut text = parts.next().unwrap_or_default().to_owned();
         for (placeholder, rest) in parts.filter_map(Placeholder::strip_leading) {
@@ -285,7 +285,7 @@ impl Template {
     }
 
     /// The text as configured.
-    pub(crate) fn expose(&self) -> &str {
+    pub fn expose(&self) -> &str {
         &self.0
     }
 }

@@ -2,10 +2,10 @@
 //!
 //! They are valid in a password or a description, so they are reported only beside an error.
 
-use crate::base::message::Message;
+use vipcast_base::message::Message;
 
 /// The problem and its remedy, as a phrase that follows the name of the input. `None` for an ordinary character.
-pub(crate) fn describe_invisible(character: char) -> Option<Message> {
+pub fn describe_invisible(character: char) -> Option<Message> {
     let (name, remedy) = match character {
         '\u{a0}' | '\u{2007}' | '\u{202f}' => ("a no-break space", "remove it, or type an ordinary space"),
         '\u{ad}' | '\u{200b}'..='\u{200f}' | '\u{2060}' | '\u{feff}' => ("an invisible character", "remove it"),

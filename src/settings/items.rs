@@ -12,7 +12,7 @@ use super::peer::{UNNUMBERED_PREFIX, parse_address};
 use super::quoting::Quoting;
 use super::scalar::{is_interface_name, listed, shortened};
 use super::typo::closest;
-use crate::base::message::Message;
+use vipcast_base::message::Message;
 
 /// The selector of all peers or VIPs.
 pub(super) const WILDCARD: &str = "*";
@@ -23,10 +23,10 @@ pub(super) type Settings = BTreeMap<&'static str, Setting>;
 /// A list item with an unparsed selector.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Item<'a> {
-    pub selector: &'a str,
+    pub(crate) selector: &'a str,
     /// The item's name in messages. Never contains a possible password.
-    pub label: String,
-    pub settings: Settings,
+    pub(crate) label: String,
+    pub(crate) settings: Settings,
 }
 
 /// The kind of object that a list configures.

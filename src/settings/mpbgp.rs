@@ -3,7 +3,7 @@
 use std::net::{Ipv4Addr, Ipv6Addr};
 
 use super::scalar::without_brackets;
-use crate::base::message::Message;
+use vipcast_base::message::Message;
 
 /// How next hops are chosen.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -19,9 +19,9 @@ pub(super) enum Mode {
 /// The global or per-peer MP-BGP options.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct MpBgp {
-    pub mode: Option<Mode>,
-    pub ipv4: Option<Ipv4Addr>,
-    pub ipv6: Option<Ipv6Addr>,
+    pub(crate) mode: Option<Mode>,
+    pub(crate) ipv4: Option<Ipv4Addr>,
+    pub(crate) ipv6: Option<Ipv6Addr>,
 }
 
 /// One of the three options.

@@ -14,9 +14,9 @@ use super::finding::split_fixed_text;
 use super::peer::UNNUMBERED_PREFIX;
 use super::scalar::{decimal, go_bool, is_dns_subdomain, is_interface_name, shortened, without_brackets};
 use super::{Connect, bfd};
-use crate::base::message::Message;
-use crate::base::vip::{Attributes, PeerHost};
-use crate::wire::bgp::{Communities, Community, Family};
+use vipcast_base::message::Message;
+use vipcast_base::vip::{Attributes, PeerHost};
+use vipcast_wire::bgp::{Communities, Community, Family};
 
 // The names of the keys.
 pub(super) const COMMUNITY: &str = "community";
@@ -140,18 +140,18 @@ type ParseValue = fn(&str) -> Result<Setting, ValueError>;
 
 /// The definition of a key.
 pub(super) struct Key {
-    pub name: &'static str,
+    pub(crate) name: &'static str,
     /// The value's placeholder in the reference.
-    pub placeholder: &'static str,
+    pub(crate) placeholder: &'static str,
     /// A one-line description.
-    pub help: &'static str,
+    pub(crate) help: &'static str,
     /// Whether the key applies to peers.
-    pub for_peers: bool,
+    pub(crate) for_peers: bool,
     /// Whether the key applies to VIPs.
-    pub for_vips: bool,
+    pub(crate) for_vips: bool,
     /// The value implied if the key has no `=value`.
-    pub implied_value: Option<&'static str>,
-    pub parse: ParseValue,
+    pub(crate) implied_value: Option<&'static str>,
+    pub(crate) parse: ParseValue,
 }
 
 /// A key for both peers and VIPs.
@@ -334,7 +334,7 @@ fn parse_communities(text: &str) -> Result<Setting, ValueError> {
 }
 
 /// Checks that the communities fit in an UPDATE. The error follows the name of their list.
-pub(crate) fn check_community_limit(communities: &Communities) -> Result<(), Message> {
+pub fn check_community_limit(communities: &Communities) -> Result<(), Message> {
     // A standard community has four bytes, and so has the header of their attribute.
     const MAX_STANDARD: usize = Communities::MAX_LEN / 4 - 1;
     let length = communities.encoded_len();

@@ -20,21 +20,22 @@ mod reload;
 mod services;
 mod support;
 
-pub(crate) use announce::*;
-pub(crate) use balancer::*;
-pub(crate) use bgp::*;
-pub(crate) use control_plane::*;
+pub use announce::*;
+pub use balancer::*;
+pub use bgp::*;
+pub use control_plane::*;
 use declaration::Declaration;
 pub(super) use declaration::{NumberRange, Row, Rules, Tolerated};
-pub(crate) use election::*;
-pub(crate) use health::*;
-pub(crate) use hooks::*;
-pub(crate) use ignored::*;
-pub(crate) use logging::*;
-pub(crate) use metal::*;
-pub(crate) use node::*;
-pub(crate) use services::*;
-pub use support::{KubeVipVersions, Mode, Support};
+pub use election::*;
+pub use health::*;
+pub use hooks::*;
+pub use ignored::*;
+pub use logging::*;
+pub use metal::*;
+pub use node::*;
+pub use services::*;
+pub use support::Support;
+pub(crate) use support::{KubeVipVersions, Mode};
 
 /// What a value looks like on the command line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,7 +61,7 @@ impl Kind {
 
     /// Whether repeating the flag appends values. Otherwise the last value wins.
     #[must_use]
-    pub const fn is_list(self) -> bool {
+    pub(crate) const fn is_list(self) -> bool {
         matches!(self, Self::List | Self::SecretList)
     }
 }
@@ -159,9 +160,9 @@ pub struct Spec {
     /// The support status.
     pub support: Support,
     /// Which versions of kube-vip have it.
-    pub kube_vip_versions: KubeVipVersions,
+    pub(crate) kube_vip_versions: KubeVipVersions,
     /// What is different from kube-vip, or empty.
-    pub differs: &'static str,
+    pub(crate) differs: &'static str,
 }
 
 impl Spec {
@@ -182,13 +183,13 @@ impl Spec {
     }
 
     /// Whether this is one of `specs`.
-    pub(crate) fn is_one_of(&self, specs: &[&Self]) -> bool {
+    pub fn is_one_of(&self, specs: &[&Self]) -> bool {
         specs.iter().any(|other| other.flag == self.flag)
     }
 
     /// The option's primary name in messages.
     #[must_use]
-    pub fn name(&self) -> String {
+    pub(crate) fn name(&self) -> String {
         if self.is_flag || self.variables.is_empty() { format!("--{}", self.flag) } else { self.flag.to_owned() }
     }
 
@@ -220,7 +221,7 @@ macro_rules! options {
     ) => {
         use super::{Declaration, Group, Row, Spec};
 
-        $($(pub(crate) static $name: Spec = Declaration::$kind(Group::$group, $($arg),*)$(.$set($($val),*))*.spec;)*)*
+        $($(pub static $name: Spec = Declaration::$kind(Group::$group, $($arg),*)$(.$set($($val),*))*.spec;)*)*
 
         /// All options in this table.
         pub(super) static $table: &[Row] = &[$($(

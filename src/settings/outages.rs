@@ -4,7 +4,7 @@
 //! the proposed timers. The slowest peer determines the result.
 //!
 //! [`bgp`] and [`lan`] model the announcement modes as if only the lease timer caused a failover. `early` then applies
-//! heartbeats and holdover. The daemon's timers come from [`crate::base`]. The constants here are allowances for
+//! heartbeats and holdover. The daemon's timers come from [`vipcast_base`]. The constants here are allowances for
 //! routers and the API.
 
 mod bgp;
@@ -15,12 +15,12 @@ mod lan;
 use std::fmt;
 use std::time::Duration;
 
-pub(crate) use bgp::{advise_on_med, has_unelected_services};
+pub use bgp::{advise_on_med, has_unelected_services};
 pub(super) use detection::{Detection, node_detection, router_detection};
-pub(crate) use early::describe_outages;
+pub use early::describe_outages;
 
 use super::{Config, Election, HealthConfig, LeaseConfig};
-use crate::base::time::{CHECK_JITTER_PER_MILLE, DWELL, LONE_SILENCE_LIMIT};
+use vipcast_base::time::{CHECK_JITTER_PER_MILLE, DWELL, LONE_SILENCE_LIMIT};
 
 /// Routers clear a silent peer's routes after up to twice the hold time (BIRD 2.0.12 needs 5.8 s at 3 s).
 pub const ROUTER_SLACK: u32 = 2;
@@ -33,7 +33,7 @@ const HANDOVER_TIME: Duration = Duration::from_millis(600);
 
 /// A failure of the node that serves the VIP.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Failure {
+pub(crate) enum Failure {
     /// SIGTERM: a restart, an upgrade, a drain.
     Stopped,
     /// SIGKILL, a crash.
@@ -69,7 +69,7 @@ impl fmt::Display for Failure {
 
 /// The worst-case duration of an outage. The order of the variants makes `Unbounded` compare as the longest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Outage {
+pub(crate) enum Outage {
     /// An upper bound.
     AtMost(Duration),
     /// No timer ends it.
@@ -96,13 +96,13 @@ impl fmt::Display for Outage {
 
 /// The estimate for one kind of failure.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct OutageEstimate {
+pub(crate) struct OutageEstimate {
     /// The failure.
-    pub failure: Failure,
+    pub(crate) failure: Failure,
     /// The worst-case outage.
-    pub worst: Outage,
+    pub(crate) worst: Outage,
     /// A description of the recovery.
-    pub how: String,
+    pub(crate) how: String,
 }
 
 impl OutageEstimate {
@@ -189,7 +189,7 @@ fn estimate_hung_server(health: Option<&HealthConfig>, recovery_time: Duration, 
 
 /// Renders the estimates and their assumptions. `has_routers` adds a note on route selection.
 #[must_use]
-pub fn outage_table(rows: &[OutageEstimate], has_routers: bool) -> String {
+pub(crate) fn outage_table(rows: &[OutageEstimate], has_routers: bool) -> String {
     let mut text = format!("{:38} {:>10}  {}\n", "failure", "max outage", "recovery");
     for OutageEstimate { failure, worst, how } in rows {
         text.push_str(&format!("{failure:38} {worst:>10}  {how}\n"));

@@ -10,14 +10,14 @@ use super::items::{self, Scope};
 use super::option_keys::Setting;
 use super::options::{BGP_PEER_OPTIONS, METAL_KEY_FILE, PEER_PASS_FILE, PROVIDER_CONFIG};
 use super::scalar::BYTE_ORDER_MARK;
-use crate::base::message::Message;
+use vipcast_base::message::Message;
 
 /// The longest TCP-MD5 key that Linux accepts (`TCP_MD5SIG_MAXKEYLEN`), in bytes.
 const MAX_KEY_LENGTH: usize = 80;
 
 /// Why a password cannot be a TCP-MD5 key. The message never quotes it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum PasswordError {
+pub enum PasswordError {
     #[error("the password contains a NUL byte")]
     Nul,
     #[error("the password has {0} bytes; the TCP-MD5 limit is {MAX_KEY_LENGTH}")]
@@ -35,7 +35,7 @@ impl From<PasswordError> for Message {
 }
 
 /// Validates a TCP-MD5 key. Empty means no key.
-pub(crate) fn password_rules(bytes: &[u8]) -> Result<(), PasswordError> {
+pub fn password_rules(bytes: &[u8]) -> Result<(), PasswordError> {
     if bytes.contains(&0) {
         return Err(PasswordError::Nul);
     }
@@ -59,7 +59,7 @@ impl FilePassword {
     pub const TRIMMED: &'static str = "the trailing line break is not part of the password";
 
     /// A warning if the password contains characters that an editor adds but does not display.
-    pub(crate) fn invisible_characters(password: &SecretString) -> Option<Message> {
+    pub fn invisible_characters(password: &SecretString) -> Option<Message> {
         let text = password.expose_secret();
         let line = text.trim_matches([BYTE_ORDER_MARK, '\r', '\n']);
 
@@ -85,7 +85,7 @@ impl FilePassword {
     }
 
     /// Reads the content of a file; one line break at its end is not part of the password.
-    pub(crate) fn parse(content: &[u8]) -> Result<Self, PasswordError> {
+    pub fn parse(content: &[u8]) -> Result<Self, PasswordError> {
         let line = content.strip_suffix(b"\r\n").or_else(|| content.strip_suffix(b"\n"));
         let bytes = line.unwrap_or(content);
         password_rules(bytes)?;

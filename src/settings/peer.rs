@@ -14,9 +14,9 @@ use super::mpbgp::{Key, MpBgp};
 use super::quoting::Quoting;
 use super::scalar::{decimal, go_bool, is_interface_name};
 use super::{Hops, PeerHost, PeerSettings, password_rules};
-use crate::base::message::Message;
-pub(super) use crate::base::peer::BGP_PORT;
-use crate::wire::bgp::AS_TRANS;
+use vipcast_base::message::Message;
+pub(super) use vipcast_base::peer::BGP_PORT;
+use vipcast_wire::bgp::AS_TRANS;
 
 /// The warning for peer AS 0, which turns off the AS check in kube-vip.
 pub(super) const ANY_AS_WARNING: (&str, &str) =
@@ -100,10 +100,10 @@ impl From<FieldError> for Message {
 /// A parsed peer.
 #[derive(Clone, Debug)]
 pub(super) struct ParsedPeer {
-    pub peer: PeerSettings,
-    pub mpbgp: MpBgp,
+    pub(crate) peer: PeerSettings,
+    pub(crate) mpbgp: MpBgp,
     /// Warnings about the peer.
-    pub warnings: Vec<Message>,
+    pub(crate) warnings: Vec<Message>,
 }
 
 /// Parses a list into one result per peer, skipping empty items.

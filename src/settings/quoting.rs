@@ -43,7 +43,7 @@ impl Quoting {
 }
 
 /// Quotes a value up to its first colon, because it may be a peer in `host:AS:password` form.
-pub(crate) fn before_colon(text: &str) -> String {
+pub fn before_colon(text: &str) -> String {
     match text.split_once(':') {
         Some((head, _)) => format!("{head:?} and more (not shown)"),
         None => format!("{text:?}"),

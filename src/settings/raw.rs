@@ -129,7 +129,7 @@ impl RawConfig {
     }
 
     /// Records a warning about discarded input.
-    pub(crate) fn warn(&mut self, warning: Diagnostic) {
+    pub fn warn(&mut self, warning: Diagnostic) {
         self.discarded.push(warning);
     }
 

@@ -71,7 +71,7 @@ fn without_password(item: &str) -> String {
 }
 
 /// Applies `change` to each password in a list of peers, and keeps all other text. The list need not be valid.
-pub(crate) fn map_passwords(text: &str, change: impl Fn(&str) -> String) -> String {
+pub fn map_passwords(text: &str, change: impl Fn(&str) -> String) -> String {
     let mut result = String::new();
     let mut rest = text;
     for item in split_list(text) {

@@ -6,7 +6,7 @@ use super::{Config, Origin};
 impl Config {
     /// Applies the reloadable settings of `new`, as the option table declares them. Returns the result and the names of
     /// the changed settings that require a restart.
-    pub(crate) fn apply_reload(&self, new: Self) -> (Self, Vec<String>) {
+    pub fn apply_reload(&self, new: Self) -> (Self, Vec<String>) {
         let mut reloaded = self.clone();
         for apply in rows().filter_map(|row| row.rules.reload) {
             apply(&mut reloaded, &new);
@@ -37,9 +37,9 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::settings::options::{Kind, OPTIONS, Spec, named};
-    use crate::settings::testing::config;
-    use crate::settings::{Command, HostFacts, RawConfig, check};
+    use crate::options::{Kind, OPTIONS, Spec, named};
+    use crate::testing::config;
+    use crate::{Command, HostFacts, RawConfig, check};
 
     /// Options that no sample changes are skipped. This bound keeps the test from skipping most of them unnoticed.
     const MIN_TESTED_OPTIONS: usize = 85;
@@ -122,7 +122,7 @@ mod tests {
         // The fence depends on the AS in the lease record, so the old BGP settings stay.
         assert_eq!((reloaded.bgp.local_as, reloaded.bgp.peers[0].name()), (65000, "10.0.0.1:179".to_owned()));
         assert_eq!((reloaded.vips[0].to_string(), reloaded.interface), ("10.88.0.41/32".to_owned(), None));
-        assert_eq!(reloaded.log.level, crate::settings::LogLevel::Debug);
+        assert_eq!(reloaded.log.level, crate::LogLevel::Debug);
 
         // Without an election there is no fence, so the same BGP changes are applied.
         let bgp_flags = [("bgppeers", "10.0.0.2:65002"), ("localAS", "65009"), ("bgpHoldTimer", "90")];

@@ -14,7 +14,7 @@ const MAX_DNS_LABEL: usize = 63;
 const MAX_DNS_NAME: usize = 253;
 
 /// Parses a boolean like Go's `strconv.ParseBool`.
-pub(crate) fn go_bool(text: &str) -> Option<bool> {
+pub fn go_bool(text: &str) -> Option<bool> {
     match text {
         "1" | "t" | "T" | "TRUE" | "true" | "True" => Some(true),
         "0" | "f" | "F" | "FALSE" | "false" | "False" => Some(false),
@@ -23,7 +23,7 @@ pub(crate) fn go_bool(text: &str) -> Option<bool> {
 }
 
 /// The trimmed, non-empty items of a comma-separated list.
-pub(crate) fn listed(text: &str) -> impl Iterator<Item = &str> {
+pub fn listed(text: &str) -> impl Iterator<Item = &str> {
     text.split(',').map(str::trim).filter(|item| !item.is_empty())
 }
 
@@ -33,7 +33,7 @@ pub(super) fn host_port(host: &str, port: impl Display) -> String {
 }
 
 /// Splits `HOST:PORT`, removing the brackets of an IPv6 address.
-pub(crate) fn split_host_port(text: &str) -> Option<(&str, u16)> {
+pub fn split_host_port(text: &str) -> Option<(&str, u16)> {
     let (host, port) = text.rsplit_once(':')?;
     Some((host.trim_matches(['[', ']']), port.parse().ok()?))
 }
@@ -83,7 +83,7 @@ pub(super) fn is_host_name(text: &str) -> bool {
 }
 
 /// An interface name or altname; the kernel allows 127 bytes for the latter (`ALTIFNAMSIZ`).
-pub(crate) fn is_interface_name(text: &str) -> bool {
+pub fn is_interface_name(text: &str) -> bool {
     let has_invalid_character = text.contains(|c: char| matches!(c, '/' | ':') || c.is_whitespace() || c.is_control());
     let is_reserved = matches!(text, "." | "..");
     (1..=MAX_INTERFACE_NAME).contains(&text.len()) && !is_reserved && !has_invalid_character
@@ -95,7 +95,7 @@ pub(super) fn is_dns_label(text: &str) -> bool {
 }
 
 /// An RFC 1123 subdomain as Kubernetes defines it: labels joined by dots, at most 253 bytes.
-pub(crate) fn is_dns_subdomain(text: &str) -> bool {
+pub fn is_dns_subdomain(text: &str) -> bool {
     text.len() <= MAX_DNS_NAME && text.split('.').all(is_label)
 }
 
@@ -108,7 +108,7 @@ fn is_label(text: &str) -> bool {
 }
 
 /// Quotes untrusted text, truncating it if it is long.
-pub(crate) fn shortened(text: &str) -> String {
+pub fn shortened(text: &str) -> String {
     const MAX_CHARS: usize = 64;
     match text.char_indices().nth(MAX_CHARS) {
         Some((end, _)) => format!("{:?}…", text.get(..end).unwrap_or_default()),

@@ -4,37 +4,37 @@ use std::net::IpAddr;
 
 use super::items::{self, Scope};
 use super::{Config, LeaseConfig};
-use crate::base::vip::{Attributes, Interface};
+use vipcast_base::vip::{Attributes, Interface};
 
 /// Which Services vipcast manages, and how it serves them.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct ServicesConfig {
+pub struct ServicesConfig {
     /// The namespace to watch. `None` means all namespaces.
-    pub(crate) namespace: Option<String>,
+    pub namespace: Option<String>,
     /// The load balancer class to match.
-    pub(crate) class: Class,
+    pub class: Class,
     /// Which nodes serve a Service.
-    pub(crate) election: Election,
+    pub election: Election,
     /// Whether a Service can request its own lease regardless of `election`.
-    pub(crate) leases_on_demand: bool,
+    pub leases_on_demand: bool,
     /// The lease whose holder serves all Services and allocates addresses. `None` if no election is needed.
-    pub(crate) lease: Option<LeaseConfig>,
+    pub lease: Option<LeaseConfig>,
     /// The default interface for Service addresses.
-    pub(crate) interface: Interface,
+    pub interface: Interface,
     /// Whether Endpoints are read in place of EndpointSlices.
-    pub(crate) reads_endpoints: bool,
-    pub(crate) port_filter: PortFilter,
+    pub reads_endpoints: bool,
+    pub port_filter: PortFilter,
     /// Whether addresses are written to the Service status.
-    pub(crate) writes_status: bool,
+    pub writes_status: bool,
     /// The address pool. `None` disables allocation.
-    pub(crate) pool: Option<PoolName>,
+    pub pool: Option<PoolName>,
     /// The control-plane VIPs that another process manages. Services must not use them.
-    pub(crate) reserved: Vec<IpAddr>,
+    pub reserved: Vec<IpAddr>,
 }
 
 impl ServicesConfig {
     /// Whether vipcast binds the addresses. With MetalLB's objects or with BGP alone, it only announces them.
-    pub(crate) fn binds_addresses(&self, config: &Config) -> bool {
+    pub fn binds_addresses(&self, config: &Config) -> bool {
         config.metallb_namespace.is_none() && self.interface != Interface::None
     }
 
@@ -44,12 +44,12 @@ impl ServicesConfig {
     }
 
     /// Whether every node may serve every Service, so that a Services lease only elects the allocator.
-    pub(crate) fn elects_no_owners(&self) -> bool {
+    pub fn elects_no_owners(&self) -> bool {
         self.election == Election::None && !self.has_own_leases()
     }
 
     /// The lease that is needed even without Services, because its holder serves all of them or allocates addresses.
-    pub(crate) fn for_all(&self) -> Option<&LeaseConfig> {
+    pub fn for_all(&self) -> Option<&LeaseConfig> {
         if self.election == Election::One || self.pool.is_some() { self.lease.as_ref() } else { None }
     }
 }
@@ -107,7 +107,7 @@ impl PoolName {
     const DEFAULT_NAMESPACE: &str = "kube-system";
 
     /// Splits `[NAMESPACE/]NAME` into the namespace and the name, without validating them.
-    pub(crate) fn split(text: &str) -> (&str, &str) {
+    pub fn split(text: &str) -> (&str, &str) {
         text.split_once('/').unwrap_or((Self::DEFAULT_NAMESPACE, text))
     }
 }

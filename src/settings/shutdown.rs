@@ -10,14 +10,14 @@ pub const GRACE_PERIOD: Duration = Duration::from_secs(30);
 pub const SHUTDOWN_ALLOWANCE: Duration = Duration::from_secs(20);
 
 /// The `terminationGracePeriodSeconds` that a node with these peers needs.
-pub(crate) fn required_seconds(peers: &[PeerSettings]) -> u64 {
+pub fn required_seconds(peers: &[PeerSettings]) -> u64 {
     let total = longest_graceful_shutdown(peers) + SHUTDOWN_ALLOWANCE;
     // Round up.
     total.as_secs() + u64::from(total.subsec_millis() > 0)
 }
 
 /// The advice to extend the grace period, if the default is too short for these peers.
-pub(crate) fn grace_period_warning(peers: &[PeerSettings]) -> Option<String> {
+pub fn grace_period_warning(peers: &[PeerSettings]) -> Option<String> {
     let default = GRACE_PERIOD.as_secs();
     let required = required_seconds(peers);
     if required <= default {

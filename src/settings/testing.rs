@@ -1,5 +1,7 @@
 //! Builds configurations for the tests of all areas.
 
+#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
+
 use super::options::{OPTIONS, Spec};
 use super::{Checked, Command, Config, ConfigErrors, HostFacts, RawConfig, check};
 
@@ -16,21 +18,17 @@ pub(super) fn raw(flags: &[(&str, &str)], variables: &[(&str, &str)]) -> RawConf
     RawConfig::new(flags, variables.iter().map(|(name, text)| ((*name).to_owned(), (*text).to_owned())))
 }
 
-pub(crate) fn facts() -> HostFacts {
+pub fn facts() -> HostFacts {
     HostFacts { host_name: Some("Node-1".to_owned()), ..HostFacts::default() }
 }
 
 /// Checks `BASE`, with the flags of the same name replaced. A list is replaced too, not added to.
-pub(crate) fn checked(
-    flags: &[(&str, &str)],
-    variables: &[(&str, &str)],
-    facts: &HostFacts,
-) -> Result<Checked, ConfigErrors> {
+pub fn checked(flags: &[(&str, &str)], variables: &[(&str, &str)], facts: &HostFacts) -> Result<Checked, ConfigErrors> {
     let kept = BASE.iter().filter(|(flag, _)| !flags.iter().any(|(other, _)| other == flag));
     let all: Vec<_> = kept.chain(flags).copied().collect();
     check(&raw(&all, variables), Command::Manager, facts)
 }
 
-pub(crate) fn config(flags: &[(&str, &str)], variables: &[(&str, &str)]) -> Config {
+pub fn config(flags: &[(&str, &str)], variables: &[(&str, &str)]) -> Config {
     checked(flags, variables, &facts()).unwrap().config
 }

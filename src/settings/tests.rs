@@ -9,7 +9,7 @@ use secrecy::{ExposeSecret as _, SecretSlice};
 use super::options::{OPTIONS, Spec};
 use super::testing::{BASE, checked, config, facts, raw, spec};
 use super::*;
-use crate::base::vip::Vip;
+use vipcast_base::vip::Vip;
 
 mod control;
 mod egress;

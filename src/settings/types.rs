@@ -12,174 +12,174 @@ use super::{
     EgressConfig, FenceMode, HealthConfig, KeepConnectionsConfig, MetalConfig, OriginSetting, ProviderConfig,
     RuntimeInputs, ServicesConfig,
 };
-use crate::base::peer::PeerSettings;
-use crate::base::vip::{Attributes, KubeVipMasks, ObjectName, Vip};
+use vipcast_base::peer::PeerSettings;
+use vipcast_base::vip::{Attributes, KubeVipMasks, ObjectName, Vip};
 
 /// The validated configuration of the daemon.
 #[derive(Clone, Debug)]
-pub(crate) struct Config {
+pub struct Config {
     /// This node's name: the identity in the lease, lower case.
-    pub(crate) node_name: String,
+    pub node_name: String,
     /// The control-plane VIPs. Empty only if just Services are enabled or host names are unresolved.
-    pub(crate) vips: Vec<Vip>,
+    pub vips: Vec<Vip>,
     /// The VIP host names, if any.
-    pub(crate) names: Option<NamesConfig>,
+    pub names: Option<NamesConfig>,
     /// The per-VIP route attributes.
-    pub(crate) vip_attributes: BTreeMap<Vip, Attributes>,
+    pub vip_attributes: BTreeMap<Vip, Attributes>,
     /// The Lease names of the VIPs that do not use the control-plane lease.
-    pub(crate) vip_leases: BTreeMap<Vip, String>,
+    pub vip_leases: BTreeMap<Vip, String>,
     /// The prefix lengths with which VIPs are bound.
-    pub(crate) prefix_lengths: PrefixLengths,
+    pub prefix_lengths: PrefixLengths,
     /// The prefix lengths that identify the addresses that kube-vip has left.
-    pub(crate) kube_vip_masks: KubeVipMasks,
+    pub kube_vip_masks: KubeVipMasks,
     /// The interface to bind the VIPs to. If `None`, that of their subnet or the default route is used, or else `lo`.
-    pub(crate) interface: Option<String>,
+    pub interface: Option<String>,
     /// The API server's port behind the VIP, and on 127.0.0.1.
-    pub(crate) api_port: u16,
+    pub api_port: u16,
     /// The BGP speaker.
-    pub(crate) bgp: BgpConfig,
+    pub bgp: BgpConfig,
     /// ARP mode, if enabled.
-    pub(crate) arp: Option<ArpConfig>,
+    pub arp: Option<ArpConfig>,
     /// Routing-table mode, if enabled.
-    pub(crate) table: Option<TableConfig>,
+    pub table: Option<TableConfig>,
     /// The provider that supplies the peers at run time, if any.
-    pub(crate) provider: Option<ProviderConfig>,
+    pub provider: Option<ProviderConfig>,
     /// The API that assigns Elastic IPs to the leader instead of BGP. Implies an election and no peers.
-    pub(crate) eip: Option<MetalConfig>,
+    pub eip: Option<MetalConfig>,
     /// Whether the configuration depends on this node's labels.
-    pub(crate) depends_on_labels: bool,
+    pub depends_on_labels: bool,
     /// Whether there is a configuration file, whose reload can add VIPs.
-    pub(crate) has_file: bool,
+    pub has_file: bool,
     /// The control-plane lease. Without one, every node announces the VIPs.
-    pub(crate) election: Option<LeaseConfig>,
+    pub election: Option<LeaseConfig>,
     /// The lease store.
-    pub(crate) lease_store: LeaseStoreKind,
+    pub lease_store: LeaseStoreKind,
     /// The load balancers.
-    pub(crate) balancers: Vec<BalancerConfig>,
+    pub balancers: Vec<BalancerConfig>,
     /// LoadBalancer Services, if enabled.
-    pub(crate) services: Option<ServicesConfig>,
+    pub services: Option<ServicesConfig>,
     /// The namespace of the MetalLB objects from which Services are served, if any. `arp` and `bgp` then describe only
     /// the control plane and the peers from flags.
-    pub(crate) metallb_namespace: Option<String>,
+    pub metallb_namespace: Option<String>,
     /// The health check of the VIPs' backend, if enabled.
-    pub(crate) health: Option<HealthConfig>,
+    pub health: Option<HealthConfig>,
     /// The kubeconfig path. If the file is missing, the service account is used.
-    pub(crate) kubeconfig: PathBuf,
+    pub kubeconfig: PathBuf,
     /// The API server to try before that of the kubeconfig, as given. Empty if unset. The Kubernetes client parses it.
-    pub(crate) kubernetes_addr: String,
+    pub kubernetes_addr: String,
     /// The control socket's absolute path, if enabled.
-    pub(crate) control_socket: Option<PathBuf>,
+    pub control_socket: Option<PathBuf>,
     /// The port that serves `/healthz` on all addresses, if enabled.
-    pub(crate) health_port: Option<u16>,
+    pub health_port: Option<u16>,
     /// The listen address for metrics and status, if enabled.
-    pub(crate) http: Option<SocketAddr>,
+    pub http: Option<SocketAddr>,
     /// Whether clients need no key for the names of Services, namespaces and pools.
-    pub(crate) has_public_status: bool,
+    pub has_public_status: bool,
     /// Whether the Node is labelled with the VIPs that it holds.
-    pub(crate) labels_node: bool,
+    pub labels_node: bool,
     /// Whether this node is drained while it is cordoned.
-    pub(crate) drain_on_cordon: bool,
+    pub drain_on_cordon: bool,
     /// What is logged, and how.
-    pub(crate) log: LogConfig,
+    pub log: LogConfig,
     /// The maximum rate of gratuitous ARP and Neighbor Advertisements after a takeover, per second and interface.
-    pub(crate) arp_burst_rate: u32,
+    pub arp_burst_rate: u32,
     /// The restart time of BGP Graceful Restart (RFC 4724), if it is enabled.
-    pub(crate) graceful_restart: Option<Duration>,
+    pub graceful_restart: Option<Duration>,
     /// The attributes by which an elected route beats stale ones.
-    pub(crate) bgp_fence: FenceMode,
+    pub bgp_fence: FenceMode,
     /// The ORIGIN of all routes, if the operator has pinned it. See [`Self::origin_fence`].
-    pub(crate) bgp_origin: OriginSetting,
+    pub bgp_origin: OriginSetting,
     /// Whether replies leave through the network on which the request arrived.
-    pub(crate) symmetric_return_path: bool,
+    pub symmetric_return_path: bool,
     /// Whether Service addresses go on the interface that is attached to their subnet.
-    pub(crate) selects_interface: bool,
+    pub selects_interface: bool,
     /// Whether nodes labelled `node.kubernetes.io/exclude-from-external-load-balancers` yield their Services.
-    pub(crate) honors_exclude_label: bool,
+    pub honors_exclude_label: bool,
     /// Whether a Service may use a control-plane VIP on another port.
-    pub(crate) shares_control_plane_vip: bool,
+    pub shares_control_plane_vip: bool,
     /// Whether the node answers pings of Service addresses that it has not bound.
-    pub(crate) answers_ping: bool,
+    pub answers_ping: bool,
     /// The health endpoint of kube-proxy, unless the check is off.
-    pub(crate) kube_proxy_health: Option<SocketAddr>,
+    pub kube_proxy_health: Option<SocketAddr>,
     /// The interval of heartbeats for early takeover, unless they are off.
-    pub(crate) heartbeat_interval: Option<Duration>,
+    pub heartbeat_interval: Option<Duration>,
     /// The first UDP port to try for heartbeats.
-    pub(crate) heartbeat_port: u16,
+    pub heartbeat_port: u16,
     /// Whether the control-plane VIP stays in ARP mode while the lease store is down.
-    pub(crate) preserves_vip: bool,
+    pub preserves_vip: bool,
     /// Whether elected Service addresses stay while the lease store is down.
-    pub(crate) services_holdover: bool,
-    pub(crate) keep_connections: KeepConnectionsConfig,
+    pub services_holdover: bool,
+    pub keep_connections: KeepConnectionsConfig,
     /// The Services lease if `services` has none. It is never acquired, but names the Lease in which each node reports
     /// its health.
-    pub(crate) services_lease: Option<LeaseConfig>,
+    pub services_lease: Option<LeaseConfig>,
     /// This node's rank among the candidates for the control-plane VIP.
-    pub(crate) priority: Priority,
+    pub priority: Priority,
     /// The hooks that run when this node gains or loses a VIP, if any.
-    pub(crate) hooks: Option<Hooks>,
+    pub hooks: Option<Hooks>,
     /// The settings for Services that use their VIP as the source of outgoing connections.
-    pub(crate) egress: EgressConfig,
+    pub egress: EgressConfig,
 }
 
 impl Config {
     /// The last UDP port to try for heartbeats. Several processes may run on one host, and each takes the next free one.
-    pub(crate) const fn last_heartbeat_port(first: u16) -> u16 {
+    pub const fn last_heartbeat_port(first: u16) -> u16 {
         first.saturating_add(7)
     }
 
     /// The addresses of the control plane's virtual IPs.
-    pub(crate) fn vip_addresses(&self) -> Vec<IpAddr> {
+    pub fn vip_addresses(&self) -> Vec<IpAddr> {
         self.vips.iter().map(|vip| vip.address()).collect()
     }
 
     /// Whether there is a control-plane VIP, including one whose name is not resolved yet.
-    pub(crate) const fn has_control_plane(&self) -> bool {
+    pub const fn has_control_plane(&self) -> bool {
         !self.vips.is_empty() || self.names.is_some()
     }
 
     /// Whether Service addresses are placed on nodes one by one. With other lease stores they follow their leases.
-    pub(crate) fn places_services(&self) -> bool {
+    pub fn places_services(&self) -> bool {
         let has_election = self.services.as_ref().is_some_and(|services| services.election != super::Election::None);
         has_election && self.lease_store == LeaseStoreKind::Kubernetes
     }
 
     /// Whether VIPs attract traffic by other means than ARP and NDP, so that nodes cannot see each other's
     /// announcements.
-    pub(crate) const fn has_routes(&self) -> bool {
+    pub const fn has_routes(&self) -> bool {
         self.bgp.is_on || self.table.is_some() || self.eip.is_some()
     }
 
     /// The control-plane lease, if it is stored in Kubernetes.
-    pub(crate) fn lease_in_kubernetes(&self) -> Option<&LeaseConfig> {
+    pub fn lease_in_kubernetes(&self) -> Option<&LeaseConfig> {
         if self.lease_store == LeaseStoreKind::Kubernetes { self.election.as_ref() } else { None }
     }
 
     /// Whether any feature other than providers and the health check uses the Kubernetes API.
-    pub(crate) fn needs_kubernetes(&self) -> bool {
+    pub fn needs_kubernetes(&self) -> bool {
         let discovers_api_servers = self.balancers.iter().any(|balancer| balancer.servers.is_empty());
         let uses_node = self.drain_on_cordon || self.labels_node;
         self.lease_in_kubernetes().is_some() || self.services.is_some() || discovers_api_servers || uses_node
     }
 
     /// Whether this node's Node object is an input: for a provider, or for overrides that select by label.
-    pub(crate) const fn reads_node(&self) -> bool {
+    pub const fn reads_node(&self) -> bool {
         self.provider.is_some() || self.depends_on_labels
     }
 
     /// Whether the configuration depends on run-time data: a provider, Node labels or VIP host names.
-    pub(crate) const fn is_learned(&self) -> bool {
+    pub const fn is_learned(&self) -> bool {
         self.reads_node() || self.names.is_some()
     }
 
     /// Whether `other` depends on the same run-time data.
-    pub(crate) fn has_same_providers(&self, other: &Self) -> bool {
+    pub fn has_same_providers(&self, other: &Self) -> bool {
         self.provider == other.provider
             && self.names == other.names
             && self.depends_on_labels == other.depends_on_labels
     }
 
     /// Whether `inputs` has all the run-time data that the configuration needs.
-    pub(crate) fn is_complete(&self, inputs: &RuntimeInputs) -> bool {
+    pub fn is_complete(&self, inputs: &RuntimeInputs) -> bool {
         let mut host_names = self.names.iter().flat_map(|config| &config.names);
         let has_names = host_names.all(|name| inputs.names.contains_key(name));
         let has_provided = self.provider.is_none() || inputs.provided.is_some();
@@ -190,11 +190,11 @@ impl Config {
 
 /// A node's claim to the control-plane VIP, compared with equally healthy nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(crate) struct Priority {
+pub struct Priority {
     /// Higher is preferred.
-    pub(crate) value: u8,
+    pub value: u8,
     /// How long the node must be healthy before a leader with a lower priority hands over, if it ever does.
-    pub(crate) failback: Option<Duration>,
+    pub failback: Option<Duration>,
 }
 
 impl Default for Priority {
@@ -258,11 +258,11 @@ impl Default for PrefixLengths {
 
 /// ARP and NDP.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct ArpConfig {
+pub struct ArpConfig {
     /// The interval between announcements after the initial burst.
-    pub(crate) every: Duration,
+    pub every: Duration,
     /// Whether a new cluster claims a VIP despite an address conflict.
-    pub(crate) take_address: bool,
+    pub take_address: bool,
 }
 
 /// Routing-table mode: kernel routes for a local routing daemon to advertise.
@@ -289,27 +289,27 @@ pub enum RouteKind {
 
 /// The local BGP settings.
 #[derive(Clone, Debug)]
-pub(crate) struct BgpConfig {
+pub struct BgpConfig {
     /// Whether BGP is enabled. If not, there are no peers.
-    pub(crate) is_on: bool,
+    pub is_on: bool,
     /// Our AS number, never 0.
-    pub(crate) local_as: u32,
+    pub local_as: u32,
     /// Our BGP Identifier. If it is not set, it is derived from the node's addresses at startup.
-    pub(crate) router_id: Option<Ipv4Addr>,
+    pub router_id: Option<Ipv4Addr>,
     /// The interface whose IPv4 address is the default router ID.
-    pub(crate) router_interface: Option<String>,
+    pub router_interface: Option<String>,
     /// The hold time we offer: zero, or 3 s and more (RFC 4271 §4.2). Whole seconds.
-    pub(crate) hold_time: Duration,
+    pub hold_time: Duration,
     /// The keepalive interval. Sessions cap it at a third of the negotiated hold time.
-    pub(crate) keepalive: Duration,
+    pub keepalive: Duration,
     /// The port for incoming connections, bound only if a peer may initiate one. Never 0.
-    pub(crate) listen_port: u16,
+    pub listen_port: u16,
     /// Whether followers advertise less preferred standby routes.
-    pub(crate) standby: bool,
+    pub standby: bool,
     /// The number of prepends removed at each takeover, 1 to 10. `None` turns the AS-path fence off.
-    pub(crate) as_path_fence: Option<u8>,
+    pub as_path_fence: Option<u8>,
     /// The peers. Empty only if BGP is off or run-time data is pending.
-    pub(crate) peers: Vec<PeerSettings>,
+    pub peers: Vec<PeerSettings>,
 }
 
 impl BgpConfig {
@@ -318,7 +318,7 @@ impl BgpConfig {
         peer.asn == Some(self.local_as)
     }
 
-    pub(crate) fn has_ibgp_peer(&self) -> bool {
+    pub fn has_ibgp_peer(&self) -> bool {
         self.peers.iter().any(|peer| self.is_ibgp(peer))
     }
 }

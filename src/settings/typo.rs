@@ -54,7 +54,7 @@ fn normalize_variable(name: &str) -> String {
 }
 
 /// The Levenshtein distance.
-pub(crate) fn distance(a: &str, b: &str) -> usize {
+pub fn distance(a: &str, b: &str) -> usize {
     let compared: String = a.chars().take(MAX_COMPARED).collect();
     strsim::levenshtein(&compared, b)
 }

@@ -5,8 +5,8 @@ use std::fmt;
 use std::rc::Rc;
 
 use super::process::{CandidateLease, MemberLease};
-use crate::ownership::election::record::{Record, Version};
-use crate::ownership::placement::plan::Plan;
+use vipcast_ownership_core::election::record::{Record, Version};
+use vipcast_ownership_core::placement::plan::Plan;
 
 /// What an election is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -11,9 +11,9 @@ use std::time::Duration;
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{RngExt as _, SeedableRng as _};
 
-use crate::base::time::Instant;
 use node::{Node, RENEW_DEADLINE};
 use server::{Server, State};
+use vipcast_base::time::Instant;
 
 const TICK: Duration = Duration::from_millis(20);
 const SEEDS: std::ops::Range<u64> = 0..5;

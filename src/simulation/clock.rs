@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use crate::base::time::Instant;
-use crate::ownership::election::record::MicroTime;
+use vipcast_base::time::Instant;
+use vipcast_ownership_core::election::record::MicroTime;
 
 /// The wall clock at the simulation's time zero, in Unix microseconds.
 const EPOCH: i64 = 1_790_000_000_000_000;

@@ -27,7 +27,8 @@ impl Verdict {
     }
 }
 
-pub(crate) fn execute(args: &[&str]) -> Result<(), String> {
+/// Runs the command with these arguments.
+pub fn execute(args: &[&str]) -> Result<(), String> {
     match args {
         ["defects"] => find_defects(),
         ["defects", seeds] => find_defects().and(execute(&[seeds])),

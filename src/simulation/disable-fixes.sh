@@ -8,11 +8,11 @@ cd "$(dirname "$0")/../.."
 
 # Name | property that must break | file | function | what the function returns without the fix
 fixes=(
-    'slow-api|ServedAgain|src/ownership/placement/grace.rs|note_renewal|'
+    'slow-api|ServedAgain|src/ownership-core/placement/grace.rs|note_renewal|'
     'carrier-flap|ServedAgain|src/announcer/arp/announcements.rs|tolerates_flap|false'
-    'api-restart|ServedAgain|src/ownership/placement/membership.rs|is_denied_briefly|false'
-    'router-restart|NoMoveWithoutCause|src/ownership/election/recovery.rs|grace_until|None'
-    'router-restart-services|NoMoveWithoutCause|src/ownership/placement/recovery.rs|shared|BTreeSet::new()'
+    'api-restart|ServedAgain|src/ownership-core/placement/membership.rs|is_denied_briefly|false'
+    'router-restart|NoMoveWithoutCause|src/ownership-core/election/recovery.rs|grace_until|None'
+    'router-restart-services|NoMoveWithoutCause|src/ownership-core/placement/recovery.rs|shared|BTreeSet::new()'
     'graceful-restart|ServedAgain|src/ownership/stale_routes/sync.rs|lost_routes_end|None'
 )
 

@@ -5,8 +5,8 @@ use std::cmp::Reverse;
 use super::defect::Defect;
 use super::host::Route;
 use super::scenario::{Fabric, RACKS, Topology};
-use crate::base::vip::Preference;
-use crate::wire::bgp::Origin;
+use vipcast_base::vip::Preference;
+use vipcast_wire::bgp::Origin;
 
 /// The ASes that a route from another rack has passed in addition: that rack's leaf and the spine.
 const DETOUR: u8 = 2;

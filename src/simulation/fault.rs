@@ -51,7 +51,6 @@ pub(super) enum FaultKind {
     /// A firewall drops all heartbeats, so that failover falls back to the lease timer.
     HeartbeatsBlocked,
     /// A firewall rejects the connections between this member and the others, as if no process were listening.
-    #[cfg_attr(not(test), expect(dead_code, reason = "no seed draws it"))]
     MemberPortRejected(usize),
     /// The node reaches no API server.
     ApiPartition(usize),

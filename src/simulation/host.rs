@@ -7,8 +7,8 @@ use rand::RngExt as _;
 
 use super::clock::Clock;
 use super::random::Random;
-use crate::base::time::Instant;
-use crate::base::vip::{Preference, Vip};
+use vipcast_base::time::Instant;
+use vipcast_base::vip::{Preference, Vip};
 
 /// The delays between the speaker's attempts to restore a session, in milliseconds.
 const RECONNECT_DELAYS: std::ops::Range<u64> = 375..500;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::fault::{Fault, FaultKind};
 use super::scenario::{ADDRESSES, Topology};
-use crate::base::time::Instant;
+use vipcast_base::time::Instant;
 
 /// The index of the gateway. It is also the BGP router, and the clients are behind it.
 pub(super) const GATEWAY: usize = usize::MAX;

@@ -37,10 +37,6 @@ use super::random::Random;
 use super::scenario::{ApiModel, CONTROL_PLANE, LeaseStore};
 use super::trace::{Level, Trace};
 use super::world::earliest;
-use crate::base::time::Instant;
-use crate::base::vip::{Facts, Vip};
-use crate::ownership::election::elector::Moment;
-use crate::ownership::stale_routes::retention;
 use announcer::Announcer;
 pub(super) use candidacy::CandidateLease;
 use client::Client;
@@ -57,6 +53,10 @@ use services::ServiceView;
 pub(super) use settings::Settings;
 use shutdown::Shutdown;
 use sync::SyncTracker;
+use vipcast_base::time::Instant;
+use vipcast_base::vip::{Facts, Vip};
+use vipcast_ownership::stale_routes::retention;
+use vipcast_ownership_core::election::elector::Moment;
 
 /// Identifies one run of the vipcast process on a node.
 #[derive(Clone, Copy, Debug)]

@@ -1,7 +1,7 @@
 //! Derives a cluster and its faults from a seed.
 //!
 //! Each `match` on a random number is a weighted choice. The order and the ranges of all draws decide what a seed
-//! means, so a change here makes the regression seeds in `mod.rs` test something else.
+//! means, so a change here makes the regression seeds in `lib.rs` test something else.
 
 use std::ops::Range;
 use std::time::Duration;

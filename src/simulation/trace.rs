@@ -2,7 +2,7 @@
 
 use std::fmt::{self, Write as _};
 
-use crate::base::time::Instant;
+use vipcast_base::time::Instant;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Level {

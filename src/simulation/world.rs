@@ -25,10 +25,10 @@ use super::process::{self, Context, Identity, Input, Output, Program, Settings};
 use super::random::Random;
 use super::scenario::{ADDRESSES, ApiModel, LeaseStore, Schedule, Topology};
 use super::trace::{Level, Trace};
-use crate::base::time::Instant;
-use crate::base::vip::Vip;
 use requests::{Call, Watch};
 use servers::{Exchange, Server, Stage};
+use vipcast_base::time::Instant;
+use vipcast_base::vip::Vip;
 
 /// The time at which a run begins.
 const START: Instant = Instant::from_boot(Duration::from_secs(100));

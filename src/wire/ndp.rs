@@ -29,9 +29,9 @@ pub const NEIGHBOR_SOLICITATION: u8 = 135;
 pub const NEIGHBOR_ADVERTISEMENT: u8 = 136;
 
 /// The hop limit of all Neighbor Discovery messages, which shows that no router has forwarded them (RFC 4861 §3.1).
-pub(crate) const HOP_LIMIT: u8 = u8::MAX;
+pub const HOP_LIMIT: u8 = u8::MAX;
 /// The Next Header value of ICMPv6.
-pub(crate) const ICMPV6: u8 = 58;
+pub const ICMPV6: u8 = 58;
 /// The only valid ICMPv6 code of these messages.
 const CODE: u8 = 0;
 
@@ -160,10 +160,10 @@ fn advertisement(flags: u8, target: Ipv6Addr, mac: Mac) -> Vec<u8> {
 
 /// A Neighbor Solicitation that was received as an Ethernet frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Solicitation {
+pub struct Solicitation {
     mac: Mac,
     source: Ipv6Addr,
-    pub(crate) target: Ipv6Addr,
+    pub target: Ipv6Addr,
 }
 
 impl Solicitation {
@@ -172,7 +172,7 @@ impl Solicitation {
     const ALL_NODES_MAC: Mac = Mac([0x33, 0x33, 0, 0, 0, 1]);
 
     /// `None` unless the frame is a valid solicitation (RFC 4861 §7.1.1).
-    pub(crate) fn decode(frame: &[u8]) -> Option<Self> {
+    pub fn decode(frame: &[u8]) -> Option<Self> {
         let mut reader = Reader::new(frame);
         let _destination_mac = reader.take(6)?;
         let mac = Mac(reader.array()?);
@@ -194,7 +194,7 @@ impl Solicitation {
     }
 
     /// The frame that advertises the target at `mac` (RFC 4861 §7.2.4).
-    pub(crate) fn reply(&self, mac: Mac) -> Vec<u8> {
+    pub fn reply(&self, mac: Mac) -> Vec<u8> {
         // A host that performs duplicate address detection has no address yet.
         let (to_mac, to, flags) = if self.source.is_unspecified() {
             (Self::ALL_NODES_MAC, ALL_NODES, OVERRIDE)

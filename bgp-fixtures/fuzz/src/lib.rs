@@ -6,17 +6,17 @@
 mod option_seeds;
 pub mod seeds;
 
-use vipcast::options::{Command, HostFacts, OPTIONS, RawConfig, check};
-use vipcast::wire::arp::{LENGTH, Mac, Packet};
-use vipcast::wire::bfd;
-use vipcast::wire::bgp::{
+use vipcast_settings::options::OPTIONS;
+use vipcast_settings::{Command, HostFacts, RawConfig, check};
+use vipcast_wire::arp::{LENGTH, Mac, Packet};
+use vipcast_wire::bgp::{
     Capability, HEADER_LEN, Inbox, MAX_LEN, Message, MessageType, Notification, Open, Outcome, Outgoing, Session,
     decode, encode, frame_len,
 };
-use vipcast::wire::dhcp::Client;
-use vipcast::wire::dhcp::message::{Reply, ReplyKind};
-use vipcast::wire::ndp;
-use vipcast::wire::udp::Datagram;
+use vipcast_wire::dhcp::Client;
+use vipcast_wire::dhcp::message::{Reply, ReplyKind};
+use vipcast_wire::udp::Datagram;
+use vipcast_wire::{bfd, ndp};
 
 /// A fuzz target.
 pub struct Target {

@@ -7,8 +7,8 @@ use std::path::Path;
 #[path = "../../format.rs"]
 mod format;
 
-use vipcast::wire::bgp::HEADER_LEN;
-use vipcast::wire::udp::Datagram;
+use vipcast_wire::bgp::HEADER_LEN;
+use vipcast_wire::udp::Datagram;
 
 use super::{DHCP_CLIENT_MAC, DHCP_TRANSACTION_ID, option_seeds};
 

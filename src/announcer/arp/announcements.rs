@@ -14,10 +14,10 @@ use std::time::Duration;
 
 use super::cadence::{Cadence, Queue, Reason, Turn};
 use super::conflict::Conflict;
-use crate::base::observed::{BackendStatus, Recipient};
-use crate::base::time::Instant;
-use crate::base::vip::{Announcement, Deadline, Deadlines, Interface, Tenure, Vip};
-use crate::host::net::lan::{LanPacket, ObservedClaim};
+use vipcast_base::observed::{BackendStatus, Recipient};
+use vipcast_base::time::Instant;
+use vipcast_base::vip::{Announcement, Deadline, Deadlines, Interface, Tenure, Vip};
+use vipcast_host::net::lan::{LanPacket, ObservedClaim};
 
 /// How long an address stays bound after the successor announces it, for packets in flight. It is shorter than the
 /// successor's first repeat, which corrects any replies sent meanwhile.
@@ -30,10 +30,10 @@ const MAX_BACKLOG: usize = 64;
 
 /// Why nothing can be sent or received on the interface.
 #[derive(Clone, Debug)]
-pub(crate) struct LinkFault {
-    pub(crate) reason: String,
+pub struct LinkFault {
+    pub reason: String,
     /// Whether the node's health check reports it already.
-    pub(crate) is_covered_by_health: bool,
+    pub is_covered_by_health: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -144,7 +144,7 @@ impl AnnouncedVip {
 /// The caller reports VIPs, link changes and claims of other hosts, takes each [`Turn`] from [`Self::due`], and reports
 /// whether it was sent.
 #[derive(Clone, Debug)]
-pub(crate) struct Announcements {
+pub struct Announcements {
     interface: Arc<str>,
     /// The interval of periodic announcements.
     interval: Duration,
@@ -165,12 +165,12 @@ pub(crate) struct Announcements {
     taken_over: BTreeMap<Vip, Instant>,
     /// When a grace period or a conflict may have ended.
     timers: BTreeSet<(Instant, Vip)>,
-    status: BackendStatus,
+    pub status: BackendStatus,
 }
 
 impl Announcements {
     /// The link is down until [`Self::link_up`].
-    pub(crate) fn new(now: Instant, interface: &str, interval: Duration, lease: Duration) -> Self {
+    pub fn new(now: Instant, interface: &str, interval: Duration, lease: Duration) -> Self {
         let fault = LinkFault { reason: "sockets are not open yet".to_owned(), is_covered_by_health: true };
         Self {
             interface: interface.into(),
@@ -188,7 +188,7 @@ impl Announcements {
         }
     }
 
-    pub(crate) const fn status(&self) -> &BackendStatus {
+    pub const fn status(&self) -> &BackendStatus {
         &self.status
     }
 
@@ -218,7 +218,7 @@ impl Announcements {
     }
 
     /// Starts to announce a VIP, or follows a change of its ownership. The control plane's are announced first.
-    pub(crate) fn insert(&mut self, now: Instant, vip: Vip, announcement: &Announcement, is_service: bool) {
+    pub fn insert(&mut self, now: Instant, vip: Vip, announcement: &Announcement, is_service: bool) {
         self.announced.entry(vip).or_insert_with(|| Box::new(AnnouncedVip::new(announcement, now)));
         let role = LinkRole::of(announcement, &self.interface);
         self.edit(vip, |announced| {
@@ -231,7 +231,7 @@ impl Announcements {
         });
     }
 
-    pub(crate) fn remove(&mut self, now: Instant, vip: Vip) {
+    pub fn remove(&mut self, now: Instant, vip: Vip) {
         self.dequeue(vip);
         let Some(announced) = self.announced.remove(&vip) else { return };
         // The successor has announced the VIP, but packets for this node may still be in flight.
@@ -242,7 +242,7 @@ impl Announcements {
         self.update_status(vip);
     }
 
-    pub(crate) fn set_deadlines(&mut self, deadlines: &Deadlines) {
+    pub fn set_deadlines(&mut self, deadlines: &Deadlines) {
         self.deadlines = deadlines.clone();
         // If a VIP was not renewed, `due` sets it aside once more.
         for vip in std::mem::take(&mut self.expired) {
@@ -251,12 +251,12 @@ impl Announcements {
     }
 
     /// Announces all VIPs again, because neighbors may have learned another owner while the link was down.
-    pub(crate) fn link_up(&mut self, now: Instant) {
+    pub fn link_up(&mut self, now: Instant) {
         self.link = LinkState::Up;
         self.edit_all(|announced| announced.cadence = Cadence::new(now));
     }
 
-    pub(crate) fn link_down(&mut self, now: Instant, fault: LinkFault) {
+    pub fn link_down(&mut self, now: Instant, fault: LinkFault) {
         let flap_until = match self.link {
             LinkState::Up => Some(now + MAX_FLAP),
             // A different fault does not restart the tolerance.
@@ -267,7 +267,7 @@ impl Announcements {
     }
 
     /// Schedules a defense against another host's claim. Returns whether the VIP is newly contested.
-    pub(crate) fn contest(&mut self, now: Instant, vip: Vip) -> bool {
+    pub fn contest(&mut self, now: Instant, vip: Vip) -> bool {
         let mut is_new = false;
         self.edit(vip, |announced| {
             is_new = !announced.is_contested;
@@ -320,7 +320,7 @@ impl Announcements {
     }
 
     /// The most urgent announcement that is due. Report the result with [`Self::sent`] or [`Self::failed`].
-    pub(crate) fn due(&mut self, now: Instant) -> Option<Turn> {
+    pub fn due(&mut self, now: Instant) -> Option<Turn> {
         if matches!(self.link, LinkState::Down { .. }) {
             return None;
         }
@@ -371,7 +371,7 @@ impl Announcements {
     }
 
     /// Records an announcement of this many packets. It serves both a defense and a regular turn.
-    pub(crate) fn sent(&mut self, now: Instant, turn: Turn, packets: u32) -> SendEffects {
+    pub fn sent(&mut self, now: Instant, turn: Turn, packets: u32) -> SendEffects {
         let interval = self.interval;
         let mut effects = SendEffects::default();
         self.queue.sent(turn, packets, now);
@@ -397,7 +397,7 @@ impl Announcements {
     }
 
     /// When the next announcement is due.
-    pub(crate) fn next_turn(&self) -> Option<Instant> {
+    pub fn next_turn(&self) -> Option<Instant> {
         match self.link {
             LinkState::Up => self.queue.next(),
             LinkState::Down { .. } => None,
@@ -405,7 +405,7 @@ impl Announcements {
     }
 
     /// When [`Self::handle_timeout`] next has something to do.
-    pub(crate) fn next_timeout(&self) -> Option<Instant> {
+    pub fn next_timeout(&self) -> Option<Instant> {
         let flap_until = match self.link {
             LinkState::Up => None,
             LinkState::Down { flap_until, .. } => flap_until,
@@ -415,7 +415,7 @@ impl Announcements {
     }
 
     /// Ends the grace periods, the conflicts and the tolerance of a flap. Returns whether the status may have changed.
-    pub(crate) fn handle_timeout(&mut self, now: Instant) -> bool {
+    pub fn handle_timeout(&mut self, now: Instant) -> bool {
         if self.next_timeout().is_none_or(|at| now < at) {
             return false;
         }
@@ -564,7 +564,7 @@ impl Announcements {
 
 /// What an announcement has changed.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct SendEffects {
+pub struct SendEffects {
     /// Whether it was the first announcement of the VIP in this term and on this link.
     pub(super) is_first: bool,
     /// Whether the VIP was contested or could not be announced before.

@@ -6,8 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::base::time::Instant;
-use crate::base::vip::Vip;
+use vipcast_base::time::Instant;
+use vipcast_base::vip::Vip;
 
 /// The delays between the first announcements, which cover packet loss and slow MAC learning.
 const INITIAL_INTERVALS: [Duration; 4] =
@@ -38,12 +38,12 @@ pub(crate) enum Reason {
 
 /// An announcement that is waiting to be sent. Turns sort by urgency.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Turn {
+pub struct Turn {
     pub(crate) reason: Reason,
     pub(crate) is_service: bool,
     /// When it is due, unless [`PERIODIC_PAUSE`] delays it.
     at: Instant,
-    pub(crate) vip: Vip,
+    pub vip: Vip,
 }
 
 impl Turn {

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use crate::base::message::Message;
-use crate::base::time::Instant;
-use crate::host::net::Mac;
-use crate::host::net::lan::{ClaimKind, ObservedClaim};
+use vipcast_base::message::Message;
+use vipcast_base::time::Instant;
+use vipcast_host::net::Mac;
+use vipcast_host::net::lan::{ClaimKind, ObservedClaim};
 
 /// How long a conflict is reported after its last packet.
 const CONFLICT_TTL: Duration = Duration::from_secs(30);

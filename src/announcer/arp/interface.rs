@@ -15,13 +15,13 @@ use self::sockets::{LinkError, SenderFilter};
 use super::cadence::{Reason, Turn};
 use super::responders::Responders;
 use super::{Announcements, ArpSettings, LinkFault};
-use crate::base::clock::{Timer, now};
-use crate::base::keyed::Set;
-use crate::base::observed::BackendStatus;
-use crate::base::time::Instant;
-use crate::base::vip::{Announcement, Deadlines, Vip};
-use crate::host::net::Lan;
-use crate::host::net::lan::{LanPacket, ObservedClaim, describe_host};
+use vipcast_base::keyed::Set;
+use vipcast_base::observed::BackendStatus;
+use vipcast_base::time::Instant;
+use vipcast_base::vip::{Announcement, Deadlines, Vip};
+use vipcast_host::net::Lan;
+use vipcast_host::net::lan::{LanPacket, ObservedClaim, describe_host};
+use vipcast_runtime::clock::{Timer, now};
 
 /// How often the progress of a long burst is reported. Each report wakes every reader of the announcer's state.
 const REPORT_INTERVAL: Duration = Duration::from_millis(250);

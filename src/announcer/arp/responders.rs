@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::net::IpAddr;
 
-use crate::host::net::{ArpResponder, Lan, NdpResponder};
+use vipcast_host::net::{ArpResponder, Lan, NdpResponder};
 
 /// The responders of one interface. Each is open only while it has something to answer for.
 #[derive(Debug, Default)]

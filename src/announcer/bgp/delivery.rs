@@ -8,11 +8,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ipnetwork::IpNetwork;
 
-use crate::base::keyed::{Map, Set};
-use crate::base::observed::BackendStatus;
-use crate::base::vip::Vip;
-use crate::protocols::bgp::adj_out::Unsendable;
-use crate::protocols::bgp::{Advertised, PeerKey, PeerStatus, RouteSet};
+use vipcast_base::keyed::{Map, Set};
+use vipcast_base::observed::BackendStatus;
+use vipcast_base::vip::Vip;
+use vipcast_protocols::bgp::adj_out::Unsendable;
+use vipcast_protocols::bgp::{Advertised, PeerKey, PeerStatus, RouteSet};
 
 /// The delivery state of all routes. An update evaluates only the routes that it affects.
 #[derive(Debug, Default)]
@@ -214,9 +214,9 @@ mod tests {
     use proptest::test_runner::RngSeed;
 
     use super::*;
-    use crate::base::time::{Instant, Until};
-    use crate::base::vip::{Announcement, GrantKey, PeerHost};
-    use crate::protocols::bgp::fsm::StateName;
+    use vipcast_base::time::{Instant, Until};
+    use vipcast_base::vip::{Announcement, GrantKey, PeerHost};
+    use vipcast_protocols::bgp::fsm::StateName;
 
     const T0: Instant = Instant::from_boot(Duration::ZERO);
 

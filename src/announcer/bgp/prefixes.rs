@@ -10,9 +10,9 @@ use std::sync::Arc;
 
 use ipnetwork::IpNetwork;
 
-use crate::base::keyed::Map;
-use crate::base::time::Until;
-use crate::base::vip::{Announcement, Claim, Interface, Route, Via, Vip};
+use vipcast_base::keyed::Map;
+use vipcast_base::time::Until;
+use vipcast_base::vip::{Announcement, Claim, Interface, Route, Via, Vip};
 
 /// The prefixes that claims yield.
 #[derive(Debug, Default)]

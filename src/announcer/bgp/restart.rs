@@ -6,27 +6,27 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
-use crate::base::clock::now;
-use crate::base::observed::AnnouncerState;
-use crate::base::publish;
-use crate::base::tasks::Tasks;
-use crate::base::time::Instant;
-use crate::base::vip::{DesiredVip, Facts, Grant, Nodes, ServiceClaims, Via, Vip};
-use crate::protocols::bgp::{GracefulRestart, Loading, RouteSet, Speaker};
-use crate::settings::Config;
+use vipcast_base::observed::AnnouncerState;
+use vipcast_base::time::Instant;
+use vipcast_base::vip::{DesiredVip, Facts, Grant, Nodes, ServiceClaims, Via, Vip};
+use vipcast_protocols::bgp::{GracefulRestart, Loading, RouteSet, Speaker};
+use vipcast_runtime::clock::now;
+use vipcast_runtime::publish;
+use vipcast_runtime::tasks::Tasks;
+use vipcast_settings::Config;
 
 /// How long a declared peer retains the routes: the default of FRR, which MetalLB does not change.
 const DECLARED_RESTART_TIME: Duration = Duration::from_secs(120);
 
 /// Whether declared peers may have Graceful Restart. A shutdown unbinds the control-plane VIP unless the flags enable
 /// Graceful Restart too, so its route must not stay.
-pub(crate) fn is_allowed_for_declared_peers(config: &Config) -> bool {
+pub fn is_allowed_for_declared_peers(config: &Config) -> bool {
     let has_control_plane_routes = config.bgp.is_on && !config.vips.is_empty();
     config.metallb_namespace.is_some() && (!has_control_plane_routes || config.graceful_restart.is_some())
 }
 
 /// Enables Graceful Restart on the speaker, for the peers that may have it.
-pub(crate) fn enable(
+pub fn enable(
     tasks: &mut Tasks,
     mut speaker: Speaker,
     config: &Config,
@@ -151,9 +151,9 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::base::observed::BindFailure;
-    use crate::base::time::Until;
-    use crate::base::vip::{Announcement, Claim, Leftovers, ObjectName, Preference, Route, Tenure};
+    use vipcast_base::observed::BindFailure;
+    use vipcast_base::time::Until;
+    use vipcast_base::vip::{Announcement, Claim, Leftovers, ObjectName, Preference, Route, Tenure};
 
     const CONTROL_PLANE: Vip = Vip::new(IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)));
     const SERVICE: Vip = Vip::new(IpAddr::V4(Ipv4Addr::new(192, 0, 2, 2)));

@@ -8,14 +8,14 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use crate::base::clock::now;
-use crate::base::peer::DeclaredPeer;
-use crate::base::publish;
-use crate::base::tasks::Tasks;
-use crate::base::time::LogThrottle;
-use crate::host::net::{LinkWatch, Links};
-use crate::protocols::bgp::{HostAddresses, PeerKey, PeerSettings, PeerStatus, SpeakerConfig, SpeakerHandle};
-use crate::settings::{Config, LeaseConfig, ROUTER_SLACK};
+use vipcast_base::peer::DeclaredPeer;
+use vipcast_base::time::LogThrottle;
+use vipcast_host::net::{LinkWatch, Links};
+use vipcast_protocols::bgp::{HostAddresses, PeerKey, PeerSettings, PeerStatus, SpeakerConfig, SpeakerHandle};
+use vipcast_runtime::clock::now;
+use vipcast_runtime::publish;
+use vipcast_runtime::tasks::Tasks;
+use vipcast_settings::{Config, LeaseConfig, ROUTER_SLACK};
 
 /// The pause after the kernel did not list the links.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -23,7 +23,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const MIN_HOLD_TIME: u64 = 3;
 
 /// The speaker's configuration. No session may use a VIP as its source, because the VIP can move to another node.
-pub(crate) fn settings(config: &Config, router_id: Ipv4Addr) -> SpeakerConfig {
+pub fn settings(config: &Config, router_id: Ipv4Addr) -> SpeakerConfig {
     let vips = config.vip_addresses();
     let mut peers = config.bgp.peers.clone();
     for peer in &mut peers {
@@ -54,7 +54,7 @@ fn needs_one_family(config: &Config, peer: &PeerSettings) -> bool {
 }
 
 /// Passes the declared peers to the speaker. `vips` are those of the control plane, which no session may use as source.
-pub(crate) async fn follow_declared_peers(
+pub async fn follow_declared_peers(
     mut declared: publish::Receiver<Vec<DeclaredPeer>>,
     mut vips: publish::Receiver<Vec<IpAddr>>,
     speaker: SpeakerHandle,
@@ -78,7 +78,7 @@ pub(crate) async fn follow_declared_peers(
 }
 
 /// Starts the link watch, retrying until it succeeds, and publishes the host's addresses for the speaker.
-pub(crate) async fn watch_links(tasks: &mut Tasks) -> (publish::Receiver<Links>, publish::Receiver<HostAddresses>) {
+pub async fn watch_links(tasks: &mut Tasks) -> (publish::Receiver<Links>, publish::Receiver<HostAddresses>) {
     let (watch, links_rx) = open_link_watch().await;
     tasks.spawn("link watch", watch.run());
 
@@ -127,7 +127,7 @@ fn host_addresses(links: &Links) -> HostAddresses {
 ///
 /// A router keeps the route of an unreachable leader until its hold timer expires. If another node can take the lease
 /// before that, the router has both routes, and only their attributes make it choose the new one.
-pub(crate) fn warn_of_long_holds(
+pub fn warn_of_long_holds(
     mut status: publish::Receiver<BTreeMap<PeerKey, PeerStatus>>,
     lease: LeaseConfig,
     config: &Config,
@@ -205,7 +205,7 @@ fn hold_time_warning(hold_time: Option<Duration>, lease: &LeaseConfig) -> Option
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::host::net::Link;
+    use vipcast_host::net::Link;
 
     fn lease() -> LeaseConfig {
         LeaseConfig {
@@ -244,9 +244,9 @@ mod tests {
 
     #[test]
     fn a_session_offers_the_other_family_only_if_it_may_carry_it() {
-        use crate::wire::bgp::Family::{Ipv4Unicast as V4, Ipv6Unicast as V6};
+        use vipcast_wire::bgp::Family::{Ipv4Unicast as V4, Ipv6Unicast as V6};
         let offered = |flags: &[(&str, &str)]| {
-            let speaker = settings(&crate::settings::testing::config(flags, &[]), Ipv4Addr::LOCALHOST);
+            let speaker = settings(&vipcast_settings::testing::config(flags, &[]), Ipv4Addr::LOCALHOST);
             Vec::from_iter(speaker.peers[0].families.clone())
         };
         let over_ipv6 = ("bgppeers", "[fd00::1]:65001");
@@ -264,7 +264,7 @@ mod tests {
         ] {
             assert_eq!(offered(&[flag]), [V4, V6], "{flag:?}");
         }
-        let reloadable = Config { has_file: true, ..crate::settings::testing::config(&[], &[]) };
+        let reloadable = Config { has_file: true, ..vipcast_settings::testing::config(&[], &[]) };
         assert_eq!(settings(&reloadable, Ipv4Addr::LOCALHOST).peers[0].families, [V4, V6].into());
     }
 }

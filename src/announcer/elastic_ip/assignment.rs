@@ -3,9 +3,9 @@
 //! The API has no atomic move: one assignment is deleted and another created. Deletion is by ID, so it never removes a
 //! newer assignment. Assigning an address that is already assigned fails.
 
-use crate::announcer::backend::Directive;
-use crate::base::time::{Instant, Until};
-use crate::base::vip::Deadlines;
+use crate::backend::Directive;
+use vipcast_base::time::{Instant, Until};
+use vipcast_base::vip::Deadlines;
 
 /// The device to which the provider has assigned an address. `id` identifies the assignment, not the device.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -156,7 +156,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::base::vip::Announcement;
+    use vipcast_base::vip::Announcement;
 
     const TERM: u64 = 7;
     const NOW: Instant = Instant::from_boot(Duration::from_secs(9));

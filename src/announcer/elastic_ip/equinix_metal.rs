@@ -5,12 +5,12 @@ use std::net::IpAddr;
 
 use super::assignment::Assignee;
 use super::{ApiFailure, Assignments, ElasticIpApi, ElasticIpBackend, ElasticIpStatuses, ElasticIpSync};
-use crate::base::provider::ProviderStatuses;
-use crate::base::publish;
-use crate::base::tasks::Tasks;
-use crate::base::vip::Vip;
-use crate::integrations::provider::metal::{Assignment, Metal, MetalError, Retry, retry_delay};
-use crate::settings::MetalConfig;
+use vipcast_base::provider::ProviderStatuses;
+use vipcast_base::vip::Vip;
+use vipcast_integrations::provider::metal::{Assignment, Metal, MetalError, Retry, retry_delay};
+use vipcast_runtime::publish;
+use vipcast_runtime::tasks::Tasks;
+use vipcast_settings::MetalConfig;
 
 /// The handles of a running Elastic IP task.
 pub(crate) struct Handles {
@@ -105,7 +105,7 @@ impl ElasticIpApi for Equinix {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::settings::{MetalDevice, MetalProject};
+    use vipcast_settings::{MetalDevice, MetalProject};
 
     #[test]
     fn other_requests_do_not_reset_the_backoff_of_an_assignment() {

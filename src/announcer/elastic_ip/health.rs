@@ -6,10 +6,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::base::message::Message;
-use crate::base::provider::{AssignmentProgress, ProviderAccess, ProviderStatus, ProviderStatuses};
-use crate::base::time::Instant;
-use crate::base::vip::Vip;
+use vipcast_base::message::Message;
+use vipcast_base::provider::{AssignmentProgress, ProviderAccess, ProviderStatus, ProviderStatuses};
+use vipcast_base::time::Instant;
+use vipcast_base::vip::Vip;
 
 /// The maximum interval between two polls.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_secs(32);

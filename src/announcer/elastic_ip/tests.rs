@@ -1,12 +1,12 @@
 use std::sync::{Arc, Mutex};
 
 use super::*;
-use crate::announcer::backend::Directive;
-use crate::base::captured_log::CapturedLog;
-use crate::base::clock::sleep_until;
-use crate::base::provider::{AssignmentProgress, ProviderAccess, ProviderStatus};
-use crate::base::time::Until;
-use crate::base::vip::Announcement;
+use crate::backend::Directive;
+use vipcast_base::provider::{AssignmentProgress, ProviderAccess, ProviderStatus};
+use vipcast_base::time::Until;
+use vipcast_base::vip::Announcement;
+use vipcast_runtime::captured_log::CapturedLog;
+use vipcast_runtime::clock::sleep_until;
 
 const DEADLINE: Duration = Duration::from_secs(10);
 const OWN: &str = "own";
@@ -338,7 +338,7 @@ async fn a_handover_cancels_a_request_long_before_the_lease_ends() {
     api.with(|provider| provider.hangs = true);
     let mut harness = Harness::start(holder(3_600_000), api.clone());
     harness.wait_for_request("look").await;
-    crate::host::namespace::expect_idle().await;
+    vipcast_host::namespace::expect_idle().await;
     api.with(|provider| provider.hangs = false);
     harness.directive(None);
     harness.wait(|status| status.here == Some(false)).await;

@@ -1,15 +1,15 @@
-//! Applies new facts and the notifications of the kernel, and marks the VIPs that they affect.
+//! Applies new facts and the notifications of the kernel, and marks the VIPs that they affect. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::Reconciler;
 use super::pending::Step;
-use crate::announcer::operation::Operation;
-use crate::base::vip::{Claim, Facts, Vip};
+use crate::operation::Operation;
+use vipcast_base::vip::{Claim, Facts, Vip};
 
 impl Reconciler {
     /// Adopts new claims and grants.
-    pub(crate) fn set_facts(&mut self, facts: &Facts) {
+    pub fn set_facts(&mut self, facts: &Facts) {
         let changed: BTreeSet<Vip> = facts.changed_vips(&self.facts).collect();
         self.track_added(facts, &changed);
         // A Service may be deleted before its address was checked for a binding from a previous run.
@@ -70,7 +70,7 @@ impl Reconciler {
 
     /// Handles the kernel's report that an address was removed. `None` means that any may have been. Returns `false`
     /// if the removal was expected, so that nothing has changed.
-    pub(crate) fn handle_removal(&mut self, removed: Option<Vip>) -> bool {
+    pub fn handle_removal(&mut self, removed: Option<Vip>) -> bool {
         let Some(vip) = removed else {
             // An expiry may be among the changes. That of the anchor is reported in no other way.
             if self.policy.expires {

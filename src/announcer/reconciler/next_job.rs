@@ -1,4 +1,4 @@
-//! Chooses the next kernel job: one operation on a batch of VIPs.
+//! Chooses the next kernel job: one operation on a batch of VIPs. Pure.
 //!
 //! Only one job runs at a time, so the order in [`Reconciler::choose_job`] decides what may have to wait. The exception
 //! is a renewal of the anchor, the address whose lifetime many VIPs share ([`super::shared_lifetime`]).
@@ -13,10 +13,10 @@ use super::pending::Step;
 use super::shared_lifetime::VipRange;
 use super::verification::Scope;
 use super::{ANCHOR, Reconciler, RunningJob};
-use crate::announcer::operation::{Operation, Request};
-use crate::base::time::{Instant, Until, lifetime};
-use crate::base::vip::{Announcement, DesiredVip, Interface, Tenure, Vip};
-use crate::host::net::Binding;
+use crate::operation::{Operation, Request};
+use vipcast_base::time::{Instant, Until, lifetime};
+use vipcast_base::vip::{Announcement, DesiredVip, Interface, Tenure, Vip};
+use vipcast_host::net::Binding;
 
 /// The maximum number of addresses per job. Those of one job are advertised while the next one runs.
 const BATCH_SIZE: usize = 1000;
@@ -43,7 +43,7 @@ impl NextJob {
 impl Reconciler {
     /// The most urgent job, unless one is running. It then counts as running until [`Self::finish`]. At most
     /// `max_probes` of its addresses need a conflict probe.
-    pub(crate) fn next_job(&mut self, now: Instant, max_probes: usize) -> Option<Request> {
+    pub fn next_job(&mut self, now: Instant, max_probes: usize) -> Option<Request> {
         // A job could overtake a renewal of the anchor, which would then undo a shortening of the shared lifetime.
         if self.job.is_some() || self.is_renewing_anchor {
             return None;

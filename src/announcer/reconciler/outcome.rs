@@ -1,17 +1,17 @@
-//! Applies the result of a kernel job.
+//! Applies the result of a kernel job. Pure.
 //!
 //! The result for each VIP is `Ok(true)` if the job added, removed or found the address, and `Ok(false)` otherwise.
 
 use super::{ANCHOR, RETRY_INTERVAL, Reconciler};
-use crate::announcer::operation::{FinishedJob, JobError, Operation};
-use crate::base::observed::{BindCause, BindFailure};
-use crate::base::time::{Instant, lifetime};
-use crate::base::vip::Vip;
+use crate::operation::{FinishedJob, JobError, Operation};
+use vipcast_base::observed::{BindCause, BindFailure};
+use vipcast_base::time::{Instant, lifetime};
+use vipcast_base::vip::Vip;
 
 impl Reconciler {
     /// Handles the result of [`Self::next_job`]. `is_shared` tells whether the kernel has given a VIP the shared
     /// lifetime.
-    pub(crate) fn finish(&mut self, now: Instant, job: FinishedJob, is_shared: impl Fn(Vip) -> bool) {
+    pub fn finish(&mut self, now: Instant, job: FinishedJob, is_shared: impl Fn(Vip) -> bool) {
         let FinishedJob { operation, vips, outcomes } = job;
         self.job = None;
         // Each request of a long job sets the lifetime again, rounded down, so the last one counts.

@@ -1,8 +1,8 @@
-//! The VIPs that wait for a kernel job.
+//! The VIPs that wait for a kernel job. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::base::vip::Vip;
+use vipcast_base::vip::Vip;
 
 /// What the kernel has to do for a VIP.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

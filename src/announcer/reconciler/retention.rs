@@ -1,4 +1,4 @@
-//! Keeps an address bound after its route has ended, for as long as [`Facts::retention_of`] allows.
+//! Keeps an address bound after its route has ended, for as long as [`Facts::retention_of`] allows. Pure.
 //!
 //! ```text
 //! bound ─ route ends ─► retained ─ wanted again ─► bound
@@ -12,9 +12,9 @@ use std::time::Duration;
 
 use super::Reconciler;
 use super::pending::Step;
-use crate::announcer::unbinding::is_foreign;
-use crate::base::time::Instant;
-use crate::base::vip::{Retention, Vip};
+use crate::unbinding::is_foreign;
+use vipcast_base::time::Instant;
+use vipcast_base::vip::{Retention, Vip};
 
 /// How long routers may take to apply an update.
 const CONVERGENCE_TIME: Duration = Duration::from_secs(1);

@@ -1,9 +1,9 @@
-//! Lets VIPs take turns, in ascending order of their addresses.
+//! Lets VIPs take turns, in ascending order of their addresses. Pure.
 
 use std::ops::Bound;
 
 use super::shared_lifetime::VipRange;
-use crate::base::vip::Vip;
+use vipcast_base::vip::Vip;
 
 /// A position in a set of VIPs that may change between turns.
 #[derive(Clone, Debug, Default)]

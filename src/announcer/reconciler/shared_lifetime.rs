@@ -11,8 +11,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::time::Duration;
 
-use crate::base::time::{Instant, LATE, Until, lifetime};
-use crate::base::vip::{Deadline, Deadlines, DesiredVip, GrantKey, Vip};
+use vipcast_base::time::{Instant, LATE, Until, lifetime};
+use vipcast_base::vip::{Deadline, Deadlines, DesiredVip, GrantKey, Vip};
 
 /// With up to this many Service addresses, each has its own lifetime and `ip address` shows it.
 const MAX_SEPARATE: usize = 64;
@@ -249,7 +249,7 @@ fn deadline_of(desired: &DesiredVip) -> Deadline {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::vip::Announcement;
+    use vipcast_base::vip::Announcement;
 
     fn at(millis: u64) -> Instant {
         Instant::from_boot(Duration::from_millis(millis))

@@ -11,12 +11,12 @@ use rand::seq::IndexedRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
 
 use super::*;
-use crate::announcer::backend::Directive;
-use crate::announcer::operation::{FinishedJob, JobError, Request};
-use crate::announcer::schedule::reference::{BoundAddresses, plan_directives, steps};
-use crate::base::observed::BindFailure;
-use crate::base::time::Until;
-use crate::base::vip::{
+use crate::backend::Directive;
+use crate::operation::{FinishedJob, JobError, Request};
+use crate::schedule::reference::{BoundAddresses, plan_directives, steps};
+use vipcast_base::observed::BindFailure;
+use vipcast_base::time::Until;
+use vipcast_base::vip::{
     Assignment, Grant, Interface, Nodes, ObjectName, Owner, Preference, Rank, Role, RoleGrant, Tenure, Via, desired_of,
 };
 

@@ -1,11 +1,11 @@
-//! Decides when bound addresses are verified, and which.
+//! Decides when bound addresses are verified, and which. Pure.
 //!
 //! A verification binds an address again, which restores it if another program has removed it. It takes two jobs:
 //! one for the VIPs that are bound separately, and one for the routes that share a lifetime.
 
 use std::time::Duration;
 
-use crate::base::time::Instant;
+use vipcast_base::time::Instant;
 
 /// How often addresses are verified, in case of a change that the kernel does not report.
 const INTERVAL: Duration = Duration::from_secs(15);

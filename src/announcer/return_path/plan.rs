@@ -10,13 +10,13 @@ use std::sync::Arc;
 
 use ipnetwork::IpNetwork;
 
-use crate::base::ip_version::IpVersion;
-use crate::base::keyed::Set;
-use crate::base::observed::AnnouncerState;
-use crate::base::vip::{Facts, Interface, Vip};
-use crate::host::net::return_path::{DefaultRoute, Network};
-use crate::host::net::{LOOPBACK, Link, Links};
-use crate::protocols::bgp::{PeerHost, PeerKey, PeerStatus};
+use vipcast_base::ip_version::IpVersion;
+use vipcast_base::keyed::Set;
+use vipcast_base::observed::AnnouncerState;
+use vipcast_base::vip::{Facts, Interface, Vip};
+use vipcast_host::net::return_path::{DefaultRoute, Network};
+use vipcast_host::net::{LOOPBACK, Link, Links};
+use vipcast_protocols::bgp::{PeerHost, PeerKey, PeerStatus};
 
 /// Everything that the plan depends on, except the default routes. The links of pods are left out, so that it does not
 /// change when they do.
@@ -286,7 +286,7 @@ mod tests {
     use rand::{RngExt as _, SeedableRng as _};
 
     use super::*;
-    use crate::base::vip::{Claim, Nodes};
+    use vipcast_base::vip::{Claim, Nodes};
 
     fn ip(text: &str) -> IpAddr {
         text.parse().unwrap()

@@ -5,8 +5,8 @@
 
 use std::collections::BTreeSet;
 
-use crate::base::vip::Vip;
-use crate::host::net::BoundByOthers;
+use vipcast_base::vip::Vip;
+use vipcast_host::net::BoundByOthers;
 
 /// Finds the orphans among the *strays*: the routes with our protocol number that this process does not manage.
 #[derive(Debug, Default)]

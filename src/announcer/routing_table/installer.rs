@@ -8,15 +8,15 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use super::cleaner::Cleaner;
-use crate::announcer::job::{KERNEL_TIMEOUT, with_timeout};
-use crate::base::clock::{Timer, now};
-use crate::base::keyed::{Map, Set};
-use crate::base::message::Message;
-use crate::base::publish;
-use crate::base::time::{Instant, LogThrottle};
-use crate::base::vip::{Facts, Vip};
-use crate::host::net::monitor::{Monitor, Subject};
-use crate::host::net::{self, Addresses};
+use crate::job::{KERNEL_TIMEOUT, with_timeout};
+use vipcast_base::keyed::{Map, Set};
+use vipcast_base::message::Message;
+use vipcast_base::time::{Instant, LogThrottle};
+use vipcast_base::vip::{Facts, Vip};
+use vipcast_host::net::monitor::{Monitor, Subject};
+use vipcast_host::net::{self, Addresses};
+use vipcast_runtime::clock::{Timer, now};
+use vipcast_runtime::publish;
 
 /// The delay before a failed operation is retried.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
@@ -375,8 +375,8 @@ impl ManagedRoutes {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::time::Until;
-    use crate::base::vip::{Claim, Grant, Nodes, Preference, Tenure};
+    use vipcast_base::time::Until;
+    use vipcast_base::vip::{Claim, Grant, Nodes, Preference, Tenure};
 
     fn vip(last: u8) -> Vip {
         Vip::new([192, 0, 2, last].into())

@@ -1,9 +1,9 @@
 //! Evaluates all VIPs at once, as the reference for the tests of the rules and of the reconciler.
 
 use super::{AddressState, directive};
-use crate::announcer::backend::Directives;
-use crate::base::keyed::{Map, Set};
-use crate::base::vip::{Facts, Vip, VipSet};
+use crate::backend::Directives;
+use vipcast_base::keyed::{Map, Set};
+use vipcast_base::vip::{Facts, Vip, VipSet};
 
 /// The observed address state.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -5,16 +5,16 @@ use std::time::Duration;
 use rustix::thread::CapabilitySet;
 
 use super::node::{ETH0, ETH1, HOUR, Node, Switch, VIP, grant, is_bound, lifetime, service, serving, vip};
-use crate::announcer::arp::ArpSettings;
-use crate::announcer::backend::{Directive, Directives};
-use crate::announcer::{ArpBackend, Backend};
-use crate::base::clock::now;
-use crate::base::publish;
-use crate::base::time::Until;
-use crate::base::vip::{Announcement, Claim, Facts, Grant, Interface, Leftovers, Nodes, Tenure, Via};
-use crate::host::namespace::{expect, expect_idle, ip, set_capability, sysctl, until};
-use crate::host::net::lan::ClaimKind;
-use crate::host::net::{ANCHOR, LinkWatch, Mac};
+use crate::arp::ArpSettings;
+use crate::backend::{Directive, Directives};
+use crate::{ArpBackend, Backend};
+use vipcast_base::time::Until;
+use vipcast_base::vip::{Announcement, Claim, Facts, Grant, Interface, Leftovers, Nodes, Tenure, Via};
+use vipcast_host::namespace::{expect, expect_idle, ip, set_capability, sysctl, until};
+use vipcast_host::net::lan::ClaimKind;
+use vipcast_host::net::{ANCHOR, LinkWatch, Mac};
+use vipcast_runtime::clock::now;
+use vipcast_runtime::publish;
 
 const VIP6: &str = "fd00::40";
 

@@ -4,59 +4,59 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 
-use crate::announcer::Announcer;
-use crate::announcer::backends::{self, Backends};
-use crate::announcer::bgp::speaker;
-use crate::base::clock::now;
-use crate::base::observed::AnnouncerState;
-use crate::base::publish;
-use crate::base::tasks::Tasks;
-use crate::base::time::{Instant, Until};
-use crate::base::vip::{Claim, Facts, Grant, Nodes, ObjectName, Owner, Preference, Tenure, Vip, by_address};
-use crate::host::namespace::{Neighbor, TIMEOUT, expect, ip, is_up, isolate, until};
-use crate::host::net::lan::{ClaimKind, ObservedClaim};
-use crate::host::net::{Lan, LinkWatch, Links, Mac, removals};
-use crate::protocols::bgp::{HostAddresses, RouteSet, Speaker, SpeakerHandle};
-use crate::settings::testing::config;
+use crate::Announcer;
+use crate::backends::{self, Backends};
+use crate::bgp::speaker;
+use vipcast_base::observed::AnnouncerState;
+use vipcast_base::time::{Instant, Until};
+use vipcast_base::vip::{Claim, Facts, Grant, Nodes, ObjectName, Owner, Preference, Tenure, Vip, by_address};
+use vipcast_host::namespace::{Neighbor, TIMEOUT, expect, ip, is_up, isolate, until};
+use vipcast_host::net::lan::{ClaimKind, ObservedClaim};
+use vipcast_host::net::{Lan, LinkWatch, Links, Mac, removals};
+use vipcast_protocols::bgp::{HostAddresses, RouteSet, Speaker, SpeakerHandle};
+use vipcast_runtime::clock::now;
+use vipcast_runtime::publish;
+use vipcast_runtime::tasks::Tasks;
+use vipcast_settings::testing::config;
 
 /// The control plane's address.
-pub(in crate::announcer) const VIP: &str = "10.0.0.40";
+pub(crate) const VIP: &str = "10.0.0.40";
 /// The MAC addresses of the node's eth0 and eth1.
-pub(in crate::announcer) const ETH0: Mac = Mac([2, 0, 0, 0, 0, 0x10]);
-pub(in crate::announcer) const ETH1: Mac = Mac([2, 0, 0, 0, 0, 0x11]);
-pub(in crate::announcer) const HOUR: Duration = Duration::from_secs(3600);
+pub(crate) const ETH0: Mac = Mac([2, 0, 0, 0, 0, 0x10]);
+pub(crate) const ETH1: Mac = Mac([2, 0, 0, 0, 0, 0x11]);
+pub(crate) const HOUR: Duration = Duration::from_secs(3600);
 
-pub(in crate::announcer) async fn current_links() -> Links {
+pub(crate) async fn current_links() -> Links {
     Links::clone(&LinkWatch::new().await.unwrap().1.get())
 }
 
-pub(in crate::announcer) fn vip(address: &str) -> Vip {
+pub(crate) fn vip(address: &str) -> Vip {
     Vip::new(address.parse().unwrap())
 }
 
-pub(in crate::announcer) fn service(address: &str) -> Claim {
+pub(crate) fn service(address: &str) -> Claim {
     Claim { owner: Owner::Service(ObjectName::new("a", address)), ..Claim::new(vip(address), Nodes::Healthy) }
 }
 
-pub(in crate::announcer) fn grant(tenure: Tenure, lasting: Duration) -> Grant {
+pub(crate) fn grant(tenure: Tenure, lasting: Duration) -> Grant {
     Grant::Advertise { until: Until::At(now() + lasting), term: Some(7), tenure, preference: Preference::default() }
 }
 
 /// This node leads for an hour, and serves these Services.
-pub(in crate::announcer) fn serving(claims: impl IntoIterator<Item = Claim>) -> Facts {
+pub(crate) fn serving(claims: impl IntoIterator<Item = Claim>) -> Facts {
     let grants = [(Nodes::Healthy, grant(Tenure::Settled, HOUR))].into();
     Facts { services: by_address(claims), grants, ..Facts::default() }
 }
 
 /// A switch that is also a host on the LAN, with the addresses 10.0.0.254 and fe80::fe.
-pub(in crate::announcer) struct Switch {
-    pub(in crate::announcer) host: Neighbor,
-    pub(in crate::announcer) lan: Lan,
+pub(crate) struct Switch {
+    pub(crate) host: Neighbor,
+    pub(crate) lan: Lan,
 }
 
 impl Switch {
     /// Isolates this thread, and connects its eth0 and eth1.
-    pub(in crate::announcer) async fn start() -> Self {
+    pub(crate) async fn start() -> Self {
         const INDEX: u32 = 100;
         const MAC: Mac = Mac([2, 0, 0, 0, 0, 0xfe]);
         isolate();
@@ -75,7 +75,7 @@ impl Switch {
         switch
     }
 
-    pub(in crate::announcer) async fn connect(&self, name: &str, mac: Mac) {
+    pub(crate) async fn connect(&self, name: &str, mac: Mac) {
         self.host.cable(name).await;
         ip(&format!("link set {name} address {mac}"));
         self.host.ip(&format!("link set {name} master br0"));
@@ -83,12 +83,12 @@ impl Switch {
     }
 
     /// Reads claims until `is_last` says so.
-    pub(in crate::announcer) async fn listen(&self, what: &str, mut is_last: impl FnMut(ObservedClaim) -> bool) {
+    pub(crate) async fn listen(&self, what: &str, mut is_last: impl FnMut(ObservedClaim) -> bool) {
         expect(what, async { while !self.lan.receive_claims().await.unwrap().into_iter().any(&mut is_last) {} }).await;
     }
 
     /// Waits until each address has been announced from this MAC address.
-    pub(in crate::announcer) async fn expect_announced(&self, addresses: &[&str], mac: Mac) {
+    pub(crate) async fn expect_announced(&self, addresses: &[&str], mac: Mac) {
         let mut missing: BTreeSet<IpAddr> = addresses.iter().map(|address| vip(address).address()).collect();
         self.listen(&format!("announcements of {addresses:?} from {mac}"), |seen| {
             if seen.mac == mac && seen.claim == ClaimKind::Announced {
@@ -100,7 +100,7 @@ impl Switch {
     }
 
     /// Asks for the addresses in order, and returns those that are answered. The last one must be.
-    pub(in crate::announcer) async fn answered(&self, addresses: &[&str]) -> BTreeSet<String> {
+    pub(crate) async fn answered(&self, addresses: &[&str]) -> BTreeSet<String> {
         for address in addresses {
             self.lan.probe(vip(address).address()).unwrap();
         }
@@ -118,20 +118,20 @@ impl Switch {
 }
 
 /// A running announcer. Its BGP speaker does not run.
-pub(in crate::announcer) struct Node {
-    pub(in crate::announcer) facts: publish::Sender<Facts>,
-    pub(in crate::announcer) state: publish::Receiver<AnnouncerState>,
-    pub(in crate::announcer) routes: publish::Receiver<RouteSet>,
-    pub(in crate::announcer) host_addresses: publish::Receiver<HostAddresses>,
+pub(crate) struct Node {
+    pub(crate) facts: publish::Sender<Facts>,
+    pub(crate) state: publish::Receiver<AnnouncerState>,
+    pub(crate) routes: publish::Receiver<RouteSet>,
+    pub(crate) host_addresses: publish::Receiver<HostAddresses>,
     /// The end of the shared lifetime, as running kernel jobs see it.
-    pub(in crate::announcer) shared_deadline: publish::Receiver<Option<Instant>>,
+    pub(crate) shared_deadline: publish::Receiver<Option<Instant>>,
     _speaker: (Speaker, SpeakerHandle),
     _tasks: Tasks,
 }
 
 impl Node {
     /// Starts in BGP mode on eth0, unless the flags say otherwise.
-    pub(in crate::announcer) async fn start(flags: &[(&str, &str)], first: Facts) -> Self {
+    pub(crate) async fn start(flags: &[(&str, &str)], first: Facts) -> Self {
         let config = config(&[&[("interface", "eth0"), ("address", VIP)], flags].concat(), &[]);
         let mut tasks = Tasks::default();
         let (facts, facts_rx) = publish::channel(first);
@@ -149,30 +149,30 @@ impl Node {
     }
 
     /// Starts in ARP mode, with a lease of ten minutes.
-    pub(in crate::announcer) async fn by_arp(flags: &[(&str, &str)], first: Facts) -> Self {
+    pub(crate) async fn by_arp(flags: &[(&str, &str)], first: Facts) -> Self {
         let lease = [("leaseDuration", "600"), ("leaseRenewDuration", "300"), ("leaseRetry", "60")];
         let mode = [("bgp", "false"), ("arp", "true"), ("leaderElection", "true")];
         Self::start(&[&mode, &lease, flags].concat(), first).await
     }
 
-    pub(in crate::announcer) fn set_grant(&self, grant: Grant) {
+    pub(crate) fn set_grant(&self, grant: Grant) {
         self.facts.update(|facts| facts.grants = [(Nodes::Healthy, grant)].into());
     }
 
-    pub(in crate::announcer) async fn wait(&mut self, is_reached: impl FnMut(&AnnouncerState) -> bool) {
+    pub(crate) async fn wait(&mut self, is_reached: impl FnMut(&AnnouncerState) -> bool) {
         let result = tokio::time::timeout(TIMEOUT, self.state.wait_for(is_reached)).await;
         assert!(result.is_ok_and(|state| state.is_ok()), "still {:?}", self.state.get());
     }
 
     /// Waits until the warning about this address contains the text.
-    pub(in crate::announcer) async fn wait_warning(&mut self, address: &str, text: &str) {
+    pub(crate) async fn wait_warning(&mut self, address: &str, text: &str) {
         let vip = vip(address);
         self.wait(|state| state.backend.warnings.get(&vip).is_some_and(|warning| warning.to_string().contains(text)))
             .await;
     }
 
     /// Waits until this address is announced to exactly these recipients.
-    pub(in crate::announcer) async fn wait_recipients(&mut self, address: &str, names: &[&str]) {
+    pub(crate) async fn wait_recipients(&mut self, address: &str, names: &[&str]) {
         let vip = vip(address);
         self.wait(|state| {
             let recipients = state.backend.recipients.get(&vip).into_iter().flatten();
@@ -183,11 +183,11 @@ impl Node {
 }
 
 /// The seconds after which the kernel removes an address. `None` if it is not bound, or does not expire.
-pub(in crate::announcer) fn lifetime(address: &str) -> Option<u64> {
+pub(crate) fn lifetime(address: &str) -> Option<u64> {
     let listing = ip(&format!("address show to {address}"));
     listing.split("valid_lft ").nth(1)?.split("sec").next()?.parse().ok()
 }
 
-pub(in crate::announcer) fn is_bound(address: &str) -> bool {
+pub(crate) fn is_bound(address: &str) -> bool {
     !ip(&format!("address show to {address}")).is_empty()
 }

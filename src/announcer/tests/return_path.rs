@@ -4,16 +4,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use super::node::{Switch, current_links, service, serving, vip};
-use crate::announcer::return_path::{self, Handle, Subscriptions};
-use crate::base::captured_log::CapturedLog;
-use crate::base::clock::now;
-use crate::base::observed::AnnouncerState;
-use crate::base::publish;
-use crate::base::tasks::Tasks;
-use crate::base::vip::{Facts, PeerHost};
-use crate::host::namespace::{exhaust_sockets, expect_idle, ip, is_up, pause_programs, run, until};
-use crate::host::net::{Link, Links};
-use crate::protocols::bgp::{PeerKey, PeerStatus};
+use crate::return_path::{self, Handle, Subscriptions};
+use vipcast_base::observed::AnnouncerState;
+use vipcast_base::vip::{Facts, PeerHost};
+use vipcast_host::namespace::{exhaust_sockets, expect_idle, ip, is_up, pause_programs, run, until};
+use vipcast_host::net::{Link, Links};
+use vipcast_protocols::bgp::{PeerKey, PeerStatus};
+use vipcast_runtime::captured_log::CapturedLog;
+use vipcast_runtime::clock::now;
+use vipcast_runtime::publish;
+use vipcast_runtime::tasks::Tasks;
 
 /// A node whose default route leads through eth0, and which serves 10.1.0.50 on the network of eth1.
 struct Node {

@@ -1,21 +1,21 @@
 //! What the announcer asks of the kernel for routed addresses: routing tables and retention.
 
 use super::node::{HOUR, Node, Switch, VIP, grant, lifetime, service, serving, vip};
-use crate::announcer::backend::{Directive, Directives};
-use crate::announcer::bgp::speaker;
-use crate::announcer::binder::Binder;
-use crate::announcer::{Backend, TableBackend, backends};
-use crate::base::captured_log::CapturedLog;
-use crate::base::observed::BackendStatus;
-use crate::base::publish;
-use crate::base::tasks::Tasks;
-use crate::base::time::Until;
-use crate::base::vip::{Announcement, Claim, Facts, Grant, Leftovers, Nodes, Retention, Route, Tenure, Via};
-use crate::host::namespace::{Neighbor, exhaust_sockets, expect, expect_idle, ip, isolate, until};
-use crate::host::net::{self, Addresses};
-use crate::settings::Config;
-use crate::settings::testing::config;
-use crate::wire::bgp::Origin;
+use crate::backend::{Directive, Directives};
+use crate::bgp::speaker;
+use crate::binder::Binder;
+use crate::{Backend, TableBackend, backends};
+use vipcast_base::observed::BackendStatus;
+use vipcast_base::time::Until;
+use vipcast_base::vip::{Announcement, Claim, Facts, Grant, Leftovers, Nodes, Retention, Route, Tenure, Via};
+use vipcast_host::namespace::{Neighbor, exhaust_sockets, expect, expect_idle, ip, isolate, until};
+use vipcast_host::net::{self, Addresses};
+use vipcast_runtime::captured_log::CapturedLog;
+use vipcast_runtime::publish;
+use vipcast_runtime::tasks::Tasks;
+use vipcast_settings::Config;
+use vipcast_settings::testing::config;
+use vipcast_wire::bgp::Origin;
 
 const TABLE: net::Table = net::Table { id: 198, protocol: 248, is_local: false };
 

@@ -8,20 +8,20 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
 use super::node::vip;
-use crate::announcer::bgp::{restart, speaker};
-use crate::base::captured_log::CapturedLog;
-use crate::base::clock::now;
-use crate::base::peer::DeclaredPeer;
-use crate::base::publish;
-use crate::base::tasks::Tasks;
-use crate::base::time::Until;
-use crate::base::vip::{Announcement, Facts, PeerHost};
-use crate::host::namespace::expect;
-use crate::protocols::bgp::fsm::{Negotiated, StateName};
-use crate::protocols::bgp::{PeerSettings, PeerStatus, RouteSet, Speaker};
-use crate::settings::Config;
-use crate::settings::testing::config;
-use crate::wire::bgp::{Capability, Family, Message, Open, Outgoing, Session, decode, encode};
+use crate::bgp::{restart, speaker};
+use vipcast_base::peer::DeclaredPeer;
+use vipcast_base::time::Until;
+use vipcast_base::vip::{Announcement, Facts, PeerHost};
+use vipcast_host::namespace::expect;
+use vipcast_protocols::bgp::fsm::{Negotiated, StateName};
+use vipcast_protocols::bgp::{PeerSettings, PeerStatus, RouteSet, Speaker};
+use vipcast_runtime::captured_log::CapturedLog;
+use vipcast_runtime::clock::now;
+use vipcast_runtime::publish;
+use vipcast_runtime::tasks::Tasks;
+use vipcast_settings::Config;
+use vipcast_settings::testing::config;
+use vipcast_wire::bgp::{Capability, Family, Message, Open, Outgoing, Session, decode, encode};
 
 fn declared(port: u16) -> DeclaredPeer {
     DeclaredPeer {

@@ -7,10 +7,10 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::wire::bgp::{Communities, Origin};
+use vipcast_wire::bgp::{Communities, Origin};
 
 /// The MED of an owner that has no stale route to beat. Each lower value is one step of the fence.
-pub(crate) const RESTING_MED: u8 = 8;
+pub const RESTING_MED: u8 = 8;
 /// The LOCAL_PREF that goes with it: the default of most routers. Each step adds one.
 const RESTING_LOCAL_PREF: u32 = 100;
 
@@ -18,24 +18,24 @@ const RESTING_LOCAL_PREF: u32 = 100;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct FenceAttributes {
     /// The number of AS path prepends in addition to the configured ones.
-    pub(crate) prepend: u8,
-    pub(crate) origin: Origin,
+    pub prepend: u8,
+    pub origin: Origin,
     /// The MED, which also decides the LOCAL_PREF. Earlier releases store none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) med: Option<u8>,
+    pub med: Option<u8>,
 }
 
 impl FenceAttributes {
     /// What kube-vip sends, and vipcast without a fence. No eBGP route is better.
-    pub(crate) const BEST: Self = Self { prepend: 0, origin: Origin::Igp, med: None };
+    pub const BEST: Self = Self { prepend: 0, origin: Origin::Igp, med: None };
 
     /// The attributes that routers pass on to other ASes, and compare between them.
-    pub(crate) const fn across_ases(self) -> (u8, Origin) {
+    pub const fn across_ases(self) -> (u8, Origin) {
         (self.prepend, self.origin)
     }
 
     /// The better value of each attribute.
-    pub(crate) fn better_of(self, other: Self) -> Self {
+    pub fn better_of(self, other: Self) -> Self {
         Self {
             prepend: self.prepend.min(other.prepend),
             origin: self.origin.min(other.origin),
@@ -44,7 +44,7 @@ impl FenceAttributes {
     }
 
     /// The worse value of each attribute.
-    pub(crate) fn worse_of(self, other: Self) -> Self {
+    pub fn worse_of(self, other: Self) -> Self {
         Self {
             prepend: self.prepend.max(other.prepend),
             origin: self.origin.max(other.origin),
@@ -55,26 +55,26 @@ impl FenceAttributes {
 
 /// The path attributes by which routers choose between nodes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Preference {
+pub struct Preference {
     /// MULTI_EXIT_DISC (RFC 4271 §5.1.4): the lower wins. `None` sends none.
-    pub(crate) med: Option<u32>,
+    pub med: Option<u32>,
     /// LOCAL_PREF on iBGP sessions (RFC 4271 §5.1.5): the higher wins. `None` sends 100.
-    pub(crate) local_pref: Option<u32>,
+    pub local_pref: Option<u32>,
     /// The number of AS path prepends in addition to the configured ones. eBGP only.
-    pub(crate) prepend: u8,
-    pub(crate) origin: Origin,
+    pub prepend: u8,
+    pub origin: Origin,
 }
 
 impl Preference {
     /// The attributes of an owner's route.
-    pub(crate) fn of(FenceAttributes { prepend, origin, med }: FenceAttributes) -> Self {
+    pub fn of(FenceAttributes { prepend, origin, med }: FenceAttributes) -> Self {
         let med = med.map(u32::from);
         let local_pref = med.map(|med| (RESTING_LOCAL_PREF + u32::from(RESTING_MED)).saturating_sub(med));
         Self { med, local_pref, prepend, origin }
     }
 
     /// The attributes of a backup route, which lose to any owner's.
-    pub(crate) const fn worst(prepend: u8) -> Self {
+    pub const fn worst(prepend: u8) -> Self {
         Self { med: Some(u32::MAX), local_pref: Some(0), prepend, origin: Origin::Incomplete }
     }
 }
@@ -135,7 +135,7 @@ impl PeerHost {
     }
 
     /// Whether it is a routing daemon on this node.
-    pub(crate) fn is_loopback(&self) -> bool {
+    pub fn is_loopback(&self) -> bool {
         self.address().is_some_and(|address| address.is_loopback())
     }
 

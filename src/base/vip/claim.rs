@@ -7,28 +7,28 @@ use super::{Assignment, Attributes, GrantKey, ObjectName, Via, Vip};
 
 /// A request to serve an address.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Claim {
+pub struct Claim {
     /// The address.
-    pub(crate) vip: Vip,
+    pub vip: Vip,
     /// The source of the request.
-    pub(crate) owner: Owner,
+    pub owner: Owner,
     /// Which nodes serve it.
-    pub(crate) nodes: Nodes,
+    pub nodes: Nodes,
     /// The interface to bind on.
-    pub(crate) interface: Interface,
+    pub interface: Interface,
     /// The configured route attributes.
-    pub(crate) attributes: Attributes,
+    pub attributes: Attributes,
     /// Whether no node is known to have served the address before.
-    pub(crate) is_new: bool,
+    pub is_new: bool,
     /// How it attracts traffic.
-    pub(crate) via: Via,
+    pub via: Via,
     /// This node's share of the traffic in a weighted ECMP group: its number of ready endpoints.
-    pub(crate) weight: Option<NonZeroU32>,
+    pub weight: Option<NonZeroU32>,
 }
 
 impl Claim {
     /// A control-plane claim with default settings.
-    pub(crate) fn new(vip: Vip, nodes: Nodes) -> Self {
+    pub fn new(vip: Vip, nodes: Nodes) -> Self {
         let owner = Owner::ControlPlane;
         let interface = Interface::Usual;
         let attributes = Attributes::default();
@@ -61,7 +61,7 @@ impl Owner {
 
 /// Which nodes serve a claim.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) enum Nodes {
+pub enum Nodes {
     /// The holder of this lease.
     Holder(ObjectName),
     /// Every node with a healthy API server.
@@ -74,12 +74,12 @@ pub(crate) enum Nodes {
 
 impl Nodes {
     /// Whether placement decides.
-    pub(crate) const fn is_placed(&self) -> bool {
+    pub const fn is_placed(&self) -> bool {
         matches!(self, Self::Placed(_))
     }
 
     /// The lease, if there is one.
-    pub(crate) const fn lease(&self) -> Option<&ObjectName> {
+    pub const fn lease(&self) -> Option<&ObjectName> {
         match self {
             Self::Holder(lease) => Some(lease),
             Self::Healthy | Self::All | Self::Placed(_) => None,
@@ -87,7 +87,7 @@ impl Nodes {
     }
 
     /// The grant that governs these claims. All placed addresses with one role share a grant.
-    pub(crate) fn grant_key(&self) -> GrantKey {
+    pub fn grant_key(&self) -> GrantKey {
         match self {
             Self::Holder(lease) => GrantKey::Lease(lease.clone()),
             Self::Healthy => GrantKey::Healthy,

@@ -1,6 +1,6 @@
 //! The health of a node.
 
-use crate::base::findings::AuthFailure;
+use crate::findings::AuthFailure;
 
 /// The node's health, which decides whether it may advertise VIPs or hold a lease.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -24,7 +24,7 @@ pub enum NodeHealth {
 
 /// Tells nodes with the same [`NodeHealth`] apart.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(crate) enum HealthImpairment {
+pub enum HealthImpairment {
     /// The node is healthy, but its BGP sessions carry only one of the two address families of its VIPs.
     MissingFamily,
     /// The node is disconnected, but its check passes and its link works. It lacks a session, or some of its VIPs.
@@ -37,7 +37,7 @@ pub(crate) enum HealthImpairment {
 
 /// Why a node is unhealthy or disconnected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(crate) enum HealthCause {
+pub enum HealthCause {
     /// Nothing accepts the connections of the health check.
     CheckRefused,
     /// The health check gets no answer in time.
@@ -56,16 +56,16 @@ pub(crate) enum HealthCause {
 
 /// The health that a node reports.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub(crate) struct Condition {
+pub struct Condition {
     /// The health state.
-    pub(crate) health: NodeHealth,
+    pub health: NodeHealth,
     /// Why the node is unhealthy; empty if it is healthy.
-    pub(crate) reason: String,
+    pub reason: String,
     /// What `reason` describes. It is not stored, so only the node itself knows it.
-    pub(crate) cause: Option<HealthCause>,
+    pub cause: Option<HealthCause>,
     /// The credentials that `reason` shows to be wrong. It is not stored either.
-    pub(crate) auth_failure: Option<AuthFailure>,
+    pub auth_failure: Option<AuthFailure>,
     /// The number of established BGP sessions.
-    pub(crate) established_sessions: usize,
-    pub(crate) impairment: Option<HealthImpairment>,
+    pub established_sessions: usize,
+    pub impairment: Option<HealthImpairment>,
 }

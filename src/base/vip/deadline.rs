@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use super::{ObjectName, Role};
-use crate::base::keyed::Map;
-use crate::base::time::{Instant, Until};
+use crate::keyed::Map;
+use crate::time::{Instant, Until};
 
 /// Identifies a grant by the group of claims that it covers.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) enum GrantKey {
+pub enum GrantKey {
     /// The claims that the holder of this lease serves.
     Lease(ObjectName),
     /// The claims that every node with a healthy API server serves.
@@ -21,7 +21,7 @@ pub(crate) enum GrantKey {
 
 /// When an advertisement expires.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) enum Deadline {
+pub enum Deadline {
     /// At this time, which no renewal extends.
     Fixed(Until),
     /// Together with this grant.
@@ -30,17 +30,17 @@ pub(crate) enum Deadline {
 
 /// The current expiry of each grant that allows advertising. It is published together with the advertisements.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Deadlines(Map<GrantKey, Until>);
+pub struct Deadlines(Map<GrantKey, Until>);
 
 impl Deadlines {
     /// Sets or removes the expiry of a grant, and returns whether it changed.
-    pub(crate) fn put(&mut self, key: GrantKey, until: Option<Until>) -> bool {
+    pub fn put(&mut self, key: GrantKey, until: Option<Until>) -> bool {
         self.0.put(key, until)
     }
 
     /// The time of a deadline. If its grant is gone, the result is the boot time, so that callers see it as expired
     /// without a special case.
-    pub(crate) fn resolve(&self, deadline: &Deadline) -> Until {
+    pub fn resolve(&self, deadline: &Deadline) -> Until {
         const PASSED: Until = Until::At(Instant::from_boot(Duration::ZERO));
 
         match deadline {

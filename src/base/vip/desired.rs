@@ -6,15 +6,15 @@ use std::num::NonZeroU32;
 use std::sync::Arc;
 
 use super::{Attributes, Claim, Deadline, Deadlines, Facts, Grant, Interface, Preference, Tenure, Via, Vip};
-use crate::base::keyed::Map;
-use crate::base::time::{Instant, Until};
+use crate::keyed::Map;
+use crate::time::{Instant, Until};
 
 /// The complete desired state of this node's VIPs.
-pub(crate) type VipSet = Map<Vip, DesiredVip>;
+pub type VipSet = Map<Vip, DesiredVip>;
 
 /// What this node should do with one VIP.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum DesiredVip {
+pub enum DesiredVip {
     /// Bind it without advertising it.
     Bind {
         /// When the binding expires.
@@ -26,28 +26,28 @@ pub(crate) enum DesiredVip {
 
 /// The advertisement of a VIP.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Announcement {
+pub struct Announcement {
     /// When ownership expires. Nothing may refresh the advertisement after that.
-    pub(crate) deadline: Deadline,
+    pub deadline: Deadline,
     /// The leader's term, or `None` if this node is not an elected leader.
-    pub(crate) term: Option<u64>,
+    pub term: Option<u64>,
     /// The phase of the leadership.
-    pub(crate) tenure: Tenure,
+    pub tenure: Tenure,
     /// The path attributes to use unless `attributes` overrides them.
-    pub(crate) preference: Preference,
+    pub preference: Preference,
     /// The interface to bind on.
-    pub(crate) interface: Interface,
+    pub interface: Interface,
     /// The configured route attributes.
-    pub(crate) attributes: Attributes,
+    pub attributes: Attributes,
     /// How it attracts traffic.
-    pub(crate) via: Via,
+    pub via: Via,
     /// This node's share of the traffic in a weighted ECMP group.
-    pub(crate) weight: Option<NonZeroU32>,
+    pub weight: Option<NonZeroU32>,
 }
 
 impl Announcement {
     /// An advertisement with default settings and a deadline of its own.
-    pub(crate) fn new(until: Until) -> Self {
+    pub fn new(until: Until) -> Self {
         Self {
             deadline: Deadline::Fixed(until),
             term: None,
@@ -61,20 +61,20 @@ impl Announcement {
     }
 
     /// When ownership expires.
-    pub(crate) fn until(&self, deadlines: &Deadlines) -> Until {
+    pub fn until(&self, deadlines: &Deadlines) -> Until {
         deadlines.resolve(&self.deadline)
     }
 
     /// The same advertisement, which later renewals no longer extend.
-    #[cfg(test)]
-    pub(crate) fn fixed(&self, deadlines: &Deadlines) -> Self {
+    #[cfg(any(test, feature = "testing"))]
+    pub fn fixed(&self, deadlines: &Deadlines) -> Self {
         Self { deadline: Deadline::Fixed(self.until(deadlines)), ..self.clone() }
     }
 }
 
 impl DesiredVip {
     /// When ownership expires.
-    pub(crate) fn until(&self, deadlines: &Deadlines) -> Until {
+    pub fn until(&self, deadlines: &Deadlines) -> Until {
         match self {
             Self::Bind { until } => Until::At(*until),
             Self::Announce(announcement) => announcement.until(deadlines),
@@ -91,7 +91,7 @@ impl DesiredVip {
     }
 
     /// The interface to bind on.
-    pub(crate) fn interface(&self) -> &Interface {
+    pub fn interface(&self) -> &Interface {
         match self {
             Self::Bind { .. } => &Interface::Usual,
             Self::Announce(announcement) => &announcement.interface,
@@ -99,24 +99,20 @@ impl DesiredVip {
     }
 
     /// Whether it is announced by ARP and NDP alone, whatever the flags enable.
-    pub(crate) fn is_lan_only(&self) -> bool {
+    pub fn is_lan_only(&self) -> bool {
         matches!(self, Self::Announce(announcement) if announcement.via.is_lan())
     }
 
     /// Whether it is to be bound here, or answered for instead.
-    pub(crate) fn is_bound(&self) -> bool {
+    pub fn is_bound(&self) -> bool {
         *self.interface() != Interface::None
     }
 }
 
 /// The VIPs to bind and advertise at `now`, and when that next changes. Only claims whose source passes `is_selected`
 /// count. Visits every claim.
-#[cfg(test)]
-pub(crate) fn desired_of(
-    facts: &Facts,
-    is_selected: fn(&super::Owner) -> bool,
-    now: Instant,
-) -> (VipSet, Option<Instant>) {
+#[cfg(any(test, feature = "testing"))]
+pub fn desired_of(facts: &Facts, is_selected: fn(&super::Owner) -> bool, now: Instant) -> (VipSet, Option<Instant>) {
     let mut vips = VipSet::new();
     for claim in facts.claims().filter(|claim| is_selected(&claim.owner)) {
         let competing = facts.claims_of(claim.vip).filter(|other| is_selected(&other.owner));
@@ -127,13 +123,13 @@ pub(crate) fn desired_of(
 
 impl Facts {
     /// What to do with one VIP at `now`, apart from the routes of [`Self::routed`].
-    pub(crate) fn desired(&self, vip: Vip, now: Instant) -> Option<DesiredVip> {
+    pub fn desired(&self, vip: Vip, now: Instant) -> Option<DesiredVip> {
         apply_strongest_grant(self, self.claims_of(vip), now)
     }
 
     /// The [`Via::Routes`] claims of one address that this node advertises. Their routes carry no deadline, so only a
     /// grant that never expires allows them.
-    pub(crate) fn routed(&self, vip: Vip) -> impl Iterator<Item = &Claim> {
+    pub fn routed(&self, vip: Vip) -> impl Iterator<Item = &Claim> {
         let is_granted = |claim: &&Claim| self.grant(&claim.nodes).until() == Some(Until::Forever);
         self.claims_of(vip).filter(|claim| claim.via.is_routes()).filter(is_granted)
     }
@@ -203,8 +199,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::base::vip::Owner;
-    use crate::base::vip::{Leftovers, Nodes, ObjectName};
+    use crate::vip::{Leftovers, Nodes, ObjectName, Owner};
 
     const TERM: u64 = 7;
     const PREFERENCE: Preference = Preference { med: Some(1), local_pref: Some(2), ..Preference::worst(3) };

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::Preference;
-use crate::base::time::{Instant, Until};
+use crate::time::{Instant, Until};
 
 /// How long before ownership expires the withdrawal starts. It covers one TCP retransmission (at least 200 ms on Linux)
 /// or a delayed ACK. A session with an unacknowledged withdrawal is reset.
@@ -11,7 +11,7 @@ pub const WITHDRAW_LEAD: Duration = Duration::from_millis(250);
 
 /// What this node may do, according to an election or, without one, its health.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Grant {
+pub enum Grant {
     /// Bind and advertise.
     Advertise {
         /// When the grant expires unless it is renewed.
@@ -34,10 +34,10 @@ pub(crate) enum Grant {
 
 impl Grant {
     /// Before anything is known.
-    pub(crate) const UNKNOWN: Self = Self::Withdraw(Leftovers::Keep);
+    pub const UNKNOWN: Self = Self::Withdraw(Leftovers::Keep);
 
     /// The term, if this node is the leader.
-    pub(crate) const fn term(self) -> Option<u64> {
+    pub const fn term(self) -> Option<u64> {
         match self {
             Self::Advertise { term, .. } => term,
             Self::Bind { .. } | Self::Withdraw(_) => None,
@@ -45,7 +45,7 @@ impl Grant {
     }
 
     /// When a follower's standby routes expire. Their grant has a deadline but no term.
-    pub(crate) const fn standby_until(self) -> Option<Instant> {
+    pub const fn standby_until(self) -> Option<Instant> {
         match self {
             Self::Advertise { until: Until::At(until), term: None, .. } if !self.is_initial_holdover() => Some(until),
             Self::Advertise { .. } | Self::Bind { .. } | Self::Withdraw(_) => None,
@@ -53,12 +53,12 @@ impl Grant {
     }
 
     /// Whether a member serves before its first quorum.
-    pub(crate) const fn is_initial_holdover(self) -> bool {
+    pub const fn is_initial_holdover(self) -> bool {
         matches!(self, Self::Advertise { tenure: Tenure::InitialHoldover, .. })
     }
 
     /// Sets the phase of a leader's grant.
-    pub(crate) const fn at(self, tenure: Tenure) -> Self {
+    pub const fn at(self, tenure: Tenure) -> Self {
         match self {
             Self::Advertise { until, term: term @ Some(_), preference, .. } => {
                 Self::Advertise { until, term, tenure, preference }
@@ -68,7 +68,7 @@ impl Grant {
     }
 
     /// When the grant expires, if it allows anything.
-    pub(crate) const fn until(self) -> Option<Until> {
+    pub const fn until(self) -> Option<Until> {
         match self {
             Self::Advertise { until, .. } => Some(until),
             Self::Bind { until } => Some(Until::At(until)),
@@ -77,7 +77,7 @@ impl Grant {
     }
 
     /// When the node stops acting on the grant. Withdrawal starts shortly before ownership expires.
-    pub(crate) fn end(self) -> Option<Instant> {
+    pub fn end(self) -> Option<Instant> {
         match self {
             Self::Advertise { until, .. } => until.end().map(|until| until.saturating_sub(WITHDRAW_LEAD)),
             Self::Bind { until } => Some(until),
@@ -86,14 +86,14 @@ impl Grant {
     }
 
     /// Whether the grant allows anything at `now`.
-    pub(crate) fn is_active(self, now: Instant) -> bool {
+    pub fn is_active(self, now: Instant) -> bool {
         self.until().is_some() && self.end().is_none_or(|end| now < end)
     }
 }
 
 /// The phase of a leadership, which decides how an address conflict on the LAN is handled.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) enum Tenure {
+pub enum Tenure {
     /// The cluster has never owned the address, so a conflicting host keeps it.
     First,
     /// The address is defended against previous leaders and unknown hosts.
@@ -109,12 +109,12 @@ pub(crate) enum Tenure {
 
 impl Tenure {
     /// Whether another host that announces the address takes it over.
-    pub(crate) const fn yields(self) -> bool {
+    pub const fn yields(self) -> bool {
         matches!(self, Self::Ending | Self::Holdover | Self::InitialHoldover)
     }
 
     /// Whether no Lease protects the address.
-    pub(crate) const fn is_holdover(self) -> bool {
+    pub const fn is_holdover(self) -> bool {
         matches!(self, Self::Holdover | Self::InitialHoldover)
     }
 }

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::Vip;
-use crate::base::time::{Instant, LATE, Until, lifetime};
+use crate::time::{Instant, LATE, Until, lifetime};
 
 /// The smallest extension that is worth a kernel request.
 const MIN_EXTENSION: Duration = Duration::from_millis(200);
@@ -23,11 +23,11 @@ const SECOND: Duration = Duration::from_secs(1);
 
 /// The earliest time at which the kernel expires each address.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Lifetimes(BTreeMap<Vip, Instant>);
+pub struct Lifetimes(BTreeMap<Vip, Instant>);
 
 impl Lifetimes {
     /// Records that the lifetime is being set now.
-    pub(crate) fn record(&mut self, vip: Vip, until: Until, now: Instant) {
+    pub fn record(&mut self, vip: Vip, until: Until, now: Instant) {
         match lifetime(until, now) {
             Some(seconds) => self.0.insert(vip, now + SECOND * seconds),
             None => self.0.remove(&vip),
@@ -35,14 +35,14 @@ impl Lifetimes {
     }
 
     /// Forgets an address that was removed or whose lifetime is unknown.
-    pub(crate) fn forget(&mut self, vip: &Vip) {
+    pub fn forget(&mut self, vip: &Vip) {
         self.0.remove(vip);
     }
 
     /// The addresses whose lifetime can be extended. Those of a few other leases are renewed with them: the kernel
     /// checks lifetimes at most once a second, so an address that expires just after another is removed late.
     /// `deadlines` holds the deadline of each address.
-    pub(crate) fn due(&self, deadlines: &BTreeMap<Vip, Until>, now: Instant) -> Vec<Vip> {
+    pub fn due(&self, deadlines: &BTreeMap<Vip, Until>, now: Instant) -> Vec<Vip> {
         let worth_extending = self.extendable(deadlines, now, MIN_EXTENSION);
         if worth_extending.is_empty() {
             return Vec::new();
@@ -72,7 +72,7 @@ impl Lifetimes {
 
     /// When a final extension is due if the lease is not renewed. Lifetimes are whole seconds and may end up to one
     /// early.
-    pub(crate) fn next(&self, deadlines: &BTreeMap<Vip, Until>, now: Instant) -> Option<Instant> {
+    pub fn next(&self, deadlines: &BTreeMap<Vip, Until>, now: Instant) -> Option<Instant> {
         let extensions = deadlines.iter().filter_map(|(vip, until)| self.final_extension(vip, *until));
         extensions.filter(|at| *at > now).min()
     }

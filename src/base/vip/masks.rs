@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 /// The values of `vip_subnet`. kube-vip binds with them in every mode, and can apply one value to both families.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct KubeVipMasks {
-    pub(crate) lengths: BTreeSet<u8>,
+pub struct KubeVipMasks {
+    pub lengths: BTreeSet<u8>,
     /// Whether a Service address gets the length of the interface's subnet.
-    pub(crate) has_auto: bool,
+    pub has_auto: bool,
 }

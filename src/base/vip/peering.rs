@@ -8,16 +8,16 @@ use serde::{Deserialize, Serialize};
 /// The AS numbers on both sides of a node's BGP sessions. Nodes publish it in their Leases.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-pub(crate) struct Peering {
-    pub(crate) local_as: u32,
+pub struct Peering {
+    pub local_as: u32,
     /// The ASes of the routers with which a session has been established. A peer that never answers does not count.
-    pub(crate) router_as: BTreeSet<u32>,
+    pub router_as: BTreeSet<u32>,
     /// The BGP Identifiers of those routers. Older releases publish none.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
-    pub(crate) router_ids: BTreeSet<Ipv4Addr>,
+    pub router_ids: BTreeSet<Ipv4Addr>,
     /// Whether one of those routers runs on the node itself.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) has_local_router: bool,
+    pub has_local_router: bool,
 }
 
 impl Peering {
@@ -25,7 +25,7 @@ impl Peering {
     ///
     /// Routers compare MED within one neighboring AS, and do not pass it on to other ASes (RFC 4271 §5.1.4).
     /// They compare ORIGIN between any two routes with equally long paths.
-    pub(crate) fn needs_origin_fence(&self, other: &Self) -> bool {
+    pub fn needs_origin_fence(&self, other: &Self) -> bool {
         // The routes come from different neighboring ASes.
         if self.local_as != other.local_as {
             return true;
@@ -41,7 +41,7 @@ impl Peering {
 
     /// Whether the two nodes have no router in common. Leaves that share an AS compare the MEDs only if they exchange
     /// the routes by iBGP, which a node cannot see. This is therefore a reason for advice, and for nothing else.
-    pub(crate) fn has_other_routers(&self, other: &Self) -> bool {
+    pub fn has_other_routers(&self, other: &Self) -> bool {
         let are_routers_known = !self.router_ids.is_empty() && !other.router_ids.is_empty();
         are_routers_known && self.router_ids.is_disjoint(&other.router_ids)
     }

@@ -9,7 +9,7 @@ use super::{Claim, Facts, Interface, Owner, Via, Vip};
 
 /// How long addresses are retained, from the shortest to the longest.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Retention {
+pub enum Retention {
     /// The node cannot serve, or does not use BGP alone.
     #[default]
     Off,
@@ -21,11 +21,11 @@ pub(crate) enum Retention {
 
 /// The retention that this node's health and sessions call for.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct RetentionPolicy {
-    pub(crate) control_plane: Retention,
-    pub(crate) services: Retention,
+pub struct RetentionPolicy {
+    pub control_plane: Retention,
+    pub services: Retention,
     /// The node's subnets. The kernel answers ARP and NDP for an address in one of them, so none is retained.
-    pub(crate) subnets: Vec<IpNetwork>,
+    pub subnets: Vec<IpNetwork>,
 }
 
 impl RetentionPolicy {
@@ -42,7 +42,7 @@ impl RetentionPolicy {
 
 impl Facts {
     /// How long this address is retained. One without a claim is not.
-    pub(crate) fn retention_of(&self, vip: Vip) -> Retention {
+    pub fn retention_of(&self, vip: Vip) -> Retention {
         let is_on_link = self.retention.subnets.iter().any(|subnet| subnet.contains(vip.address()));
         if self.is_leaving || is_on_link {
             return Retention::Off;

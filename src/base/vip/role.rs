@@ -5,11 +5,11 @@
 //! So a renewal changes a few values, however many addresses the node serves.
 
 use super::{FenceAttributes, Grant, Preference, Tenure};
-use crate::base::time::{Instant, Until};
+use crate::time::{Instant, Until};
 
 /// What this node does with a placed address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) enum Role {
+pub enum Role {
     /// The plan gives the address to this node.
     Serve {
         /// How an address conflict on the LAN is handled.
@@ -32,26 +32,26 @@ pub(crate) enum Role {
 
 /// This node's part in one placed address. It does not change when the member Lease is renewed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) struct Assignment {
-    pub(crate) role: Role,
+pub struct Assignment {
+    pub role: Role,
     /// The term in which this node serves the address. It is 0 in a [passive](Self::passive) assignment.
-    pub(crate) term: u64,
+    pub term: u64,
     /// What makes this term's route beat earlier ones.
-    pub(crate) fence: FenceAttributes,
+    pub fence: FenceAttributes,
     /// Until when routers may have the route of a failed predecessor.
-    pub(crate) stale_until: Option<Instant>,
+    pub stale_until: Option<Instant>,
 }
 
 impl Assignment {
     /// The assignment of an address that this node does not serve.
-    pub(crate) const fn passive(role: Role) -> Self {
+    pub const fn passive(role: Role) -> Self {
         Self { role, term: 0, fence: FenceAttributes::BEST, stale_until: None }
     }
 }
 
 /// What this node may do with all addresses of one role.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum RoleGrant {
+pub enum RoleGrant {
     /// Advertise each address as its owner, in the term of its assignment, until the grant expires.
     Own { until: Instant, tenure: Tenure, rank: Rank },
     /// The same grant for every address.
@@ -60,7 +60,7 @@ pub(crate) enum RoleGrant {
 
 /// How an owner's routes compare with those of other nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Rank {
+pub enum Rank {
     /// The routes beat those of earlier terms.
     Term,
     /// No Lease protects the routes, so they must lose to any successor's. Their attributes are `floor` or worse.
@@ -73,7 +73,7 @@ pub(crate) enum Rank {
 
 impl RoleGrant {
     /// The grant for one address.
-    pub(crate) fn of(self, assignment: &Assignment) -> Grant {
+    pub fn of(self, assignment: &Assignment) -> Grant {
         match self {
             Self::Own { until, tenure, rank } => Grant::Advertise {
                 until: Until::At(until),
@@ -106,7 +106,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::wire::bgp::Origin;
+    use vipcast_wire::bgp::Origin;
 
     fn at(seconds: u64) -> Instant {
         Instant::from_boot(Duration::from_secs(seconds))

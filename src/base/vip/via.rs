@@ -6,12 +6,12 @@ use std::sync::Arc;
 use ipnetwork::IpNetwork;
 
 use super::{Attributes, Vip};
-use crate::base::peer::PeerName;
-use crate::wire::bgp::Communities;
+use crate::peer::PeerName;
+use vipcast_wire::bgp::Communities;
 
 /// How a claimed address attracts traffic.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Via {
+pub enum Via {
     /// Every mechanism that the flags enable.
     #[default]
     Configured,
@@ -25,17 +25,17 @@ pub(crate) enum Via {
 
 impl Via {
     /// Whether the address only has routes, and is not bound.
-    pub(crate) const fn is_routes(&self) -> bool {
+    pub const fn is_routes(&self) -> bool {
         matches!(self, Self::Routes(_))
     }
 
     /// Whether the process answers ARP and NDP for the address.
-    pub(crate) const fn is_lan(&self) -> bool {
+    pub const fn is_lan(&self) -> bool {
         matches!(self, Self::Lan(_))
     }
 
     /// The interfaces of [`Self::Lan`], and otherwise none.
-    pub(crate) fn secondary_interfaces(&self) -> &[Arc<str>] {
+    pub fn secondary_interfaces(&self) -> &[Arc<str>] {
         match self {
             Self::Lan(interfaces) => interfaces,
             Self::Configured | Self::Routes(_) => &[],
@@ -43,7 +43,7 @@ impl Via {
     }
 
     /// The routes of [`Self::Routes`], and otherwise none.
-    pub(crate) fn routes(&self) -> &[Route] {
+    pub fn routes(&self) -> &[Route] {
         match self {
             Self::Routes(routes) => routes,
             Self::Configured | Self::Lan(_) => &[],
@@ -53,34 +53,34 @@ impl Via {
 
 /// A route that covers a claimed address.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Route {
+pub struct Route {
     /// The address is masked to this length. The route exists while any claim yields it.
-    pub(crate) prefix_length: u8,
+    pub prefix_length: u8,
     /// The peers that receive it, or `None` for all.
-    pub(crate) peers: Option<Arc<BTreeSet<PeerName>>>,
+    pub peers: Option<Arc<BTreeSet<PeerName>>>,
     /// A peer receives the communities of all its routes for one prefix.
-    pub(crate) communities: Communities,
+    pub communities: Communities,
     /// LOCAL_PREF, to iBGP peers only. The highest for a prefix applies.
-    pub(crate) local_pref: Option<u32>,
+    pub local_pref: Option<u32>,
     /// The number of AS path prepends, to eBGP peers only. The lowest for a prefix applies.
-    pub(crate) prepend: Option<u8>,
+    pub prepend: Option<u8>,
 }
 
 impl Route {
     /// The prefix that covers `vip`. A length beyond that of the address yields the host route.
-    pub(crate) fn prefix(&self, vip: Vip) -> IpNetwork {
+    pub fn prefix(&self, vip: Vip) -> IpNetwork {
         let unmasked = IpNetwork::new(vip.address(), self.prefix_length);
         let prefix = unmasked.and_then(|unmasked| IpNetwork::new(unmasked.network(), self.prefix_length));
         prefix.unwrap_or_else(|_| vip.network())
     }
 
     /// Whether the session with these names receives the route.
-    pub(crate) fn is_for(&self, names: &BTreeSet<PeerName>) -> bool {
+    pub fn is_for(&self, names: &BTreeSet<PeerName>) -> bool {
         self.peers.as_ref().is_none_or(|peers| !peers.is_disjoint(names))
     }
 
     /// Merges those routes of one prefix that the session with these names receives. `None` if there are none.
-    pub(crate) fn merge(routes: &[Self], names: &BTreeSet<PeerName>) -> Option<Attributes> {
+    pub fn merge(routes: &[Self], names: &BTreeSet<PeerName>) -> Option<Attributes> {
         let mut merged: Option<Attributes> = None;
         for route in routes.iter().filter(|route| route.is_for(names)) {
             let attributes = merged.get_or_insert_default();

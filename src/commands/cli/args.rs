@@ -14,10 +14,10 @@ use super::cluster::{self, ClusterRequest};
 use super::completion::{self, Shell};
 use super::control::{self, ControlRequest};
 use super::manifest::{self, ManifestRequest, crds, viewer};
-use crate::base::text::escape;
 use crate::daemon::checks::catalog;
-use crate::settings::options::{ARP_TAKE, Group, Kind, OPTIONS, SINGLE_NODE, Spec};
-use crate::settings::{Command, Diagnostic, compatibility, describe_invisible, distance, reference};
+use vipcast_base::text::escape;
+use vipcast_settings::options::{ARP_TAKE, Group, Kind, OPTIONS, SINGLE_NODE, Spec};
+use vipcast_settings::{Command, Diagnostic, compatibility, describe_invisible, distance, reference};
 
 /// The argument of `reference`.
 const PAGE: &str = "page";
@@ -80,13 +80,13 @@ pub(crate) struct DaemonArgs {
 
 /// The flags of `check`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct CheckFlags {
+pub(crate) struct CheckFlags {
     /// Print only JSON.
-    pub json: bool,
+    pub(crate) json: bool,
     /// Also print commands that fix the problems.
-    pub fix_hints: bool,
+    pub(crate) fix_hints: bool,
     /// Validate only the configuration, skipping the host, router and API checks.
-    pub offline: bool,
+    pub(crate) offline: bool,
 }
 
 /// Daemon options with their values, in command-line order.

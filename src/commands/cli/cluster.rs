@@ -10,11 +10,11 @@ use clap::{Arg, ArgAction, ArgMatches};
 
 use super::control::{READY, status_command, wants_json};
 use super::{fail, is_in_image, print, processes, report};
-use crate::base::text::escape_json;
 use crate::commands::cluster::{self, Account, Address, ClusterReader, Overview, Query, Source};
-use crate::integrations::kube::workstation::Selection;
-use crate::settings::is_dns_subdomain;
-use crate::settings::options::{CONTROL_SOCKET, NAMESPACE};
+use vipcast_base::text::escape_json;
+use vipcast_integrations::kube::workstation::Selection;
+use vipcast_settings::is_dns_subdomain;
+use vipcast_settings::options::{CONTROL_SOCKET, NAMESPACE};
 
 /// The flags that this module adds to `status`.
 const CLUSTER: &str = "cluster";

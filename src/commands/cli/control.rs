@@ -10,7 +10,7 @@ use std::time::Duration;
 use clap::{Arg, ArgAction, ArgMatches, Command as Clap};
 
 pub(super) use self::run::{Caller, Outcome, check_drain, probe, send, wait_for_connections};
-use crate::settings::options::{CONTROL_SOCKET, LOG, SLOG_ERROR};
+use vipcast_settings::options::{CONTROL_SOCKET, LOG, SLOG_ERROR};
 
 /// The names of the subcommands.
 pub(super) const NAMES: [&str; 4] = ["status", "drain", "undrain", "log"];
@@ -30,16 +30,16 @@ const EXIT_STATUS_HELP: &str = "Exit status: 0 on success, 1 if the daemon is un
 
 /// A request to the running daemon.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ControlRequest {
+pub(crate) struct ControlRequest {
     /// The socket path from the command line, if set.
-    pub socket: Option<PathBuf>,
+    pub(crate) socket: Option<PathBuf>,
     /// The operation.
-    pub what: Operation,
+    pub(crate) what: Operation,
 }
 
 /// An operation on the running daemon.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Operation {
+pub(crate) enum Operation {
     /// Print the status.
     Status {
         /// Print JSON instead of a table.

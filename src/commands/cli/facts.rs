@@ -1,13 +1,13 @@
-//! Reads what validation needs to know about this host. [`crate::settings::check`] does no I/O itself, so it is given
+//! Reads what validation needs to know about this host. [`vipcast_settings::check`] does no I/O itself, so it is given
 //! the host name, the interfaces, the addresses and the password files as [`HostFacts`].
 
 use std::path::Path;
 
-use crate::base::files;
 use crate::daemon::reload::passwords;
-use crate::host::net::link_names;
-use crate::host::sockopt::local_addresses;
-use crate::settings::{HostFacts, RawConfig, RuntimeInputs, password_files};
+use vipcast_host::net::link_names;
+use vipcast_host::sockopt::local_addresses;
+use vipcast_runtime::files;
+use vipcast_settings::{HostFacts, RawConfig, RuntimeInputs, password_files};
 
 /// The file in which the kubelet provides the pod's namespace.
 const SERVICE_ACCOUNT_NAMESPACE: &str = "/var/run/secrets/kubernetes.io/serviceaccount/namespace";

@@ -4,9 +4,9 @@ use std::io::{self, ErrorKind};
 use std::path::Path;
 
 use super::facts::host_name;
-use crate::base::files::{self, Undecodable};
-use crate::settings::options::{CONFIG_FILE, NODE_NAME};
-use crate::settings::{ConfigErrors, Diagnostic, File, RawConfig, RuntimeInputs};
+use vipcast_runtime::files::{self, Undecodable};
+use vipcast_settings::options::{CONFIG_FILE, NODE_NAME};
+use vipcast_settings::{ConfigErrors, Diagnostic, File, RawConfig, RuntimeInputs};
 
 /// The size limit of a configuration file, which is also that of a ConfigMap.
 const MAX_FILE_SIZE: u64 = 1 << 20;
@@ -64,7 +64,7 @@ pub(super) fn read(path: &Path) -> Result<String, ReadError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::files::testing::{saved_forms, with_file};
+    use vipcast_runtime::files::testing::{saved_forms, with_file};
 
     #[test]
     fn a_file_may_come_from_any_editor() {

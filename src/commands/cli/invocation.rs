@@ -5,9 +5,9 @@ use std::ffi::OsString;
 
 use super::args::DaemonArgs;
 use super::{facts, file};
-use crate::integrations::kube::local::parse_kubernetes_addr;
-use crate::settings::options::{KUBERNETES_ADDRESS, METAL_KEY_FILE, OPTIONS, PROVIDER_CONFIG, Spec, named};
-use crate::settings::{
+use vipcast_integrations::kube::local::parse_kubernetes_addr;
+use vipcast_settings::options::{KUBERNETES_ADDRESS, METAL_KEY_FILE, OPTIONS, PROVIDER_CONFIG, Spec, named};
+use vipcast_settings::{
     Checked, Command, ConfigErrors, Diagnostic, HostFacts, RawConfig, RuntimeInputs, check, intended_variable,
 };
 
@@ -112,8 +112,8 @@ pub(super) fn variables(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::message::Message;
-    use crate::settings::testing::facts;
+    use vipcast_base::message::Message;
+    use vipcast_settings::testing::facts;
 
     #[test]
     fn an_invalid_kubernetes_addr_has_its_own_remedy() {

@@ -36,18 +36,18 @@ use rbac::Scope;
 use requirements::Requirements;
 pub(in crate::commands) use secrets::{SECRET_DIRECTORY, password_file_name};
 
-use crate::base::message::Message;
-use crate::settings::options::{
+use vipcast_base::message::Message;
+use vipcast_settings::options::{
     ADDRESS, CONTROL_PLANE, LOCAL_PEER, MPBGP_IPV4, MPBGP_IPV6, ROUTER_ID, SOURCE_IP, Spec,
 };
-use crate::settings::{ConfigErrors, Diagnostic, Origin, go_bool};
+use vipcast_settings::{ConfigErrors, Diagnostic, Origin, go_bool};
 
 /// The variable for `--passwordInManifest`. The image with the tag `VERSION-kube-vip` sets it.
 pub(super) const PASSWORD_VARIABLE: &str = "password_in_manifest";
 
 /// What to print.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum ManifestKind {
+pub(crate) enum ManifestKind {
     /// `manifest pod`, `kubeadm init`, `kubeadm join`: a static pod.
     Pod,
     /// `manifest daemonset`.
@@ -78,17 +78,17 @@ pub enum ManifestKind {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ManifestRequest {
     /// What to print.
-    pub what: ManifestKind,
+    pub(crate) what: ManifestKind,
     /// `--inCluster`: a service account instead of a kubeconfig.
-    pub in_cluster: bool,
+    pub(crate) in_cluster: bool,
     /// `--taint`: run only on control-plane nodes, and tolerate their taints.
-    pub taint: bool,
+    pub(crate) taint: bool,
     /// `--passwordInManifest`: print secrets too. `None` if it is not given.
-    pub password_in_manifest: Option<bool>,
+    pub(crate) password_in_manifest: Option<bool>,
     /// `--image`.
-    pub image: Option<String>,
+    pub(crate) image: Option<String>,
     /// Whether `kubeadm join --config` was given. It is accepted for compatibility, and causes only a note.
-    pub config: bool,
+    pub(crate) config: bool,
 }
 
 impl ManifestRequest {

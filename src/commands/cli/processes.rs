@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use super::args::{self, Action, DaemonArgs};
 use crate::daemon::control::location;
-use crate::settings::options::CONTROL_SOCKET;
+use vipcast_settings::options::CONTROL_SOCKET;
 
 /// The control socket of a Services-only instance, which may share a node with the control-plane instance.
 pub(super) const SERVICES_SOCKET: &str = "/run/vipcast/services.sock";
@@ -82,7 +82,7 @@ pub(super) mod tests {
     use super::*;
 
     /// A temporary directory.
-    pub(in crate::commands::cli) struct Dir(pub PathBuf);
+    pub(in crate::commands::cli) struct Dir(pub(crate) PathBuf);
 
     impl Dir {
         pub(in crate::commands::cli) fn new(name: &str) -> Self {

@@ -5,8 +5,8 @@ use super::args::parse;
 use super::control::Operation;
 use super::invocation::variables;
 use super::*;
-use crate::settings::options::OPTIONS;
-use crate::settings::{Command, RawConfig};
+use vipcast_settings::options::OPTIONS;
+use vipcast_settings::{Command, RawConfig};
 
 /// A parsed command line as plain values: the daemon's subcommand and the flags, or the error text.
 type Parsed = Result<(Option<Command>, Vec<(&'static str, String)>), String>;
@@ -123,7 +123,7 @@ fn help_has_the_headings_of_the_reference_in_order() {
     let Ok(Action::Print(help)) = parse(["vipcast", "manager", "--help"].map(OsString::from)) else {
         panic!("no help");
     };
-    let titles = crate::settings::options::Group::ALL.map(|group| format!("\n{}:\n", group.title()));
+    let titles = vipcast_settings::options::Group::ALL.map(|group| format!("\n{}:\n", group.title()));
     let positions: Vec<usize> = titles.iter().filter_map(|title| help.find(title)).collect();
     assert!(positions.len() > 10 && positions.is_sorted(), "{positions:?}");
 }

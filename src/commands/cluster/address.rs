@@ -3,7 +3,7 @@
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 
-use crate::settings::{is_dns_subdomain, split_host_port};
+use vipcast_settings::{is_dns_subdomain, split_host_port};
 
 /// The default port of `--prometheusHTTPServer`.
 pub(super) const DEFAULT_PORT: u16 = 2112;

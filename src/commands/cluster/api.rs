@@ -7,8 +7,8 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
-use crate::integrations::http::{Client, RequestError};
-use crate::ownership::status_page::StatusKey;
+use vipcast_integrations::http::{Client, RequestError};
+use vipcast_ownership::status_page::StatusKey;
 
 /// The size limit of a response, as on the control socket.
 const MAX_RESPONSE_BYTES: usize = 64 << 20;

@@ -9,9 +9,9 @@ use serde_json::Value;
 
 use super::discovery::{Instance, ProcessKey};
 use super::nodes::NodeError;
-use crate::controller::metallb::Object;
 use crate::daemon::status::document::NodeStatus;
-use crate::settings::listed;
+use vipcast_controller::metallb::Object;
+use vipcast_settings::listed;
 
 /// The input from which the overview is built.
 #[derive(Debug, Default)]

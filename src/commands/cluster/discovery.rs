@@ -13,12 +13,12 @@ use super::address::{Address, DEFAULT_PORT};
 use super::api::percent_encode;
 use super::data::{NodeResponse, statuses};
 use super::pod::{Container, Pod};
-use crate::base::vip::NodeHealth;
-use crate::ownership::election::candidates::{HEALTH, LEASE, PAGE, REASON, encode_health};
-use crate::ownership::election::record::INSTANCE;
-use crate::ownership::status_page::StatusKey;
-use crate::settings::options::{CONFIG_FILE, HTTP};
-use crate::settings::split_host_port;
+use vipcast_base::vip::NodeHealth;
+use vipcast_ownership::status_page::StatusKey;
+use vipcast_ownership_core::election::candidates::{HEALTH, LEASE, PAGE, REASON, encode_health};
+use vipcast_ownership_core::election::record::INSTANCE;
+use vipcast_settings::options::{CONFIG_FILE, HTTP};
+use vipcast_settings::split_host_port;
 
 /// One process. A node can run two: one for the control plane and one for Services.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -7,8 +7,8 @@ use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::jiff::Timestamp;
 
 use super::discovery::Instance;
-use crate::controller::inputs::reservations::status_key;
-use crate::ownership::status_page::{PublishedKey, StatusKey};
+use vipcast_controller::inputs::reservations::status_key;
+use vipcast_ownership::status_page::{PublishedKey, StatusKey};
 
 /// The keys that the processes have published.
 #[derive(Debug, Default)]

@@ -20,11 +20,11 @@ use super::api::{self, Api, get};
 use super::data::NodeResponse;
 use super::discovery::{self, Instance};
 use super::keys::Keys;
-use crate::base::call::CallError;
 use crate::daemon::status::document::NodeStatus;
-use crate::integrations::hedge::{self, Next, Policy};
-use crate::integrations::http::Client;
-use crate::ownership::status_page::StatusKey;
+use vipcast_base::call::CallError;
+use vipcast_integrations::hedge::{self, Next, Policy};
+use vipcast_integrations::http::Client;
+use vipcast_ownership::status_page::StatusKey;
 
 /// The number of nodes that are queried at a time.
 const CONCURRENCY: usize = 32;

@@ -16,13 +16,13 @@ use super::data::{ClusterData, NodeResponse, Service, statuses};
 use super::discovery::Instance;
 use super::nodes::NodeError;
 use super::pools::{self, Usage};
-use crate::base::findings::{Code, Finding, Kind, summarize};
 use crate::daemon::status::document::{self, NodeStatus, VERSION};
 use crate::daemon::status::table::describe_version;
 use crate::daemon::status::timestamps::Utc;
-use crate::ownership::election::candidates::LEASE;
-use crate::ownership::status_page::StatusKey;
-use crate::settings::options::LEASE_NAME;
+use vipcast_base::findings::{Code, Finding, Kind, summarize};
+use vipcast_ownership::status_page::StatusKey;
+use vipcast_ownership_core::election::candidates::LEASE;
+use vipcast_settings::options::LEASE_NAME;
 
 const SERVICES_NOT_SERVED: Code = Code::new("services_not_served");
 

@@ -3,7 +3,7 @@
 use serde::Deserialize;
 use serde_json::Value;
 
-use crate::settings::options::Spec;
+use vipcast_settings::options::Spec;
 
 /// The container and image names of the daemon.
 const DAEMON_NAMES: [&str; 2] = ["kube-vip", "vipcast"];

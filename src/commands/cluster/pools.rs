@@ -5,11 +5,11 @@ use std::net::IpAddr;
 
 use serde::Serialize;
 
-use crate::base::ip_version::IpVersion;
-use crate::controller::metallb::Object;
-use crate::controller::pools::config_map::{Pool, is_pool_key};
-use crate::controller::pools::model::{AddressPool, Range};
 use crate::daemon::status::document::NodeStatus;
+use vipcast_base::ip_version::IpVersion;
+use vipcast_controller::metallb::Object;
+use vipcast_controller::pools::config_map::{Pool, is_pool_key};
+use vipcast_controller::pools::model::{AddressPool, Range};
 
 /// One address family of an IPAddressPool, or of one key of a ConfigMap.
 #[derive(Debug, PartialEq, Eq, Serialize)]
@@ -127,8 +127,8 @@ fn is_dhcp(ranges: &[Range]) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::controller::pools::config_map::AddressUsers;
-    use crate::controller::request::ServiceRequest;
+    use vipcast_controller::pools::config_map::AddressUsers;
+    use vipcast_controller::request::ServiceRequest;
 
     /// A ConfigMap with one pool.
     fn config_map(text: &str, skips_ends: bool) -> BTreeMap<String, String> {

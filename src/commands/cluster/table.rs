@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 
 use super::overview::{Election, Node, Overview, SharedFinding, Vip, VipState};
 use super::pools::Usage;
-use crate::base::findings::{Kind, Object, summarize};
 use crate::daemon::status::causes::{self, Cause};
 use crate::daemon::status::document::Since;
 use crate::daemon::status::table::remarks::{self, Explained};
 use crate::daemon::status::table::{Text, age, health_label};
-use crate::ownership::status_page::StatusKey;
+use vipcast_base::findings::{Kind, Object, summarize};
+use vipcast_ownership::status_page::StatusKey;
 
 /// The number of reasons for a VIP. The JSON document has all of them.
 const MAX_SHOWN: usize = 3;

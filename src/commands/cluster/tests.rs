@@ -5,12 +5,11 @@ use serde_json::{Value, from_value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;
 
-use super::nodes::NodeError;
-use super::nodes::{Attempt, first_success};
+use super::nodes::{Attempt, NodeError, first_success};
 use super::*;
 use crate::daemon::status::document::NodeStatus;
 use crate::daemon::status::report::tests::largest::{MAX_LINE, SEEDS, largest_status};
-use crate::ownership::status_page::StatusKey;
+use vipcast_ownership::status_page::StatusKey;
 
 const NOW: Duration = Duration::from_secs(1_800_000_000);
 

@@ -3,12 +3,12 @@
 
 use super::host::is_root;
 use super::{Check, LeaseState, health, service_features, store};
-use crate::base::publish;
 use crate::daemon::checks::permissions::{self, REQUEST_TIMEOUT, first_ready};
 use crate::daemon::checks::{api_server, host};
 use crate::daemon::status::document::NodeStatus;
-use crate::integrations::kube::{Endpoint, EndpointSettings, Vips, initial_endpoints, validity};
-use crate::settings::{Config, Election, LeaseStoreKind};
+use vipcast_integrations::kube::{Endpoint, EndpointSettings, Vips, initial_endpoints, validity};
+use vipcast_runtime::publish;
+use vipcast_settings::{Config, Election, LeaseStoreKind};
 
 /// The results of the checks in this module.
 pub(super) struct ApiChecks {

@@ -4,8 +4,8 @@ use serde::Serialize;
 
 use super::host::CONTROL_SOCKET_CHECK;
 use super::{Check, PreflightReport, Verdict};
-use crate::base::text::{MAX_CELL, elide, escape, escape_json};
 use crate::daemon::status::table::Text;
+use vipcast_base::text::{MAX_CELL, elide, escape, escape_json};
 
 /// The version of the JSON document.
 const VERSION: u32 = 1;
@@ -32,7 +32,7 @@ impl PreflightReport {
     /// Renders a table, with each remedy below its finding.
     #[must_use]
     #[cfg(test)]
-    pub fn table(&self) -> String {
+    pub(crate) fn table(&self) -> String {
         self.text(Layout::Lines, "", false)
     }
 
@@ -83,7 +83,7 @@ impl PreflightReport {
 
     /// Renders the suggested commands, one per line.
     #[must_use]
-    pub fn hints(&self) -> String {
+    pub(crate) fn hints(&self) -> String {
         let commands: Vec<String> =
             self.checks.iter().filter_map(|check| check.command.as_deref()).map(escape).collect();
         match commands.as_slice() {
@@ -94,7 +94,7 @@ impl PreflightReport {
 
     /// Renders all results as JSON.
     #[must_use]
-    pub fn json(&self) -> String {
+    pub(crate) fn json(&self) -> String {
         let document = Document { version: VERSION, exit_code: self.exit_code(), checks: &self.checks };
         match serde_json::to_string_pretty(&document) {
             Ok(text) => escape_json(&text) + "\n",

@@ -10,11 +10,11 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 use super::Check;
-use crate::base::findings::summarize;
 use crate::daemon::status::document::NodeStatus;
-use crate::integrations::kube::locate;
-use crate::protocols::dns;
-use crate::settings::Config;
+use vipcast_base::findings::summarize;
+use vipcast_integrations::kube::locate;
+use vipcast_protocols::dns;
+use vipcast_settings::Config;
 
 /// The kubeconfigs with which kubeadm's administrator and the node's components reach the API.
 const KUBEADM_KUBECONFIGS: [&str; 4] = [

@@ -6,12 +6,13 @@ use super::{Check, Verdict};
 use crate::daemon::checks::api_server::UNLESS_API_VIP;
 use crate::daemon::checks::host::api_port_closed;
 use crate::daemon::status::document::{NodeStatus, health_state};
-use crate::integrations::command;
-use crate::integrations::kube::validity;
-use crate::ownership::health::checker::Checker;
-use crate::ownership::health::vip_port::{Reachability, VipPort, loopback_only};
-use crate::ownership::health::{CheckResult, HealthCheck as _, SHARED_SILENCE_LIMIT};
-use crate::settings::{Config, HealthTarget};
+use vipcast_integrations::command;
+use vipcast_integrations::kube::validity;
+use vipcast_ownership::health::HealthCheck as _;
+use vipcast_ownership::health::checker::Checker;
+use vipcast_ownership::health::vip_port::{Reachability, VipPort, loopback_only};
+use vipcast_ownership_core::health::{CheckResult, SHARED_SILENCE_LIMIT};
+use vipcast_settings::{Config, HealthTarget};
 
 const NAME: &str = "health check";
 

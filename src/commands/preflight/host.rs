@@ -6,16 +6,16 @@ use std::os::unix::net::UnixStream;
 use std::path::Path;
 
 use super::{Check, Verdict};
-use crate::base::findings::{Finding, summarize};
-use crate::controller::dataplane::connections;
 use crate::daemon::checks::heartbeat_link::HEARTBEATS_ELSEWHERE;
 use crate::daemon::checks::{host, network};
 use crate::daemon::control::protocol::{Command, Request};
 use crate::daemon::control::{client, location};
 use crate::daemon::status::causes;
 use crate::daemon::status::document::NodeStatus;
-use crate::host::net::Links;
-use crate::settings::Config;
+use vipcast_base::findings::{Finding, summarize};
+use vipcast_controller::dataplane::connections;
+use vipcast_host::net::Links;
+use vipcast_settings::Config;
 
 const SEE_STATUS: &str = "run `vipcast status` for its findings and their remedies";
 /// The name of the daemon's check in the JSON document.
@@ -144,7 +144,7 @@ fn listen_error(port: u16) -> Option<io::Error> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::findings::{Code, Kind};
+    use vipcast_base::findings::{Code, Kind};
 
     #[test]
     fn the_daemon_is_quoted_only_for_what_no_other_check_reports() {

@@ -5,12 +5,12 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use super::{Check, LeaseState};
-use crate::announcer::backends;
-use crate::base::vip::Vip;
 use crate::daemon::checks::network;
-use crate::host::net::lan::describe_host;
-use crate::host::net::{Lan, Link, LinkWatch, Links, Mac};
-use crate::settings::Config;
+use vipcast_announcer::backends;
+use vipcast_base::vip::Vip;
+use vipcast_host::net::lan::describe_host;
+use vipcast_host::net::{Lan, Link, LinkWatch, Links, Mac};
+use vipcast_settings::Config;
 
 /// How long to wait for replies to address probes.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(200);

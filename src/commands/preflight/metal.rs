@@ -4,8 +4,8 @@
 use std::net::IpAddr;
 
 use super::Check;
-use crate::integrations::provider::metal::{Assignment, Device, Metal};
-use crate::settings::{Config, ProviderConfig};
+use vipcast_integrations::provider::metal::{Assignment, Device, Metal};
+use vipcast_settings::{Config, ProviderConfig};
 
 const DEVICE: &str = "Equinix Metal device";
 

@@ -15,17 +15,17 @@ use serde_json::Value;
 
 use self::migration::Present;
 use super::{Check, lan};
-use crate::base::call::CallError;
-use crate::base::inventory::Inventory;
-use crate::base::labels::Labels;
-use crate::controller::metallb::forecast::{self, Protocol, Snapshot};
-use crate::controller::metallb::{Kind, NodeView, Object, Store, Translator};
-use crate::controller::pools::Pools;
-use crate::controller::pools::model::Model;
-use crate::controller::pools::node_addresses::PORTS_ANNOTATION;
-use crate::integrations::kube::nodes::Node;
-use crate::integrations::kube::{Endpoint, WatchUpdate, call_error};
-use crate::settings::{Config, ServicesConfig, shortened};
+use vipcast_base::call::CallError;
+use vipcast_base::inventory::Inventory;
+use vipcast_base::labels::Labels;
+use vipcast_controller::metallb::forecast::{self, Protocol, Snapshot};
+use vipcast_controller::metallb::{Kind, NodeView, Object, Store, Translator};
+use vipcast_controller::pools::Pools;
+use vipcast_controller::pools::model::Model;
+use vipcast_controller::pools::node_addresses::PORTS_ANNOTATION;
+use vipcast_integrations::kube::nodes::Node;
+use vipcast_integrations::kube::{Endpoint, WatchUpdate, call_error};
+use vipcast_settings::{Config, ServicesConfig, shortened};
 
 /// The timeout of one list.
 const TIMEOUT: Duration = Duration::from_secs(10);

@@ -1,9 +1,9 @@
 //! Preflight checks of the configured features that need an nftables table of their own.
 
 use super::{Check, Verdict};
-use crate::base::message::Message;
-use crate::host::net::{Firewall, Link, Links};
-use crate::settings::{Config, PortFilter};
+use vipcast_base::message::Message;
+use vipcast_host::net::{Firewall, Link, Links};
+use vipcast_settings::{Config, PortFilter};
 
 /// Reports each such feature if the kernel refuses the table.
 pub(super) fn run_checks(config: &Config, links: &Links) -> Vec<Check> {
@@ -50,7 +50,7 @@ fn features(config: &Config, links: &Links) -> Vec<(&'static str, Verdict)> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::settings::testing::config;
+    use vipcast_settings::testing::config;
 
     fn errors(flags: &[(&str, &str)]) -> Vec<&'static str> {
         let features = features(&config(flags, &[]), &Links::new());

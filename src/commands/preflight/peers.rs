@@ -7,17 +7,17 @@ use futures::future::join_all;
 use tokio::time::sleep;
 
 use super::{Check, Verdict, placeholder};
-use crate::announcer::backends;
-use crate::announcer::bgp::speaker;
-use crate::base::clock::now;
 use crate::daemon::checks::state::OTHER_RACK;
 use crate::daemon::status::document::NodeStatus;
-use crate::host::net::{Identity, router_id};
-use crate::protocols::bgp::fsm::needed_family;
-use crate::protocols::bgp::{
+use vipcast_announcer::backends;
+use vipcast_announcer::bgp::speaker;
+use vipcast_host::net::{Identity, router_id};
+use vipcast_protocols::bgp::fsm::needed_family;
+use vipcast_protocols::bgp::{
     CONFLICT_REMEDY, Error, Mismatch, Obstacle, PeerSettings, Probe, Reach, SpeakerConfig, connected_speaker, reach,
 };
-use crate::settings::{Config, Connect};
+use vipcast_runtime::clock::now;
+use vipcast_settings::{Config, Connect};
 
 /// How long a router may take to answer a SYN.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);

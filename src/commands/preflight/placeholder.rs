@@ -7,8 +7,8 @@ use secrecy::{ExposeSecret as _, SecretString};
 use super::Check;
 use crate::commands::cli::manifest::{SECRET_DIRECTORY, password_file_name};
 use crate::daemon::reload::passwords::read_file;
-use crate::protocols::bgp::PeerSettings;
-use crate::settings::FilePassword;
+use vipcast_protocols::bgp::PeerSettings;
+use vipcast_settings::FilePassword;
 
 const PLACEHOLDER: &str = "x";
 
@@ -52,7 +52,7 @@ pub(super) fn unanswered(subject: String) -> Check {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::settings::PeerHost;
+    use vipcast_settings::PeerHost;
 
     #[test]
     fn only_the_placeholder_is_replaced_and_only_by_a_stored_password() {

@@ -8,12 +8,12 @@ use kube::api::{Api, ListParams};
 
 use super::Check;
 use super::permissions::{READ_VERBS, REQUEST_TIMEOUT, grant_command};
-use crate::controller::ipam::source::not_found;
-use crate::controller::pools::Pools;
-use crate::controller::pools::config_map::Pool;
-use crate::integrations::kube::rbac::Rule;
-use crate::integrations::kube::{Endpoint, call_error};
-use crate::settings::{Config, PoolName};
+use vipcast_controller::ipam::source::not_found;
+use vipcast_controller::pools::Pools;
+use vipcast_controller::pools::config_map::Pool;
+use vipcast_integrations::kube::rbac::Rule;
+use vipcast_integrations::kube::{Endpoint, call_error};
+use vipcast_settings::{Config, PoolName};
 
 /// Adds the checks of the pool ConfigMap, and returns its pools unless it cannot be read.
 pub(super) async fn run_checks(

@@ -3,8 +3,8 @@
 use super::{Check, PreflightReport};
 use crate::daemon::checks::host::check_hook;
 use crate::daemon::hooks::Event;
-use crate::settings::hooks::Hooks;
-use crate::settings::{Config, Priority};
+use vipcast_settings::hooks::Hooks;
+use vipcast_settings::{Config, Priority};
 
 impl PreflightReport {
     /// Adds the checks of the priority and the hooks, if they are set. If `offline`, local files are not examined.

@@ -7,15 +7,15 @@ use http::StatusCode;
 
 use super::host::is_root;
 use super::{Check, Verdict, metallb, pool};
-use crate::announcer::backends;
-use crate::controller::pools::Pools;
-use crate::controller::report::usage::Inspection;
 use crate::daemon::checks::heartbeat_link;
-use crate::host::net::egress::Egress;
-use crate::host::net::{LinkWatch, Links, StepError, conntrack};
-use crate::integrations::kube::Endpoint;
-use crate::protocols::dns;
-use crate::settings::{Config, ServicesConfig};
+use vipcast_announcer::backends;
+use vipcast_controller::pools::Pools;
+use vipcast_controller::report::usage::Inspection;
+use vipcast_host::net::egress::Egress;
+use vipcast_host::net::{LinkWatch, Links, StepError, conntrack};
+use vipcast_integrations::kube::Endpoint;
+use vipcast_protocols::dns;
+use vipcast_settings::{Config, ServicesConfig};
 
 /// The timeout for listing the Services and all that they depend on.
 const LIST_TIMEOUT: Duration = Duration::from_secs(30);

@@ -8,13 +8,13 @@ use kube::api::{Api, PostParams};
 use tokio::time::timeout;
 
 use super::{Check, LeaseState, Verdict};
-use crate::base::call::{CallError, Rejection};
 use crate::daemon::checks::state::check_lease_duration;
-use crate::integrations::kube::{Endpoint, Vips, call_error};
-use crate::ownership::election::store::etcd::{EtcdError, EtcdStore};
-use crate::ownership::election::store::kubernetes;
-use crate::ownership::election::store::members::local_member;
-use crate::settings::{Config, EtcdConfig, LeaseConfig, MembersConfig};
+use vipcast_base::call::{CallError, Rejection};
+use vipcast_integrations::kube::{Endpoint, Vips, call_error};
+use vipcast_ownership::election::store::etcd::{EtcdError, EtcdStore};
+use vipcast_ownership::election::store::kubernetes;
+use vipcast_ownership::election::store::members::local_member;
+use vipcast_settings::{Config, EtcdConfig, LeaseConfig, MembersConfig};
 
 /// The timeout of a read.
 const READ_TIMEOUT: Duration = Duration::from_secs(2);

@@ -9,11 +9,11 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::Check;
-use crate::announcer::backends;
 use crate::daemon::checks::network::check_subnet;
 use crate::daemon::status::document::NodeStatus;
-use crate::host::net::{self, Links};
-use crate::settings::Config;
+use vipcast_announcer::backends;
+use vipcast_host::net::{self, Links};
+use vipcast_settings::Config;
 
 /// How long to wait for another host to respond at the VIP.
 const TIMEOUT: Duration = Duration::from_secs(1);

@@ -12,20 +12,20 @@ mod task;
 use std::net::IpAddr;
 use std::time::Duration;
 
-pub(in crate::controller) use self::task::Inputs;
-use crate::base::clock::{now, timeout_at};
-use crate::base::findings::{Code, Finding, Kind};
-use crate::base::keyed::Map;
-use crate::base::observed::AnnouncerState;
-use crate::base::publish;
-use crate::base::publisher::Publisher;
-use crate::base::tasks::Tasks;
-use crate::base::time::Instant;
-use crate::base::vip::Vip;
-use crate::controller::reconcile::Reconciled;
-use crate::host::net::relay::Relay;
-use crate::ownership::placement::plan::{Entry, Plan};
-use crate::ownership::placement::report::{Impairment, Profile};
+pub(crate) use self::task::Inputs;
+use crate::reconcile::Reconciled;
+use vipcast_base::findings::{Code, Finding, Kind};
+use vipcast_base::keyed::Map;
+use vipcast_base::observed::AnnouncerState;
+use vipcast_base::time::Instant;
+use vipcast_base::vip::Vip;
+use vipcast_host::net::relay::Relay;
+use vipcast_ownership_core::placement::plan::{Entry, Plan};
+use vipcast_ownership_core::placement::report::{Impairment, Profile};
+use vipcast_runtime::clock::{now, timeout_at};
+use vipcast_runtime::publish;
+use vipcast_runtime::publisher::Publisher;
+use vipcast_runtime::tasks::Tasks;
 
 /// How long placement waits for the rules. After that, the address moves and its connections are reset.
 const PREPARATION_TIMEOUT: Duration = Duration::from_secs(1);
@@ -34,7 +34,7 @@ const CHECK_DELAY: Duration = Duration::from_secs(3);
 const UNSUPPORTED: Code = Code::new("connections_unsupported");
 
 /// Tests whether the kernel can keep connections. Blocks.
-pub(crate) fn check_kernel() -> Option<Finding> {
+pub fn check_kernel() -> Option<Finding> {
     let error = Relay::check().err()?;
     let cause = format!("a move resets open connections, because vipcast cannot {error}");
     let remedy = "install what is missing and restart vipcast, or set --servicesKeepConnections 0";
@@ -110,7 +110,7 @@ pub(crate) struct Handle {
 }
 
 impl Handle {
-    pub(in crate::controller) fn start(tasks: &mut Tasks, inputs: Inputs) -> Self {
+    pub(crate) fn start(tasks: &mut Tasks, inputs: Inputs) -> Self {
         let (moves, moves_rx) = publish::channel(Moves::default());
         let (applied_tx, applied) = publish::channel(0);
         let node = inputs.node.clone();
@@ -191,8 +191,8 @@ impl Handle {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::vip::FenceAttributes;
-    use crate::ownership::placement::plan::Phase;
+    use vipcast_base::vip::FenceAttributes;
+    use vipcast_ownership_core::placement::plan::Phase;
 
     #[test]
     fn only_a_move_without_a_fault_keeps_connections() {

@@ -9,64 +9,64 @@ use std::time::Duration;
 
 use tokio::sync::mpsc;
 
-use crate::base::findings::{Finding, Findings, Kind, Severity};
-use crate::base::message::Message;
-use crate::base::publish;
-use crate::base::vip::ObjectName;
-use crate::controller::findings::FEATURE_FAILED;
-use crate::controller::request::needs::ServiceRef;
-use crate::controller::writer::enqueue;
-use crate::host::net::StepError;
-use crate::integrations::kube::events::{Notice, Subject};
-use crate::ownership::placement::plan::Node;
+use crate::findings::FEATURE_FAILED;
+use crate::request::needs::ServiceRef;
+use crate::writer::enqueue;
+use vipcast_base::findings::{Finding, Findings, Kind, Severity};
+use vipcast_base::message::Message;
+use vipcast_base::vip::ObjectName;
+use vipcast_host::net::StepError;
+use vipcast_integrations::kube::events::{Notice, Subject};
+use vipcast_ownership_core::placement::plan::Node;
+use vipcast_runtime::publish;
 
 /// The delay before a failed kernel change is retried.
 pub(super) const RETRY_INTERVAL: Duration = Duration::from_secs(3);
 
 /// The state of these features on this node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Effects {
-    pub(crate) egress: Vec<EgressState>,
+pub struct Effects {
+    pub egress: Vec<EgressState>,
     /// The requested VLAN interfaces that this node has.
-    pub(crate) vlans: Vec<String>,
+    pub vlans: Vec<String>,
     /// The number of conntrack entries deleted since startup.
-    pub(crate) flushed: u64,
-    pub(crate) connections: OpenConnections,
+    pub flushed: u64,
+    pub connections: OpenConnections,
     /// The current problems of each feature, as lines for the status.
-    pub(crate) problems: BTreeMap<Feature, Vec<String>>,
+    pub problems: BTreeMap<Feature, Vec<String>>,
 }
 
 /// The connections that have outlasted a move.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct OpenConnections {
+pub struct OpenConnections {
     /// Their number on this node, for each address that has left it.
-    pub(crate) carried: BTreeMap<IpAddr, usize>,
+    pub carried: BTreeMap<IpAddr, usize>,
     /// The nodes to which this one forwards those of each address.
-    pub(crate) forwarded: BTreeMap<IpAddr, Vec<Node>>,
+    pub forwarded: BTreeMap<IpAddr, Vec<Node>>,
     /// Whether other nodes may forward to this one.
-    pub(crate) is_carrier: bool,
+    pub is_carrier: bool,
     /// Whether this node may have connections that `carried` does not show yet.
-    pub(crate) is_uncounted: bool,
+    pub is_uncounted: bool,
     /// The Services of the `carried` connections, each with the end of its limit as a Unix time.
-    pub(crate) deadlines: BTreeMap<ObjectName, Duration>,
+    pub deadlines: BTreeMap<ObjectName, Duration>,
 }
 
 /// One address of an egress Service.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct EgressState {
-    pub(crate) service: ObjectName,
+pub struct EgressState {
+    pub service: ObjectName,
     /// `None` while the Service has no address of this family.
-    pub(crate) address: Option<IpAddr>,
+    pub address: Option<IpAddr>,
     /// The node that announces the address.
-    pub(crate) owner: Option<String>,
-    pub(crate) treatment: Treatment,
+    pub owner: Option<String>,
+    pub treatment: Treatment,
     /// The number of pods whose connections this node handles.
-    pub(crate) pods: usize,
+    pub pods: usize,
 }
 
 /// What this node does with the connections of a Service's pods.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Treatment {
+pub enum Treatment {
     /// They leave from this node with the Service's address.
     Translated,
     /// They are sent through the tunnel to the owner.
@@ -80,7 +80,7 @@ pub(crate) enum Treatment {
 }
 
 impl Treatment {
-    pub(crate) const fn name(self) -> &'static str {
+    pub const fn name(self) -> &'static str {
         match self {
             Self::Translated => "translated",
             Self::Forwarded => "forwarded",
@@ -93,7 +93,7 @@ impl Treatment {
 
 /// A feature that changes the kernel on behalf of Services.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Feature {
+pub enum Feature {
     Egress,
     Flush,
     Vlan,
@@ -131,7 +131,7 @@ impl Problem {
 
 /// Publishes one task's part of the effects.
 #[derive(Clone, Debug)]
-pub(in crate::controller) struct Reporter {
+pub(crate) struct Reporter {
     node: String,
     effects: publish::Sender<Effects>,
     notices: mpsc::Sender<Notice>,
@@ -141,7 +141,7 @@ pub(in crate::controller) struct Reporter {
 }
 
 impl Reporter {
-    pub(in crate::controller) const fn new(
+    pub(crate) const fn new(
         node: String,
         effects: publish::Sender<Effects>,
         notices: mpsc::Sender<Notice>,

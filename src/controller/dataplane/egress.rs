@@ -16,36 +16,36 @@ use self::plan::{Cluster, EgressOutcome};
 use self::reachability::{PROBE_INTERVAL, Reachability};
 use super::effects::{EgressState, Feature, Problem, RETRY_INTERVAL, Reporter};
 use super::locator::Locator;
-use crate::base::clock::now;
-use crate::base::inventory::Inventory;
-use crate::base::publish;
-use crate::base::time::Instant;
-use crate::controller::request::needs::Needs;
-use crate::host::net::egress::{Egress, Peer, Plan, REFRESH_INTERVAL};
-use crate::host::net::monitor::{Monitor, Subject};
-use crate::host::net::{Link, Links, MarkMask, StepError, is_routable};
-use crate::integrations::kube::nodes::NodeAddresses;
-use crate::settings::EgressConfig;
+use crate::request::needs::Needs;
+use vipcast_base::inventory::Inventory;
+use vipcast_base::time::Instant;
+use vipcast_host::net::egress::{Egress, Peer, Plan, REFRESH_INTERVAL};
+use vipcast_host::net::monitor::{Monitor, Subject};
+use vipcast_host::net::{Link, Links, MarkMask, StepError, is_routable};
+use vipcast_integrations::kube::nodes::NodeAddresses;
+use vipcast_runtime::clock::now;
+use vipcast_runtime::publish;
+use vipcast_settings::EgressConfig;
 
 /// The delay before a new tunnel is configured again, because udev applies the host's sysctl settings to it.
 const SETTLE_DELAY: Duration = Duration::from_secs(1);
 
 /// The task and its inputs.
-pub(in crate::controller) struct EgressTask {
-    pub(in crate::controller) config: EgressConfig,
+pub(crate) struct EgressTask {
+    pub(crate) config: EgressConfig,
     /// Provides the Services' needs and the owner of each address.
-    pub(in crate::controller) locator: Locator,
-    pub(in crate::controller) nodes: publish::Receiver<NodeAddresses>,
+    pub(crate) locator: Locator,
+    pub(crate) nodes: publish::Receiver<NodeAddresses>,
     /// Provides the pod networks of the Nodes.
-    pub(in crate::controller) inventory: publish::Receiver<Option<Arc<Inventory>>>,
+    pub(crate) inventory: publish::Receiver<Option<Arc<Inventory>>>,
     /// Provides this host's addresses, and shows whether it uses IPVS.
-    pub(in crate::controller) links: publish::Receiver<Links>,
-    pub(in crate::controller) reporter: Reporter,
+    pub(crate) links: publish::Receiver<Links>,
+    pub(crate) reporter: Reporter,
 }
 
 impl EgressTask {
     /// Runs until the process exits.
-    pub(in crate::controller) async fn run(mut self) -> io::Result<()> {
+    pub(crate) async fn run(mut self) -> io::Result<()> {
         self.clean_up().await?;
         let mut kernel = Egress::new(MarkMask::new(self.config.fwmark_mask));
         let mut installed = InstalledPlan::default();

@@ -9,22 +9,22 @@ use std::time::Duration;
 use tokio::task::block_in_place;
 
 use self::ports::OpenPorts;
-use crate::base::clock::LazyTimer;
-use crate::base::findings::Severity;
-use crate::base::observed::AnnouncerState;
-use crate::base::publish;
-use crate::base::publisher::Publisher;
-use crate::base::vip::Vip;
-use crate::controller::reconcile::DesiredServices;
-use crate::host::net::{FilterTables, Guard, Link, Links};
-use crate::settings::{Config, PortFilter, ServicesConfig};
+use crate::reconcile::DesiredServices;
+use vipcast_base::findings::Severity;
+use vipcast_base::observed::AnnouncerState;
+use vipcast_base::vip::Vip;
+use vipcast_host::net::{FilterTables, Guard, Link, Links};
+use vipcast_runtime::clock::LazyTimer;
+use vipcast_runtime::publish;
+use vipcast_runtime::publisher::Publisher;
+use vipcast_settings::{Config, PortFilter, ServicesConfig};
 
 /// How much longer than a lease the guard outlasts the process. The IPv6 routes of a shared lifetime stay for 35 s.
 const GUARD_MARGIN: Duration = Duration::from_secs(40);
 
 /// Which Service addresses the announcer has on this node. For IPVS, kube-proxy binds them all.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::controller) enum Binding {
+pub(crate) enum Binding {
     Always,
     /// With BGP alone it binds none, but keeps those that kube-vip or an earlier process has left.
     OnlyLeftovers,
@@ -33,7 +33,7 @@ pub(in crate::controller) enum Binding {
 }
 
 impl Binding {
-    pub(in crate::controller) fn of(config: &Config, services: &ServicesConfig) -> Self {
+    pub(crate) fn of(config: &Config, services: &ServicesConfig) -> Self {
         if services.binds_addresses(config) {
             Self::Always
         } else if config.metallb_namespace.is_none() {
@@ -45,7 +45,7 @@ impl Binding {
 }
 
 /// The table that keeps filtering while the process is down.
-pub(in crate::controller) fn guard(config: &Config, services: &ServicesConfig, instance: u64) -> Guard {
+pub(crate) fn guard(config: &Config, services: &ServicesConfig, instance: u64) -> Guard {
     // Without ARP, a bound address has no lifetime.
     if services.binds_addresses(config) && config.arp.is_none() {
         return Guard::new(instance, None);
@@ -55,18 +55,18 @@ pub(in crate::controller) fn guard(config: &Config, services: &ServicesConfig, i
 }
 
 /// The task that keeps the port filter in step with the Services, and its inputs.
-pub(in crate::controller) struct FilterTask {
-    pub(in crate::controller) mode: PortFilter,
-    pub(in crate::controller) binding: Binding,
-    pub(in crate::controller) guard: Guard,
-    pub(in crate::controller) desired: publish::Receiver<DesiredServices>,
-    pub(in crate::controller) announcer: publish::Receiver<AnnouncerState>,
-    pub(in crate::controller) links: publish::Receiver<Links>,
-    pub(in crate::controller) findings: Publisher,
+pub(crate) struct FilterTask {
+    pub(crate) mode: PortFilter,
+    pub(crate) binding: Binding,
+    pub(crate) guard: Guard,
+    pub(crate) desired: publish::Receiver<DesiredServices>,
+    pub(crate) announcer: publish::Receiver<AnnouncerState>,
+    pub(crate) links: publish::Receiver<Links>,
+    pub(crate) findings: Publisher,
 }
 
 impl FilterTask {
-    pub(in crate::controller) async fn run(mut self) {
+    pub(crate) async fn run(mut self) {
         let severity = match self.mode {
             PortFilter::Default => Severity::Warning,
             PortFilter::Required => Severity::Error,

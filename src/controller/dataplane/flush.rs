@@ -8,12 +8,12 @@ use std::net::IpAddr;
 
 use super::effects::{Feature, Problem, RETRY_INTERVAL, Reporter};
 use super::locator::{Location, Locator};
-use crate::base::clock::now;
-use crate::controller::request::annotations::Ports;
-use crate::controller::request::flush::Flush;
-use crate::controller::request::needs::{FlushNeed, Holder, Needs};
-use crate::host::net::StepError;
-use crate::host::net::conntrack::{self, Flow};
+use crate::request::annotations::Ports;
+use crate::request::flush::Flush;
+use crate::request::needs::{FlushNeed, Holder, Needs};
+use vipcast_host::net::StepError;
+use vipcast_host::net::conntrack::{self, Flow};
+use vipcast_runtime::clock::now;
 
 /// Runs until the process exits.
 pub(crate) async fn run(mut locator: Locator, mut reporter: Reporter) -> io::Result<()> {

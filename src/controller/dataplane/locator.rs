@@ -9,17 +9,17 @@ use std::sync::Arc;
 
 use futures::future::OptionFuture;
 
-use crate::base::clock::sleep_until;
-use crate::base::keyed::{Map, Set};
-use crate::base::observed::AnnouncerState;
-use crate::base::publish;
-use crate::base::time::Instant;
-use crate::base::vip::{Assignment, Facts, Grant, Nodes, Owner, Vip};
-use crate::controller::reconcile::{Reconciled, ReservedBy};
-use crate::controller::request::annotations::Ports;
-use crate::controller::request::needs::{Holder, Needs, Target};
-use crate::ownership::placement::Placements;
-use crate::ownership::placement::plan::Node;
+use crate::reconcile::{Reconciled, ReservedBy};
+use crate::request::annotations::Ports;
+use crate::request::needs::{Holder, Needs, Target};
+use vipcast_base::keyed::{Map, Set};
+use vipcast_base::observed::AnnouncerState;
+use vipcast_base::time::Instant;
+use vipcast_base::vip::{Assignment, Facts, Grant, Nodes, Owner, Vip};
+use vipcast_ownership::placement::Placements;
+use vipcast_ownership_core::placement::plan::Node;
+use vipcast_runtime::clock::sleep_until;
+use vipcast_runtime::publish;
 
 /// Where an address is announced.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -269,7 +269,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::base::vip::{Rank, Role, RoleGrant, Tenure};
+    use vipcast_base::vip::{Rank, Role, RoleGrant, Tenure};
 
     #[test]
     fn neither_a_renewal_nor_another_address_moves_an_address() {

@@ -5,12 +5,12 @@ use std::io;
 
 use super::effects::{Feature, Problem, RETRY_INTERVAL, Reporter};
 use super::locator::Locator;
-use crate::base::clock::now;
-use crate::base::publish;
-use crate::controller::request::needs::{Needs, VlanNeed};
-use crate::host::net::monitor::{Monitor, Subject};
-use crate::host::net::vlan::{self, Vlan};
-use crate::host::net::{Links, StepError, index_of};
+use crate::request::needs::{Needs, VlanNeed};
+use vipcast_host::net::monitor::{Monitor, Subject};
+use vipcast_host::net::vlan::{self, Vlan};
+use vipcast_host::net::{Links, StepError, index_of};
+use vipcast_runtime::clock::now;
+use vipcast_runtime::publish;
 
 /// Runs until the process exits. The interfaces stay, because an address may outlive a restart. `instance` tells this
 /// installation's interfaces from those of another one on the same host.

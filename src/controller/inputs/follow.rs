@@ -17,19 +17,19 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
 use super::metrics::Metrics;
-use crate::base::clock::{Timer, now};
-use crate::base::publish;
-use crate::controller::ipam::source::PoolSource;
-use crate::controller::pools::config_map::Pool;
-use crate::controller::reconcile::{HostState, LanInterface, Reconciled, ServiceCache};
-use crate::controller::request::egress::Pods;
-use crate::controller::request::names::Lookup;
-use crate::controller::request::watched::{EndpointObject, Service, WatchedService};
-use crate::host::net::Links;
-use crate::integrations::kube::follow::{Fallback, ListError, Source, Updates};
-use crate::integrations::kube::{Endpoints, Selector, WatchScope, WatchUpdate, Watcher};
-use crate::protocols::dns;
-use crate::settings::{Config, ServicesConfig};
+use crate::ipam::source::PoolSource;
+use crate::pools::config_map::Pool;
+use crate::reconcile::{HostState, LanInterface, Reconciled, ServiceCache};
+use crate::request::egress::Pods;
+use crate::request::names::Lookup;
+use crate::request::watched::{EndpointObject, Service, WatchedService};
+use vipcast_host::net::Links;
+use vipcast_integrations::kube::follow::{Fallback, ListError, Source, Updates};
+use vipcast_integrations::kube::{Endpoints, Selector, WatchScope, WatchUpdate, Watcher};
+use vipcast_protocols::dns;
+use vipcast_runtime::clock::{Timer, now};
+use vipcast_runtime::publish;
+use vipcast_settings::{Config, ServicesConfig};
 
 /// Minimum interval between two results of watch updates, so that a series shares BGP updates and writes of the plan.
 const BATCH_INTERVAL: Duration = Duration::from_millis(20);

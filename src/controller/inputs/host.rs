@@ -11,20 +11,20 @@ use std::time::Duration;
 
 pub(crate) use self::prober::Prober;
 use self::prober::Probes;
-use crate::base::clock::{now, sleep_until};
-use crate::base::keyed::Map;
-use crate::base::observed::{AnnouncerState, BindFailure};
-use crate::base::publish;
-use crate::base::schedule::Schedule;
-use crate::base::time::Instant;
-use crate::base::vip::{KubeVipMasks, PeerHost, Vip};
-use crate::controller::reconcile::admission::ClusterReserved;
-use crate::controller::reconcile::{HostState, ReservedBy};
-use crate::host::net::{GatewayCache, Link, Links};
-use crate::integrations::kube::Endpoints;
-use crate::integrations::kube::nodes::NodeAddresses;
-use crate::ownership::placement::Placements;
-use crate::protocols::bgp::{PeerKey, PeerStatus};
+use crate::reconcile::admission::ClusterReserved;
+use crate::reconcile::{HostState, ReservedBy};
+use vipcast_base::keyed::Map;
+use vipcast_base::observed::{AnnouncerState, BindFailure};
+use vipcast_base::schedule::Schedule;
+use vipcast_base::time::Instant;
+use vipcast_base::vip::{KubeVipMasks, PeerHost, Vip};
+use vipcast_host::net::{GatewayCache, Link, Links};
+use vipcast_integrations::kube::Endpoints;
+use vipcast_integrations::kube::nodes::NodeAddresses;
+use vipcast_ownership::placement::Placements;
+use vipcast_protocols::bgp::{PeerKey, PeerStatus};
+use vipcast_runtime::clock::{now, sleep_until};
+use vipcast_runtime::publish;
 
 /// Interval between reads of the default routes.
 pub(crate) const GATEWAY_POLL_INTERVAL: Duration = Duration::from_secs(60);

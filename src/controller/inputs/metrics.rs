@@ -4,14 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use prometheus::{CounterVec, GaugeVec, HistogramOpts, HistogramVec, Opts, Registry, Result};
 
-use crate::base::clock::now;
-use crate::base::keyed::Change;
-use crate::base::time::Instant;
-use crate::base::vip::Nodes;
-use crate::controller::reconcile::{DesiredServices, ServiceVerdict};
-use crate::controller::request::watched::WatchedService;
-use crate::integrations::kube::WatchUpdate;
-use crate::ownership::placement::demand::Age;
+use crate::reconcile::{DesiredServices, ServiceVerdict};
+use crate::request::watched::WatchedService;
+use vipcast_base::keyed::Change;
+use vipcast_base::time::Instant;
+use vipcast_base::vip::Nodes;
+use vipcast_integrations::kube::WatchUpdate;
+use vipcast_ownership_core::placement::demand::Age;
+use vipcast_runtime::clock::now;
 
 /// Maximum number of Services with their own series, oldest first.
 const MAX_SERIES: usize = 1000;
@@ -169,8 +169,8 @@ mod tests {
     use prometheus::TextEncoder;
 
     use super::*;
-    use crate::controller::reconcile::tests::{host, name, object, services};
-    use crate::settings::Election;
+    use crate::reconcile::tests::{host, name, object, services};
+    use vipcast_settings::Election;
 
     #[test]
     fn each_error_and_each_election_counts_once() {

@@ -20,27 +20,27 @@ use kube::{Client, ResourceExt as _};
 use serde::{Deserialize, Serialize};
 
 use super::host::GATEWAY_POLL_INTERVAL;
-use crate::base::call::CallError;
-use crate::base::clock::{now, sleep_until};
-use crate::base::inventory::Inventory;
-use crate::base::publish;
-use crate::base::time::LogThrottle;
-use crate::base::vip::ObjectName;
-use crate::controller::reconcile::ReservedBy;
-use crate::controller::reconcile::admission::{ClusterNetwork, ClusterReserved};
-use crate::controller::writer::service_api::REQUEST_TIMEOUT;
-use crate::host::net::{GatewayCache, Link, Links, is_routable};
-use crate::integrations::kube::follow::{ListError, Updates};
-use crate::integrations::kube::partial::{metadata, resource};
-use crate::integrations::kube::{Endpoints, Retry, Selector, WatchScope, WatchUpdate, Watcher};
-use crate::ownership::election::names::candidate_lease;
-use crate::ownership::election::store::LeaseStore;
-use crate::ownership::election::store::kubernetes::KubernetesStore;
-use crate::ownership::election::store::owned::{OwnedStore, Owners};
-use crate::ownership::status_page::PublishedKey;
-use crate::protocols::bgp::{PeerKey, PeerStatus};
-use crate::settings::options::SERVICES_LEASE;
-use crate::settings::{Config, LeaseConfig, ServicesConfig};
+use crate::reconcile::ReservedBy;
+use crate::reconcile::admission::{ClusterNetwork, ClusterReserved};
+use crate::writer::service_api::REQUEST_TIMEOUT;
+use vipcast_base::call::CallError;
+use vipcast_base::inventory::Inventory;
+use vipcast_base::time::LogThrottle;
+use vipcast_base::vip::ObjectName;
+use vipcast_host::net::{GatewayCache, Link, Links, is_routable};
+use vipcast_integrations::kube::follow::{ListError, Updates};
+use vipcast_integrations::kube::partial::{metadata, resource};
+use vipcast_integrations::kube::{Endpoints, Retry, Selector, WatchScope, WatchUpdate, Watcher};
+use vipcast_ownership::election::names::candidate_lease;
+use vipcast_ownership::election::store::LeaseStore;
+use vipcast_ownership::election::store::kubernetes::KubernetesStore;
+use vipcast_ownership::election::store::owned::{OwnedStore, Owners};
+use vipcast_ownership::status_page::PublishedKey;
+use vipcast_protocols::bgp::{PeerKey, PeerStatus};
+use vipcast_runtime::clock::{now, sleep_until};
+use vipcast_runtime::publish;
+use vipcast_settings::options::SERVICES_LEASE;
+use vipcast_settings::{Config, LeaseConfig, ServicesConfig};
 
 /// The label of these Leases, and the annotation with their [`HostRecord`].
 const RESERVED: &str = "vipcast.io/reserved";
@@ -97,7 +97,7 @@ pub(crate) fn lease_name(election: &LeaseConfig, node: &str) -> ObjectName {
 }
 
 /// The status key in a Lease, and the addresses of its host.
-pub(crate) fn status_key(lease: &Lease) -> Option<(PublishedKey, BTreeSet<IpAddr>)> {
+pub fn status_key(lease: &Lease) -> Option<(PublishedKey, BTreeSet<IpAddr>)> {
     let record = HostRecord::of_lease(lease)?;
     Some((record.status_key?, &record.addresses | &record.floating))
 }
@@ -182,9 +182,9 @@ pub(crate) async fn write_record(
 }
 
 #[derive(Clone, Debug, Deserialize)]
-struct ServiceCidr {
+pub struct ServiceCidr {
     #[serde(deserialize_with = "metadata")]
-    metadata: ObjectMeta,
+    pub metadata: ObjectMeta,
     #[serde(default)]
     spec: ServiceCidrSpec,
 }
@@ -332,7 +332,7 @@ fn merge<'a>(entries: impl Iterator<Item = &'a Entry>, now: Timestamp) -> Cluste
 }
 
 /// The Services lease. Member Leases are named after it, even if no election uses it.
-pub(crate) fn services_lease(config: &Config, services: &ServicesConfig) -> LeaseConfig {
+pub fn services_lease(config: &Config, services: &ServicesConfig) -> LeaseConfig {
     services.lease.clone().or_else(|| config.services_lease.clone()).unwrap_or_else(default_lease)
 }
 

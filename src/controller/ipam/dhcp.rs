@@ -13,18 +13,18 @@ use tokio::sync::oneshot;
 use tokio::task::AbortHandle;
 use tokio::time::sleep;
 
-use crate::base::call::{CallError, Rejection};
-use crate::base::clock::{now, sleep_until};
-use crate::base::ip_version::IpVersion;
-use crate::base::keyed::Map;
-use crate::base::vip::{Interface, Nodes, ObjectName};
-use crate::controller::reconcile::ServiceVerdict;
-use crate::controller::request::{DhcpRequest, LEASED};
-use crate::controller::writer::service_api::{Part, REQUEST_TIMEOUT, edit_service};
-use crate::controller::writer::{NO_ADDRESS, ServiceWriter};
-use crate::integrations::kube::Route;
-use crate::integrations::kube::events::{Notice, Subject};
-use crate::protocols::dhcp::DhcpClient;
+use crate::reconcile::ServiceVerdict;
+use crate::request::{DhcpRequest, LEASED};
+use crate::writer::service_api::{Part, REQUEST_TIMEOUT, edit_service};
+use crate::writer::{NO_ADDRESS, ServiceWriter};
+use vipcast_base::call::{CallError, Rejection};
+use vipcast_base::ip_version::IpVersion;
+use vipcast_base::keyed::Map;
+use vipcast_base::vip::{Interface, Nodes, ObjectName};
+use vipcast_integrations::kube::Route;
+use vipcast_integrations::kube::events::{Notice, Subject};
+use vipcast_protocols::dhcp::DhcpClient;
+use vipcast_runtime::clock::{now, sleep_until};
 
 /// Gives all nodes time to unbind an address before its lease is released.
 const RELEASE_DELAY: Duration = Duration::from_secs(10);

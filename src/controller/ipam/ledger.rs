@@ -13,17 +13,17 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::base::keyed::{Change, Map};
-use crate::base::schedule::Schedule;
-use crate::base::time::Instant;
-use crate::base::vip::ObjectName;
-use crate::controller::index::Index;
-use crate::controller::pools::Pools;
-use crate::controller::pools::config_map::{AddressUsers, Allocation, PoolError};
-use crate::controller::reconcile::{DesiredServices, ServiceVerdict};
-use crate::controller::request::evidence::Mark;
-use crate::controller::request::{AddressSource, ServiceRequest};
-use crate::ownership::placement::demand::Age;
+use crate::index::Index;
+use crate::pools::Pools;
+use crate::pools::config_map::{AddressUsers, Allocation, PoolError};
+use crate::reconcile::{DesiredServices, ServiceVerdict};
+use crate::request::evidence::Mark;
+use crate::request::{AddressSource, ServiceRequest};
+use vipcast_base::keyed::{Change, Map};
+use vipcast_base::schedule::Schedule;
+use vipcast_base::time::Instant;
+use vipcast_base::vip::ObjectName;
+use vipcast_ownership_core::placement::demand::Age;
 
 /// How long an allocation stays reserved without appearing in the watch. It exceeds the watch's idle timeout.
 const RESERVATION_TTL: Duration = Duration::from_secs(120);
@@ -36,7 +36,7 @@ const REPLACE_INTERVAL: Duration = Duration::from_secs(5);
 pub(crate) type PoolErrors = Map<ObjectName, PoolError>;
 
 /// The errors that an allocator would have for these Services, before it has allocated anything.
-pub(in crate::controller) fn initial_errors(now: Instant, desired: &DesiredServices, pools: &Pools) -> PoolErrors {
+pub(crate) fn initial_errors(now: Instant, desired: &DesiredServices, pools: &Pools) -> PoolErrors {
     let mut ledger = Ledger::default();
     ledger.update(now, desired);
     for verdict in ledger.due() {
@@ -412,14 +412,14 @@ fn shares_alike(a: &ServiceRequest, b: &ServiceRequest) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::annotations::{ADDRESSES, ALLOCATED};
-    use crate::controller::pools::config_map::Pool;
-    use crate::controller::pools::model::Model;
-    use crate::controller::pools::model::tests::pool;
-    use crate::controller::reconcile::tests::{host, name, object, pooled, services};
-    use crate::controller::reconcile::{HostState, ServiceCache};
-    use crate::controller::request::{Ingress, ServiceObject};
-    use crate::settings::Election;
+    use crate::pools::config_map::Pool;
+    use crate::pools::model::Model;
+    use crate::pools::model::tests::pool;
+    use crate::reconcile::tests::{host, name, object, pooled, services};
+    use crate::reconcile::{HostState, ServiceCache};
+    use crate::request::{Ingress, ServiceObject};
+    use vipcast_base::annotations::{ADDRESSES, ALLOCATED};
+    use vipcast_settings::Election;
 
     const START: Instant = Instant::from_boot(Duration::from_secs(100));
 

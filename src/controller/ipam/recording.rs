@@ -13,22 +13,22 @@ use kube::api::DynamicObject;
 use serde_json::{Value, json};
 
 use super::ledger::is_same_request;
-use crate::base::annotations::{
+use crate::pools::Pools;
+use crate::pools::config_map::Allocation;
+use crate::pools::model::Model;
+use crate::reconcile::ServiceVerdict;
+use crate::request::evidence::Mark;
+use crate::request::pooled::{self, PoolRequest};
+use crate::request::record::{IMPLEMENTATION, Record};
+use crate::request::watched::{Service, WatchedService};
+use crate::request::{AddressSource, ServiceRequest, read};
+use crate::writer::service_api::{Part, edit_service, set_marks};
+use vipcast_base::annotations::{
     ADDRESSES, ALLOCATED, ALLOCATED_FROM, INTERFACE, PINNED, POOL_LABELS, REPLACED, VIP_HOST,
 };
-use crate::base::call::{CallError, Rejection};
-use crate::controller::pools::Pools;
-use crate::controller::pools::config_map::Allocation;
-use crate::controller::pools::model::Model;
-use crate::controller::reconcile::ServiceVerdict;
-use crate::controller::request::evidence::Mark;
-use crate::controller::request::pooled::{self, PoolRequest};
-use crate::controller::request::record::{IMPLEMENTATION, Record};
-use crate::controller::request::watched::{Service, WatchedService};
-use crate::controller::request::{AddressSource, ServiceRequest, read};
-use crate::controller::writer::service_api::{Part, edit_service, set_marks};
-use crate::integrations::kube::Route;
-use crate::settings::ServicesConfig;
+use vipcast_base::call::{CallError, Rejection};
+use vipcast_integrations::kube::Route;
+use vipcast_settings::ServicesConfig;
 
 /// An allocation that is to be written.
 #[derive(Clone)]

@@ -7,18 +7,18 @@ use futures::StreamExt as _;
 use k8s_openapi::api::core::v1::ConfigMap;
 use tokio::sync::mpsc;
 
-use crate::base::findings::{Finding, Findings, Kind};
-use crate::base::publish::{Closed, Receiver, Sender};
-use crate::base::publisher::Publisher;
-use crate::controller::findings::POOL_MISSING;
-use crate::controller::pools::Pools;
-use crate::controller::pools::config_map::Pool;
-use crate::controller::pools::model::Model;
-use crate::controller::writer::enqueue;
-use crate::integrations::kube::events::{Notice, Subject};
-use crate::integrations::kube::follow::ListError;
-use crate::integrations::kube::{Endpoints, Selector, WatchScope, Watcher};
-use crate::settings::PoolName;
+use crate::findings::POOL_MISSING;
+use crate::pools::Pools;
+use crate::pools::config_map::Pool;
+use crate::pools::model::Model;
+use crate::writer::enqueue;
+use vipcast_base::findings::{Finding, Findings, Kind};
+use vipcast_integrations::kube::events::{Notice, Subject};
+use vipcast_integrations::kube::follow::ListError;
+use vipcast_integrations::kube::{Endpoints, Selector, WatchScope, Watcher};
+use vipcast_runtime::publish::{Closed, Receiver, Sender};
+use vipcast_runtime::publisher::Publisher;
+use vipcast_settings::PoolName;
 
 /// Time after which an unresponsive API server is given up.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
@@ -50,7 +50,7 @@ impl PoolSource {
 }
 
 /// The finding that the pool ConfigMap does not exist.
-pub(crate) fn not_found(PoolName { namespace, name }: &PoolName) -> Finding {
+pub fn not_found(PoolName { namespace, name }: &PoolName) -> Finding {
     let remedy = "create it, or correct --servicesPool; no addresses are allocated until then";
     Finding::warning(POOL_MISSING, Kind::Pool.named(format!("{namespace}/{name}")), "ConfigMap not found", remedy)
 }

@@ -15,21 +15,21 @@ use kube::client::Body;
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 
-use crate::base::captured_log::CapturedLog;
-use crate::base::clock::now;
-use crate::base::publish;
-use crate::base::time::Until;
-use crate::base::vip::{Facts, Grant, Interface, Leftovers, Nodes, ObjectName, Preference, Tenure};
-use crate::controller::pools::Pools;
-use crate::controller::pools::config_map::Pool;
-use crate::controller::reconcile::tests::{self as reconcile, host};
-use crate::controller::reconcile::{DesiredServices, HostState, ServiceCache};
-use crate::controller::request::watched::WatchedService;
-use crate::controller::writer::ServiceWriter;
-use crate::host::namespace::{expect, expect_idle};
-use crate::integrations::kube::events::Notice;
-use crate::integrations::kube::{Endpoint, Endpoints};
-use crate::settings::{Election, PoolName, ServicesConfig};
+use crate::pools::Pools;
+use crate::pools::config_map::Pool;
+use crate::reconcile::tests::{self as reconcile, host};
+use crate::reconcile::{DesiredServices, HostState, ServiceCache};
+use crate::request::watched::WatchedService;
+use crate::writer::ServiceWriter;
+use vipcast_base::time::Until;
+use vipcast_base::vip::{Facts, Grant, Interface, Leftovers, Nodes, ObjectName, Preference, Tenure};
+use vipcast_host::namespace::{expect, expect_idle};
+use vipcast_integrations::kube::events::Notice;
+use vipcast_integrations::kube::{Endpoint, Endpoints};
+use vipcast_runtime::captured_log::CapturedLog;
+use vipcast_runtime::clock::now;
+use vipcast_runtime::publish;
+use vipcast_settings::{Election, PoolName, ServicesConfig};
 
 /// The addresses of the cluster's Nodes.
 const NODES: [&str; 2] = ["10.0.0.201", "10.0.0.202"];

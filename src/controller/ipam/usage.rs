@@ -1,26 +1,26 @@
 //! Counts the addresses that Services have from each pool. Performs no I/O.
 
 mod metrics;
-pub(in crate::controller) mod task;
+pub(crate) mod task;
 
 use std::net::IpAddr;
 
-use crate::base::ip_version::IpVersion;
-use crate::base::keyed::Map;
-use crate::controller::index::Index;
-use crate::controller::pools::model::{AddressPool, PoolId};
-use crate::controller::reconcile::DesiredServices;
+use crate::index::Index;
+use crate::pools::model::{AddressPool, PoolId};
+use crate::reconcile::DesiredServices;
+use vipcast_base::ip_version::IpVersion;
+use vipcast_base::keyed::Map;
 
 /// The usage of each pool.
-pub(crate) type Usages = Map<PoolId, PoolUsage>;
+pub type Usages = Map<PoolId, PoolUsage>;
 
 /// The numbers of distinct addresses in one pool.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct PoolUsage {
-    pub(crate) assigned_v4: u128,
-    pub(crate) assigned_v6: u128,
-    pub(crate) available_v4: u128,
-    pub(crate) available_v6: u128,
+pub struct PoolUsage {
+    pub assigned_v4: u128,
+    pub assigned_v6: u128,
+    pub available_v4: u128,
+    pub available_v6: u128,
 }
 
 impl PoolUsage {
@@ -105,8 +105,8 @@ impl UsageTracker {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::controller::pools::model::tests::pool;
-    use crate::controller::reconcile::tests::{host, name, object, pooled};
+    use crate::pools::model::tests::pool;
+    use crate::reconcile::tests::{host, name, object, pooled};
 
     #[test]
     fn a_shared_address_counts_once_until_its_last_service_is_gone() {

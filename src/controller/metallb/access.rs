@@ -3,15 +3,15 @@
 use super::object::GROUP;
 
 /// Verbs on resources of one API group.
-pub(crate) struct Access {
+pub struct Access {
     /// Empty for the core group.
-    pub(crate) group: &'static str,
-    pub(crate) resources: &'static [&'static str],
-    pub(crate) verbs: &'static [&'static str],
+    pub group: &'static str,
+    pub resources: &'static [&'static str],
+    pub verbs: &'static [&'static str],
     /// What happens without it.
-    pub(crate) impact: &'static str,
+    pub impact: &'static str,
     /// Whether Services are announced without it.
-    pub(crate) is_optional: bool,
+    pub is_optional: bool,
 }
 
 /// The impacts that the watches also log if a list is denied.
@@ -20,7 +20,7 @@ pub(super) const NO_NAMESPACES: &str = "namespaceSelectors match nothing";
 const NO_STATUS: &str = "status objects are not written";
 
 /// What is needed in MetalLB's namespace.
-pub(crate) const IN_NAMESPACE: [Access; 4] = [
+pub const IN_NAMESPACE: [Access; 4] = [
     Access {
         group: GROUP,
         resources: &[
@@ -53,7 +53,7 @@ pub(crate) const IN_NAMESPACE: [Access; 4] = [
 ];
 
 /// What is needed in the whole cluster, besides reading the CRDs by name.
-pub(crate) const NAMESPACES: Access = Access {
+pub const NAMESPACES: Access = Access {
     group: "",
     resources: &["namespaces"],
     verbs: &["get", "list", "watch"],

@@ -11,10 +11,10 @@ use super::object::Object;
 use super::pools::{Overlap, has_block_of};
 use super::schema::{self, Invalid};
 use super::specs::{BgpSpec, L2Spec, LabelSelector, any_of};
-use crate::base::labels::{Labels, Selector};
-use crate::base::message::Message;
-use crate::base::peer::PeerName;
-use crate::controller::pools::model::{AddressPool, AnyOf, BgpAdvertisement, Coverage, L2Advertisement, PoolId, Range};
+use crate::pools::model::{AddressPool, AnyOf, BgpAdvertisement, Coverage, L2Advertisement, PoolId, Range};
+use vipcast_base::labels::{Labels, Selector};
+use vipcast_base::message::Message;
+use vipcast_base::peer::PeerName;
 
 /// The prefix lengths of host routes.
 const HOST_V4: u8 = 32;

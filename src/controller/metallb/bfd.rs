@@ -5,9 +5,9 @@ use std::time::Duration;
 use super::object::Object;
 use super::schema::{self, Invalid};
 use super::specs::BfdSpec;
-use crate::base::message::Message;
-use crate::base::peer::BfdSettings;
-use crate::settings::{BFD_INTERVALS, BFD_MULTIPLIERS};
+use vipcast_base::message::Message;
+use vipcast_base::peer::BfdSettings;
+use vipcast_settings::{BFD_INTERVALS, BFD_MULTIPLIERS};
 
 /// Parses a BFDProfile.
 pub(super) fn parse_profile(object: &Object, warnings: &mut Vec<Message>) -> Result<BfdSettings, Invalid> {

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use super::object::Object;
 use super::schema::{self, Invalid, invalid};
 use super::specs::{AliasSpec, CommunitySpec};
-use crate::base::message::Message;
-use crate::settings::{check_community_limit, shortened};
-use crate::wire::bgp::{Communities, Community};
+use vipcast_base::message::Message;
+use vipcast_settings::{check_community_limit, shortened};
+use vipcast_wire::bgp::{Communities, Community};
 
 /// Communities by name.
 pub(super) type Aliases = BTreeMap<String, Community>;

@@ -36,7 +36,7 @@ const STATUS_COLUMNS: &[Column] = &[
 ];
 
 /// The definitions of the configuration and status kinds.
-pub(crate) fn definitions() -> [Value; 8] {
+pub fn definitions() -> [Value; 8] {
     [
         definition(Kind::Pool, PoolSpec::schema(), PoolStatus::schema(), POOL_COLUMNS),
         definition(Kind::L2Advertisement, L2Spec::schema(), empty_schema(), L2_COLUMNS),

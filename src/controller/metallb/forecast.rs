@@ -12,59 +12,59 @@ use serde::Deserialize;
 
 use super::store::Store;
 use super::translate::{NodeView, Translator};
-use crate::base::annotations::{ALLOCATED_FROM, INTERFACE, NODE_SELECTOR};
-use crate::base::inventory::Inventory;
-use crate::base::labels::Labels;
-use crate::base::message::Message;
-use crate::base::peer::{PeerName, PeerSettings};
-use crate::base::vip::{ObjectName, Route};
-use crate::controller::inputs::follow::new_cache;
-use crate::controller::pools::Pools;
-use crate::controller::pools::model::{Coverage, EXCLUDE_LABEL, Model};
-use crate::controller::reconcile::{HostState, Reconciled, ReservedBy, ServiceCache, ServiceVerdict};
-use crate::controller::request::pooled::spellings;
-use crate::controller::request::watched::{EndpointObject, Service, Slice, WatchedService};
-use crate::integrations::kube::nodes::Node;
-use crate::settings::{Config, ServicesConfig};
-use crate::wire::bgp::Family;
+use crate::inputs::follow::new_cache;
+use crate::pools::Pools;
+use crate::pools::model::{Coverage, EXCLUDE_LABEL, Model};
+use crate::reconcile::{HostState, Reconciled, ReservedBy, ServiceCache, ServiceVerdict};
+use crate::request::pooled::spellings;
+use crate::request::watched::{EndpointObject, Service, Slice, WatchedService};
+use vipcast_base::annotations::{ALLOCATED_FROM, INTERFACE, NODE_SELECTOR};
+use vipcast_base::inventory::Inventory;
+use vipcast_base::labels::Labels;
+use vipcast_base::message::Message;
+use vipcast_base::peer::{PeerName, PeerSettings};
+use vipcast_base::vip::{ObjectName, Route};
+use vipcast_integrations::kube::nodes::Node;
+use vipcast_settings::{Config, ServicesConfig};
+use vipcast_wire::bgp::Family;
 
 /// The objects of a cluster at one time.
-pub(crate) struct Snapshot {
-    pub(crate) store: Store,
-    pub(crate) nodes: Vec<Node>,
-    pub(crate) services: Vec<Service>,
-    pub(crate) slices: Vec<EndpointSlice>,
+pub struct Snapshot {
+    pub store: Store,
+    pub nodes: Vec<Node>,
+    pub services: Vec<Service>,
+    pub slices: Vec<EndpointSlice>,
 }
 
 #[derive(Clone, Deserialize)]
-pub(crate) struct EndpointSlice(Slice);
+pub struct EndpointSlice(Slice);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Protocol {
+pub enum Protocol {
     L2,
     Bgp,
 }
 
 /// The prediction for one address in the status of a Service.
-pub(crate) struct Forecast {
-    pub(crate) service: ObjectName,
-    pub(crate) class: Option<String>,
-    pub(crate) address: IpAddr,
-    pub(crate) is_in_pool: bool,
+pub struct Forecast {
+    pub service: ObjectName,
+    pub class: Option<String>,
+    pub address: IpAddr,
+    pub is_in_pool: bool,
     /// Whether the Service has the annotation that MetalLB writes with an allocation.
-    pub(crate) is_allocated: bool,
+    pub is_allocated: bool,
     /// The interface that the Service names.
-    pub(crate) interface: Option<String>,
-    pub(crate) has_endpoints: bool,
+    pub interface: Option<String>,
+    pub has_endpoints: bool,
     /// Whether it is a node's own address, which needs no announcement.
-    pub(crate) is_on_node: bool,
-    pub(crate) rejection: Option<Rejection>,
+    pub is_on_node: bool,
+    pub rejection: Option<Rejection>,
     /// The nodes that would announce it, and the others that its advertisements, peers and endpoints select.
-    pub(crate) nodes: BTreeMap<Protocol, BTreeMap<String, Outcome>>,
+    pub nodes: BTreeMap<Protocol, BTreeMap<String, Outcome>>,
 }
 
 /// Why an address is not served, whatever its advertisements say.
-pub(crate) enum Rejection {
+pub enum Rejection {
     OtherClass,
     OtherNamespace,
     Refused(Vec<Message>),
@@ -72,7 +72,7 @@ pub(crate) enum Rejection {
 
 /// What one node would do for an address.
 #[derive(Clone, PartialEq, Eq)]
-pub(crate) enum Outcome {
+pub enum Outcome {
     /// It advertises a route, or may be chosen to answer ARP and NDP.
     Announces,
     /// It is labelled as excluded from load balancers.
@@ -82,17 +82,17 @@ pub(crate) enum Outcome {
     Withholds(String),
 }
 
-pub(crate) fn inventory(nodes: &[Node]) -> Inventory {
+pub fn inventory(nodes: &[Node]) -> Inventory {
     nodes.iter().map(|node| (node.name_any(), node.info())).collect()
 }
 
 /// Whether a node with these labels would announce nothing.
-pub(crate) fn is_excluded(config: &Config, labels: &Labels) -> bool {
+pub fn is_excluded(config: &Config, labels: &Labels) -> bool {
     config.honors_exclude_label && labels.contains_key(EXCLUDE_LABEL)
 }
 
 /// One forecast for each address of each load balancer, including those that vipcast would not manage.
-pub(crate) fn predict(config: &Config, settings: &ServicesConfig, snapshot: Snapshot) -> Vec<Forecast> {
+pub fn predict(config: &Config, settings: &ServicesConfig, snapshot: Snapshot) -> Vec<Forecast> {
     let Snapshot { store, nodes, services, slices } = snapshot;
     let inventory = inventory(&nodes);
     let mut translator = Translator::default();

@@ -9,14 +9,14 @@ use kube::{Client, Resource};
 use serde::Deserialize;
 use serde_json::Value;
 
-use crate::integrations::kube::partial::metadata;
+use vipcast_integrations::kube::partial::metadata;
 
 /// MetalLB's API group.
 pub(crate) const GROUP: &str = "metallb.io";
 
 /// The kinds of object that this mode reads or writes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) enum Kind {
+pub enum Kind {
     #[default]
     Pool,
     L2Advertisement,
@@ -41,7 +41,7 @@ struct Names {
 
 impl Kind {
     /// The kinds that users write.
-    pub(crate) const CONFIGURATION: [Self; 6] =
+    pub const CONFIGURATION: [Self; 6] =
         [Self::Pool, Self::L2Advertisement, Self::BgpAdvertisement, Self::Peer, Self::BfdProfile, Self::Community];
 
     const fn names(self) -> Names {
@@ -73,21 +73,21 @@ impl Kind {
         self.names().api_version
     }
 
-    pub(crate) const fn name(self) -> &'static str {
+    pub const fn name(self) -> &'static str {
         self.names().kind
     }
 
-    pub(crate) const fn plural(self) -> &'static str {
+    pub const fn plural(self) -> &'static str {
         self.names().plural
     }
 
     /// The name of its CustomResourceDefinition.
-    pub(crate) fn definition(self) -> String {
+    pub fn definition(self) -> String {
         format!("{}.{GROUP}", self.plural())
     }
 
     /// Its objects in `namespace`, which a cluster-scoped kind disregards.
-    pub(crate) fn api(self, client: Client, namespace: &str) -> Api<Object> {
+    pub fn api(self, client: Client, namespace: &str) -> Api<Object> {
         if matches!(self, Self::Namespace | Self::Definition) {
             return Api::all_with(client, &self);
         }
@@ -97,13 +97,13 @@ impl Kind {
 
 /// An object of any [`Kind`]. The spec stays JSON, so that a malformed one cannot fail a whole list.
 #[derive(Clone, Default, PartialEq, Deserialize)]
-pub(crate) struct Object {
+pub struct Object {
     #[serde(deserialize_with = "metadata")]
     pub(crate) metadata: ObjectMeta,
     #[serde(default)]
-    pub(crate) spec: Value,
+    pub spec: Value,
     #[serde(default)]
-    pub(crate) status: Value,
+    pub status: Value,
     /// The type of a Secret.
     #[serde(rename = "type")]
     pub(super) secret_type: Option<String>,
@@ -118,7 +118,7 @@ pub(super) struct SecretData {
 }
 
 impl Object {
-    pub(crate) fn name(&self) -> &str {
+    pub fn name(&self) -> &str {
         self.metadata.name.as_deref().unwrap_or_default()
     }
 }

@@ -4,9 +4,9 @@
 
 use super::object::{Kind, Object};
 use super::watch::REQUEST_TIMEOUT;
-use crate::base::call::{CallError, Rejection};
-use crate::base::clock::sleep_until;
-use crate::integrations::kube::Route;
+use vipcast_base::call::{CallError, Rejection};
+use vipcast_integrations::kube::Route;
+use vipcast_runtime::clock::sleep_until;
 
 /// The state of a CRD or namespace, whose deletion deletes its objects.
 pub(super) enum Parent {

@@ -16,14 +16,14 @@ use super::object::{Kind, Object};
 use super::schema::{self, Invalid, invalid};
 use super::specs::{PeerSpec, any_of};
 use super::store::Store;
-use crate::base::message::Message;
-use crate::base::peer::{
+use crate::pools::model::AnyOf;
+use vipcast_base::message::Message;
+use vipcast_base::peer::{
     BGP_PORT, BfdSettings, DeclaredPeer, Hops, KEEPALIVES_PER_HOLD_TIME, LocalEnd, MIN_HOLD_SECONDS, PeerSettings,
 };
-use crate::base::vip::PeerHost;
-use crate::controller::pools::model::AnyOf;
-use crate::settings::{is_interface_name, password_rules, shortened};
-use crate::wire::bgp::Family;
+use vipcast_base::vip::PeerHost;
+use vipcast_settings::{is_interface_name, password_rules, shortened};
+use vipcast_wire::bgp::Family;
 
 /// The type of a password Secret.
 const BASIC_AUTH: &str = "kubernetes.io/basic-auth";

@@ -9,13 +9,13 @@ use kube::ResourceExt as _;
 use super::object::Object;
 use super::schema::{self, Invalid, invalid};
 use super::specs::{AllocationSpec, PoolSpec, any_of};
-use crate::base::message::Message;
-use crate::controller::findings::similar;
-use crate::controller::pools::model::range::{DASHES, RangeError, parse_range, size_warning};
-use crate::controller::pools::model::{AddressPool, AnyOf, PoolId, PoolScope, Range};
-use crate::controller::pools::node_addresses::{PORTS_ANNOTATION, parse_ports, ports_warning};
-use crate::controller::pools::renumbering::RENUMBER_ANNOTATION;
-use crate::settings::shortened;
+use crate::findings::similar;
+use crate::pools::model::range::{DASHES, RangeError, parse_range, size_warning};
+use crate::pools::model::{AddressPool, AnyOf, PoolId, PoolScope, Range};
+use crate::pools::node_addresses::{PORTS_ANNOTATION, parse_ports, ports_warning};
+use crate::pools::renumbering::RENUMBER_ANNOTATION;
+use vipcast_base::message::Message;
+use vipcast_settings::shortened;
 
 /// The annotations of an IPAddressPool that vipcast reads.
 const POOL_ANNOTATIONS: [&str; 2] = [PORTS_ANNOTATION, RENUMBER_ANNOTATION];

@@ -9,10 +9,10 @@ use serde_json::{Value, json};
 
 use super::object::Kind;
 use super::specs::{BgpStatus, InterfaceStatus, L2Status, PoolStatus};
-use crate::base::keyed::{Change, Set};
-use crate::base::peer::PeerName;
-use crate::base::vip::{Claim, Interface, ObjectName, Owner, ServiceClaims, Vip};
-use crate::controller::ipam::usage::Usages;
+use crate::ipam::usage::Usages;
+use vipcast_base::keyed::{Change, Set};
+use vipcast_base::peer::PeerName;
+use vipcast_base::vip::{Claim, Interface, ObjectName, Owner, ServiceClaims, Vip};
 
 /// A status object by kind and name.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -281,9 +281,9 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::base::vip::{Nodes, Route, Via};
-    use crate::controller::ipam::usage::PoolUsage;
-    use crate::wire::bgp::Communities;
+    use crate::ipam::usage::PoolUsage;
+    use vipcast_base::vip::{Nodes, Route, Via};
+    use vipcast_wire::bgp::Communities;
 
     /// Performs all writes, and returns their kinds and statuses.
     fn flush(reconciler: &mut StatusReconciler) -> Vec<(Kind, Option<Value>)> {

@@ -1,12 +1,13 @@
 //! Derives an OpenAPI schema from each spec type. It validates objects as they are read, and is printed in the CRDs.
+//! Pure.
 
 use std::collections::BTreeMap;
 
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
 
-use crate::base::message::Message;
-use crate::settings::shortened;
+use vipcast_base::message::Message;
+use vipcast_settings::shortened;
 
 /// Why an object cannot be applied. The text names the field and the remedy, and never quotes a password.
 #[derive(Debug, thiserror::Error)]
@@ -22,7 +23,7 @@ impl Invalid {
 /// Formats an [`Invalid`] without a remedy of its own.
 macro_rules! invalid {
     ($($arguments:tt)*) => {
-        super::schema::Invalid($crate::base::message::Message::plain(format!($($arguments)*)))
+        super::schema::Invalid(vipcast_base::message::Message::plain(format!($($arguments)*)))
     };
 }
 

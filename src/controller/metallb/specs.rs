@@ -1,14 +1,14 @@
 //! The specs and statuses of MetalLB's objects. A schema is never stricter than MetalLB's, so some ranges are checked
-//! only in translation.
+//! only in translation. Pure.
 //!
 //! In `specs!`, each field has its JSON name, its Rust name and type, and optionally further schema keywords.
 
 use std::collections::BTreeMap;
 
 use super::schema::{Invalid, specs};
-use crate::base::labels::{Requirement, Selector};
-use crate::controller::pools::model::AnyOf;
-use crate::settings::shortened;
+use crate::pools::model::AnyOf;
+use vipcast_base::labels::{Requirement, Selector};
+use vipcast_settings::shortened;
 
 specs! {
     /// The spec of an IPAddressPool.

@@ -13,18 +13,18 @@ use serde_json::{Value, json};
 use super::object::{Kind, Object};
 use super::report::{ObservedStatus, StatusKey, StatusReconciler, StatusUpdate};
 use super::watch::REQUEST_TIMEOUT;
-use crate::base::call::{CallError, Rejection};
-use crate::base::clock::{now, sleep_until};
-use crate::base::inventory::Inventory;
-use crate::base::observed::AnnouncerState;
-use crate::base::peer::DeclaredPeer;
-use crate::base::publish;
-use crate::base::time::Instant;
-use crate::base::vip::{Nodes, ObjectName};
-use crate::controller::ipam::usage::Usages;
-use crate::controller::writer::ServiceWriter;
-use crate::controller::writer::terms::Terms;
-use crate::integrations::kube::{Endpoints, Route};
+use crate::ipam::usage::Usages;
+use crate::writer::ServiceWriter;
+use crate::writer::terms::Terms;
+use vipcast_base::call::{CallError, Rejection};
+use vipcast_base::inventory::Inventory;
+use vipcast_base::observed::AnnouncerState;
+use vipcast_base::peer::DeclaredPeer;
+use vipcast_base::time::Instant;
+use vipcast_base::vip::{Nodes, ObjectName};
+use vipcast_integrations::kube::{Endpoints, Route};
+use vipcast_runtime::clock::{now, sleep_until};
+use vipcast_runtime::publish;
 
 /// How often the objects are listed, which repairs failed writes and foreign changes.
 const LIST_INTERVAL: Duration = Duration::from_secs(60);
@@ -360,7 +360,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::controller::metallb::report::{ObservedStatus, StatusKey};
+    use crate::metallb::report::{ObservedStatus, StatusKey};
 
     const START: Instant = Instant::from_boot(Duration::ZERO);
 

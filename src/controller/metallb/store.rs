@@ -11,15 +11,15 @@ use serde_json::Value;
 
 use super::object::{Kind, Object};
 use super::pools::intended_annotation;
-use crate::base::time::Instant;
-use crate::integrations::kube::WatchUpdate;
+use vipcast_base::time::Instant;
+use vipcast_integrations::kube::WatchUpdate;
 
 /// How long orphans stay after an object of their kind exists again: the time to restore the rest of a backup.
 const RESTORE_PERIOD: Duration = Duration::from_secs(60);
 
 /// The objects of all watched kinds, as the watches last reported them.
 #[derive(Default)]
-pub(crate) struct Store {
+pub struct Store {
     kinds: BTreeMap<Kind, Collection>,
 }
 
@@ -36,7 +36,7 @@ struct Collection {
 
 /// What a watch update did.
 #[derive(Default)]
-pub(crate) struct UpdateEffect {
+pub struct UpdateEffect {
     /// Whether anything that translation reads has changed.
     pub(super) is_changed: bool,
     /// The objects that are gone. The caller decides which of them stay as orphans.
@@ -45,7 +45,7 @@ pub(crate) struct UpdateEffect {
 
 impl Store {
     /// Applies an update. A change of the status alone is no change.
-    pub(crate) fn apply(&mut self, kind: Kind, update: WatchUpdate<Object>) -> UpdateEffect {
+    pub fn apply(&mut self, kind: Kind, update: WatchUpdate<Object>) -> UpdateEffect {
         let collection = self.kinds.entry(kind).or_default();
         let mut effect = UpdateEffect::default();
         let current_objects = match update {
@@ -112,7 +112,7 @@ impl Store {
     }
 
     /// The objects, the oldest first and orphans last.
-    pub(crate) fn objects(&self, kind: Kind) -> Vec<&Object> {
+    pub fn objects(&self, kind: Kind) -> Vec<&Object> {
         let Some(collection) = self.kinds.get(&kind) else { return Vec::new() };
         let mut objects: Vec<&Object> = collection.live.values().collect();
         objects.sort_by_key(|object| object.metadata.creation_timestamp.clone());

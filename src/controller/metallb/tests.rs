@@ -7,12 +7,12 @@ use serde_json::{Value, json};
 use super::object::{Kind, Object};
 use super::store::Store;
 use super::translate::{NodeView, Translation, Translator};
-use crate::base::inventory::{HOSTNAME_LABEL, Inventory, NodeInfo};
-use crate::base::peer::{BfdSettings, Hops};
-use crate::base::time::Instant;
-use crate::controller::pools::model::{Coverage, EXCLUDE_LABEL, PoolScope};
-use crate::integrations::kube::WatchUpdate;
-use crate::wire::bgp::Family;
+use crate::pools::model::{Coverage, EXCLUDE_LABEL, PoolScope};
+use vipcast_base::inventory::{HOSTNAME_LABEL, Inventory, NodeInfo};
+use vipcast_base::peer::{BfdSettings, Hops};
+use vipcast_base::time::Instant;
+use vipcast_integrations::kube::WatchUpdate;
+use vipcast_wire::bgp::Family;
 
 /// Objects are as old as their first `put`. The local node is `a`.
 struct Cluster {

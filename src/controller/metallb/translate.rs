@@ -17,39 +17,37 @@ use super::peers::{ParsedPeer, names_secret};
 use super::pools::{Overlap, ParsedPool};
 use super::schema::Invalid;
 use super::store::Store;
-use crate::base::findings::{self, Finding, Severity};
-use crate::base::inventory::Inventory;
-use crate::base::labels::Labels;
-use crate::base::message::Message;
-use crate::base::peer::{BfdSettings, DeclaredPeer};
-use crate::controller::findings::{INVALID_OBJECT, POOL_MISSING, from_message};
-use crate::controller::pools::model::{
-    AddressPool, BgpAdvertisement, Coverage, EXCLUDE_LABEL, L2Advertisement, Model, PoolId,
-};
-use crate::integrations::kube::WatchUpdate;
+use crate::findings::{INVALID_OBJECT, POOL_MISSING, from_message};
+use crate::pools::model::{AddressPool, BgpAdvertisement, Coverage, EXCLUDE_LABEL, L2Advertisement, Model, PoolId};
+use vipcast_base::findings::{self, Finding, Severity};
+use vipcast_base::inventory::Inventory;
+use vipcast_base::labels::Labels;
+use vipcast_base::message::Message;
+use vipcast_base::peer::{BfdSettings, DeclaredPeer};
+use vipcast_integrations::kube::WatchUpdate;
 
 /// The label that every node implicitly has. MetalLB's speakers do not see it, so a selector can tell the two apart.
 const SPEAKER_LABEL: &str = "vipcast.io/speaker";
 
 /// The nodes that selectors are resolved against.
-pub(crate) struct NodeView<'a> {
-    pub(crate) inventory: &'a Inventory,
+pub struct NodeView<'a> {
+    pub inventory: &'a Inventory,
     /// The labels of this node.
-    pub(crate) local: &'a Labels,
+    pub local: &'a Labels,
     /// Whether nodes with [`EXCLUDE_LABEL`] announce nothing.
-    pub(crate) honors_exclude_label: bool,
+    pub honors_exclude_label: bool,
 }
 
 /// What the objects mean for this node.
-pub(crate) struct Translation {
-    pub(crate) model: Model,
-    pub(crate) peers: Vec<DeclaredPeer>,
+pub struct Translation {
+    pub model: Model,
+    pub peers: Vec<DeclaredPeer>,
     pub(crate) problems: BTreeSet<Problem>,
 }
 
 impl Translation {
     /// What is wrong with the objects in `namespace`.
-    pub(crate) fn findings(&self, namespace: &str) -> Vec<Finding> {
+    pub fn findings(&self, namespace: &str) -> Vec<Finding> {
         let mut found: Vec<Finding> = self.problems.iter().map(Problem::finding).collect();
         if self.model.pools.is_empty() && self.model.rejected_pools.is_empty() {
             let cause = format!("{namespace} has no valid IPAddressPool");
@@ -158,7 +156,7 @@ impl Precedence {
 /// Translates the objects in a [`Store`]. It keeps the last valid version of each, which applies while the current one
 /// is invalid.
 #[derive(Default)]
-pub(crate) struct Translator {
+pub struct Translator {
     aliases: ParsedObjects<Aliases>,
     profiles: ParsedObjects<BfdSettings>,
     pools: ParsedObjects<ParsedPool>,
@@ -193,7 +191,7 @@ impl Translator {
     }
 
     /// Translates all objects on every call. They seldom change, so nothing is updated incrementally.
-    pub(crate) fn translate(&mut self, store: &Store, nodes: &NodeView<'_>) -> Translation {
+    pub fn translate(&mut self, store: &Store, nodes: &NodeView<'_>) -> Translation {
         let mut pass = Pass {
             store,
             specs: std::mem::take(&mut self.specs),

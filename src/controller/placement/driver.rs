@@ -17,30 +17,31 @@ use super::log::{self, StateLogger};
 use super::placer::{Inputs, NodeState, Outputs, Placer, ServicesLease};
 use super::setup::{Channels, PlacementSetup};
 use super::yielding;
-use crate::base::clock::{Timer, now};
-use crate::base::keyed::Map;
-use crate::base::publish::{self, Receiver, Sender};
-use crate::base::publisher::Publisher;
-use crate::base::tasks::Tasks;
-use crate::base::time::Instant;
-use crate::base::vip::{Condition, ObjectName, Peering};
-use crate::integrations::kube::WATCH_IDLE_TIMEOUT;
-use crate::ownership::election::candidates::GONE_AFTER;
-use crate::ownership::election::groups::{Elections, ElectionsHandle, Leases};
-use crate::ownership::election::store::{LeaseStore, RENEWALS, SharedStore};
-use crate::ownership::election::{Leadership, moment};
-use crate::ownership::placement::Placements;
-use crate::ownership::placement::agent::{Actions, AgentSettings, Event, PlacementMode, WatchEvent, WatchScope};
-use crate::ownership::placement::heartbeats::Heartbeats;
-use crate::ownership::placement::membership::{RequestFailure, Response};
-use crate::ownership::placement::records::Records;
-use crate::ownership::placement::report::MemberState;
-use crate::ownership::placement::shutdown::{ShutdownHandle, ShutdownProgress, ShutdownStage};
-use crate::settings::ServicesConfig;
+use vipcast_base::keyed::Map;
+use vipcast_base::time::Instant;
+use vipcast_base::vip::{Condition, ObjectName, Peering};
+use vipcast_integrations::kube::WATCH_IDLE_TIMEOUT;
+use vipcast_ownership::election::groups::{Elections, ElectionsHandle, Leases};
+use vipcast_ownership::election::moment;
+use vipcast_ownership::election::store::{LeaseStore, RENEWALS, SharedStore};
+use vipcast_ownership::placement::Placements;
+use vipcast_ownership::placement::heartbeats::Heartbeats;
+use vipcast_ownership::placement::records::Records;
+use vipcast_ownership::placement::shutdown::{ShutdownHandle, ShutdownProgress, ShutdownStage};
+use vipcast_ownership_core::election::Leadership;
+use vipcast_ownership_core::election::candidates::GONE_AFTER;
+use vipcast_ownership_core::placement::agent::{Actions, AgentSettings, Event, PlacementMode, WatchEvent, WatchScope};
+use vipcast_ownership_core::placement::membership::{RequestFailure, Response};
+use vipcast_ownership_core::placement::report::MemberState;
+use vipcast_runtime::clock::{Timer, now};
+use vipcast_runtime::publish::{self, Receiver, Sender};
+use vipcast_runtime::publisher::Publisher;
+use vipcast_runtime::tasks::Tasks;
+use vipcast_settings::ServicesConfig;
 
 impl PlacementSetup {
     /// Starts placement. `condition` is this node's health for Services.
-    pub(crate) fn start(
+    pub fn start(
         self,
         tasks: &mut Tasks,
         condition: Receiver<Condition>,

@@ -5,13 +5,13 @@ use std::net::IpAddr;
 
 use ipnetwork::IpNetwork;
 
-use crate::base::keyed::Map;
-use crate::base::observed::AnnouncerState;
-use crate::base::vip::Vip;
-use crate::ownership::placement::demand::Demand;
-use crate::ownership::placement::progress::LocalState;
-use crate::protocols::bgp::adj_out::Unsendable;
-use crate::protocols::bgp::{PeerKey, PeerStatus};
+use vipcast_base::keyed::Map;
+use vipcast_base::observed::AnnouncerState;
+use vipcast_base::vip::Vip;
+use vipcast_ownership_core::placement::demand::Demand;
+use vipcast_ownership_core::placement::progress::LocalState;
+use vipcast_protocols::bgp::adj_out::Unsendable;
+use vipcast_protocols::bgp::{PeerKey, PeerStatus};
 
 /// Derives the [`LocalState`] of each address, which the agent reports to the coordinator.
 #[derive(Clone, Debug, Default)]
@@ -97,7 +97,7 @@ impl LocalStates {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::observed::BindFailure;
+    use vipcast_base::observed::BindFailure;
 
     fn vip(number: u8) -> Vip {
         Vip::new([10, 0, 0, number].into())

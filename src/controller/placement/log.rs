@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use crate::base::message::Message;
-use crate::ownership::placement::agent::{Agent, Command, PlacementMode};
-use crate::ownership::placement::membership::RequestFailure;
-use crate::ownership::placement::plan::{Phase, Plan};
+use vipcast_base::message::Message;
+use vipcast_ownership_core::placement::agent::{Agent, Command, PlacementMode};
+use vipcast_ownership_core::placement::membership::RequestFailure;
+use vipcast_ownership_core::placement::plan::{Phase, Plan};
 
 /// Logs a revocation, or the addresses that a new plan gives to other nodes than `current` does.
 pub(super) fn log_command(command: &Command, current: Option<&Plan>) {

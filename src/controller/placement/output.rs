@@ -1,4 +1,4 @@
-//! Turns the agent's state into claims, roles and the verdicts that the status and the Service writers use.
+//! Turns the agent's state into claims, roles and the verdicts that the status and the Service writers use. Pure.
 //!
 //! Reconciliation derives claims and verdicts as if each address followed a lease, or were announced by all nodes.
 //! *Rendering* corrects them: it applies the plan, which names one node per address, and withholds the addresses that
@@ -14,28 +14,28 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use self::pass::RenderPass;
-use crate::base::inventory::Inventory;
-use crate::base::keyed::Map;
-use crate::base::message::Message;
-use crate::base::time::Instant;
-use crate::base::vip::{Claim, Nodes, ObjectName, Role, Tenure, Vip};
-use crate::controller::reconcile::{DesiredServices, Reconciled, ServiceVerdict};
-use crate::ownership::placement::Placements;
-use crate::ownership::placement::agent::{Agent, PlacementMode};
-use crate::ownership::placement::duties::Duty;
-use crate::ownership::placement::plan::{Entry, Node};
-use crate::ownership::placement::report::{Impairment, Penalty, Profile};
-use crate::ownership::placement::succession::Interim;
+use crate::reconcile::{DesiredServices, Reconciled, ServiceVerdict};
+use vipcast_base::inventory::Inventory;
+use vipcast_base::keyed::Map;
+use vipcast_base::message::Message;
+use vipcast_base::time::Instant;
+use vipcast_base::vip::{Claim, Nodes, ObjectName, Role, Tenure, Vip};
+use vipcast_ownership::placement::Placements;
+use vipcast_ownership_core::placement::agent::{Agent, PlacementMode};
+use vipcast_ownership_core::placement::duties::Duty;
+use vipcast_ownership_core::placement::plan::{Entry, Node};
+use vipcast_ownership_core::placement::report::{Impairment, Penalty, Profile};
+use vipcast_ownership_core::placement::succession::Interim;
 
 /// The result of the last rendering, together with the inputs that it was derived from.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Output {
+pub struct Output {
     /// The claims, leases and verdicts after placement has corrected them.
     pub(crate) desired: DesiredServices,
     /// The owners of addresses and Services, for the status and the Service writers.
     pub(crate) placements: Placements,
     /// The number of claims with each role.
-    roles: BTreeMap<Role, usize>,
+    pub roles: BTreeMap<Role, usize>,
     /// The inputs of the last rendering.
     tables: InputTables,
     context: Context,
@@ -44,7 +44,7 @@ pub(crate) struct Output {
 
 impl Output {
     /// The roles that the claims have.
-    pub(crate) fn roles(&self) -> impl Iterator<Item = Role> {
+    pub fn roles(&self) -> impl Iterator<Item = Role> {
         self.roles.keys().copied()
     }
 

@@ -4,14 +4,14 @@ use std::sync::Arc;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 
-use crate::base::inventory::Inventory;
-use crate::base::keyed::Map;
-use crate::base::publish;
-use crate::base::vip::ObjectName;
-use crate::controller::reconcile::{DesiredServices, ServiceVerdict, dedicated_lease};
-use crate::ownership::election::names::candidate_lease;
-use crate::ownership::election::store::owned::Owners;
-use crate::settings::Config;
+use crate::reconcile::{DesiredServices, ServiceVerdict, dedicated_lease};
+use vipcast_base::inventory::Inventory;
+use vipcast_base::keyed::Map;
+use vipcast_base::vip::ObjectName;
+use vipcast_ownership::election::names::candidate_lease;
+use vipcast_ownership::election::store::owned::Owners;
+use vipcast_runtime::publish;
+use vipcast_settings::Config;
 
 /// Keeps `owners` current until the process exits. `node_leases` belong to this Node, as its candidate Leases do.
 pub(crate) fn follow(

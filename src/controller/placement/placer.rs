@@ -12,29 +12,29 @@ use super::output::{Output, Renderer};
 use super::profile::{NamedInterfaces, ProfileInputs};
 use super::proxy::DataPlane;
 use super::settings::PlacementSettings;
-use crate::base::inventory::Inventory;
-use crate::base::keyed::Map;
-use crate::base::observed::AnnouncerState;
-use crate::base::time::Instant;
-use crate::base::vip::{
+use crate::reconcile::Reconciled;
+use vipcast_base::inventory::Inventory;
+use vipcast_base::keyed::Map;
+use vipcast_base::observed::AnnouncerState;
+use vipcast_base::time::Instant;
+use vipcast_base::vip::{
     Facts, Grant, Leftovers, NodeHealth, Nodes, ObjectName, Peering, Preference, Role, RoleGrant, Tenure,
 };
-use crate::controller::reconcile::Reconciled;
-use crate::host::net::Links;
-use crate::ownership::election::Leadership;
-use crate::ownership::election::elector::Moment;
-use crate::ownership::kube_vip::Holder;
-use crate::ownership::liveness::{AnnounceMode, Evidence};
-use crate::ownership::placement::agent::{Actions, Agent, AgentInputs, AgentSettings, Event, WatchScope};
-use crate::ownership::placement::choice::Strategy;
-use crate::ownership::placement::demand::{Demand, Demands};
-use crate::ownership::placement::report::{MemberState, Profile};
-use crate::ownership::placement::shutdown::ShutdownStage;
-use crate::protocols::bgp::{PeerKey, PeerStatus};
+use vipcast_host::net::Links;
+use vipcast_ownership::placement::shutdown::ShutdownStage;
+use vipcast_ownership_core::election::Leadership;
+use vipcast_ownership_core::election::elector::Moment;
+use vipcast_ownership_core::kube_vip::Holder;
+use vipcast_ownership_core::liveness::{AnnounceMode, Evidence};
+use vipcast_ownership_core::placement::agent::{Actions, Agent, AgentInputs, AgentSettings, Event, WatchScope};
+use vipcast_ownership_core::placement::choice::Strategy;
+use vipcast_ownership_core::placement::demand::{Demand, Demands};
+use vipcast_ownership_core::placement::report::{MemberState, Profile};
+use vipcast_protocols::bgp::{PeerKey, PeerStatus};
 
 /// The election for the Services lease, whose holder is the coordinator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct ServicesLease {
+pub struct ServicesLease {
     /// The kind of process that holds it.
     pub(crate) holder: Holder,
     /// The term, if this node holds the lease and is not handing it over.
@@ -42,9 +42,9 @@ pub(crate) struct ServicesLease {
 }
 
 impl ServicesLease {
-    pub(crate) const UNKNOWN: Self = Self { holder: Holder::Unknown, term: None };
+    pub const UNKNOWN: Self = Self { holder: Holder::Unknown, term: None };
 
-    pub(crate) const fn new(leadership: &Leadership, holder: Holder) -> Self {
+    pub const fn new(leadership: &Leadership, holder: Holder) -> Self {
         let term = match leadership {
             Leadership::Held { term, successor: None, .. } => Some(*term),
             Leadership::Held { .. } | Leadership::Follower { .. } => None,
@@ -54,47 +54,47 @@ impl ServicesLease {
 }
 
 /// The inputs of a step. [`AgentInputs`] describes those that are passed on.
-pub(crate) struct Inputs<'a> {
+pub struct Inputs<'a> {
     /// The messages that have arrived since the last step, oldest first.
-    pub(crate) events: Vec<Event>,
-    pub(crate) watch: Option<WatchScope>,
+    pub events: Vec<Event>,
+    pub watch: Option<WatchScope>,
     /// The Services, as an edited copy of the previous value. `None` keeps that value.
-    pub(crate) services: Option<&'a Arc<Reconciled>>,
-    pub(crate) announcer: &'a AnnouncerState,
-    pub(crate) peers: &'a BTreeMap<PeerKey, PeerStatus>,
-    pub(crate) evidence: &'a Arc<Evidence>,
-    pub(crate) is_synced: bool,
-    pub(crate) node: NodeState,
+    pub services: Option<&'a Arc<Reconciled>>,
+    pub announcer: &'a AnnouncerState,
+    pub peers: &'a BTreeMap<PeerKey, PeerStatus>,
+    pub evidence: &'a Arc<Evidence>,
+    pub is_synced: bool,
+    pub node: NodeState,
 }
 
 /// This node and its cluster, apart from the Services. A step compares it with that of the last one, so the caller
 /// need not know what has changed. Comparing a shared value with itself takes constant time.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct NodeState {
-    pub(crate) health: NodeHealth,
+pub struct NodeState {
+    pub health: NodeHealth,
     /// The number of established BGP sessions whose router is not silent.
-    pub(crate) sessions: usize,
-    pub(crate) peering: Arc<Option<Peering>>,
-    pub(crate) data_plane: DataPlane,
-    pub(crate) links: Arc<Links>,
-    pub(crate) stage: ShutdownStage,
+    pub sessions: usize,
+    pub peering: Arc<Option<Peering>>,
+    pub data_plane: DataPlane,
+    pub links: Arc<Links>,
+    pub stage: ShutdownStage,
     /// `None` until the Nodes are listed.
-    pub(crate) inventory: Option<Arc<Inventory>>,
-    pub(crate) lease: ServicesLease,
+    pub inventory: Option<Arc<Inventory>>,
+    pub lease: ServicesLease,
     /// The node that holds each lease, as an edited copy of the previous value.
-    pub(crate) holders: Map<ObjectName, String>,
+    pub holders: Map<ObjectName, String>,
 }
 
-pub(crate) struct Outputs {
-    pub(crate) actions: Actions,
+pub struct Outputs {
+    pub actions: Actions,
     /// Whether [`Placer::output`] may have changed.
-    pub(crate) is_rendered: bool,
+    pub is_rendered: bool,
 }
 
 /// Wraps the placement [`Agent`], keeps its inputs, and renders its decisions into an [`Output`].
 #[derive(Clone)]
-pub(crate) struct Placer {
-    agent: Agent,
+pub struct Placer {
+    pub agent: Agent,
     /// The parts of the profile that never change.
     static_profile: Profile,
     honors_exclude_label: bool,
@@ -111,10 +111,10 @@ pub(crate) struct Placer {
     /// What this node has bound and advertised.
     local_states: LocalStates,
     /// This node's health and networks. `None` until they are known.
-    profile: Option<Profile>,
-    output: Output,
+    pub profile: Option<Profile>,
+    pub output: Output,
     /// Whether this node's addresses stay bound after the process exits. `None` until that is decided.
-    stays_bound: Option<bool>,
+    pub stays_bound: Option<bool>,
 }
 
 /// What a step has found changed in its inputs.
@@ -128,7 +128,7 @@ struct Changes {
 }
 
 impl Placer {
-    pub(crate) fn new(settings: PlacementSettings) -> Self {
+    pub fn new(settings: PlacementSettings) -> Self {
         let PlacementSettings { agent, static_profile, honors_exclude_label, standby } = settings;
         Self {
             agent: Agent::new(agent),
@@ -146,16 +146,16 @@ impl Placer {
         }
     }
 
-    pub(crate) const fn profile(&self) -> Option<&Profile> {
+    pub const fn profile(&self) -> Option<&Profile> {
         self.profile.as_ref()
     }
 
     /// The agent's state, for the logs, the status and the failure detector.
-    pub(crate) const fn agent(&self) -> &Agent {
+    pub const fn agent(&self) -> &Agent {
         &self.agent
     }
 
-    pub(crate) const fn output(&self) -> &Output {
+    pub const fn output(&self) -> &Output {
         &self.output
     }
 
@@ -164,12 +164,12 @@ impl Placer {
         self.reconciled.desired.is_incomplete
     }
 
-    pub(crate) const fn stays_bound(&self) -> bool {
+    pub const fn stays_bound(&self) -> bool {
         matches!(self.stays_bound, Some(true))
     }
 
     /// Applies the inputs, runs the agent, and brings the output up to date.
-    pub(crate) fn step(&mut self, at: Moment, inputs: Inputs<'_>) -> Outputs {
+    pub fn step(&mut self, at: Moment, inputs: Inputs<'_>) -> Outputs {
         let mut changes = inputs.services.map(|services| self.apply_services(services)).unwrap_or_default();
         let settings = self.agent.settings();
         if settings.strategy.is_some() {
@@ -280,7 +280,7 @@ impl Placer {
     }
 
     /// Sets the claims of Services together with their grants, so that the announcer never sees one without the other.
-    pub(crate) fn write_facts(&self, now: Instant, facts: &mut Facts) {
+    pub fn write_facts(&self, now: Instant, facts: &mut Facts) {
         let health = self.node.as_ref().map_or(NodeHealth::Unknown, |node| node.health);
         let standby = self.standby_grant(self.standby, health, facts);
         facts.is_incomplete = self.output.desired.is_incomplete;
@@ -317,7 +317,7 @@ impl Placer {
     }
 
     /// Whether every address that has a successor has moved.
-    pub(crate) fn is_handed_over(&self, now: Instant) -> bool {
+    pub fn is_handed_over(&self, now: Instant) -> bool {
         if !self.has_valid_membership(now) {
             return true;
         }
@@ -330,7 +330,7 @@ impl Placer {
 
     /// Whether this node's member Lease is stored as revoked, or the node cannot write it, so that waiting is
     /// pointless. `awaits_connections` is set until the other nodes know this node's open connections.
-    pub(crate) fn is_released(&self, awaits_connections: bool) -> bool {
+    pub fn is_released(&self, awaits_connections: bool) -> bool {
         let membership = self.agent.membership();
         let cannot_write = self.agent.failure().is_some() || self.profile.is_none() || membership.is_taken();
         let is_revoked = membership.stored_state() == Some(MemberState::Revoked);
@@ -356,14 +356,14 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::base::inventory::NodeInfo;
-    use crate::base::time::Until;
-    use crate::base::vip::FenceAttributes;
-    use crate::controller::placement::proxy::Proxy;
-    use crate::host::net::Link;
-    use crate::ownership::election::record::MicroTime;
-    use crate::ownership::placement::storage::StorageLimits;
-    use crate::settings::LeaseConfig;
+    use crate::placement::proxy::Proxy;
+    use vipcast_base::inventory::NodeInfo;
+    use vipcast_base::time::Until;
+    use vipcast_base::vip::FenceAttributes;
+    use vipcast_host::net::Link;
+    use vipcast_ownership_core::election::record::MicroTime;
+    use vipcast_ownership_core::placement::storage::StorageLimits;
+    use vipcast_settings::LeaseConfig;
 
     const NOW: Instant = Instant::from_boot(Duration::from_secs(100));
 
@@ -380,7 +380,7 @@ mod tests {
             node: "n1".to_owned(),
             instance: "n1/pa".to_owned(),
             strategy: Some(Strategy::Spread),
-            fences: crate::ownership::session::Fences::default(),
+            fences: vipcast_ownership_core::session::Fences::default(),
             announce_mode: AnnounceMode::Arp,
             has_holdover: false,
             limits: StorageLimits::DEFAULT,

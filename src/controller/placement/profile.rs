@@ -6,12 +6,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::proxy::Proxy;
-use crate::base::inventory::Inventory;
-use crate::base::vip::{NodeHealth, Peering};
-use crate::controller::pools::model::EXCLUDE_LABEL;
-use crate::host::net::{Links, without_carrier};
-use crate::ownership::placement::demand::Demand;
-use crate::ownership::placement::report::{Attachment, Impairment, Profile};
+use crate::pools::model::EXCLUDE_LABEL;
+use vipcast_base::inventory::Inventory;
+use vipcast_base::vip::{NodeHealth, Peering};
+use vipcast_host::net::{Links, without_carrier};
+use vipcast_ownership_core::placement::demand::Demand;
+use vipcast_ownership_core::placement::report::{Attachment, Impairment, Profile};
 
 /// The maximum number of interfaces in a profile.
 const MAX_LINKS: usize = 64;
@@ -161,7 +161,7 @@ fn is_ready(name: &str, inventory: &Inventory) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::inventory::{HOSTNAME_LABEL, NodeInfo};
+    use vipcast_base::inventory::{HOSTNAME_LABEL, NodeInfo};
 
     #[test]
     fn a_node_is_ready_if_its_node_is_or_if_no_nodes_are_known() {

@@ -8,12 +8,12 @@ use std::time::Duration;
 
 use http::{Request, StatusCode};
 
-use crate::base::clock::now;
-use crate::base::publish;
-use crate::base::time::Instant;
-use crate::host::listen::has_listener;
-use crate::integrations::http::Client;
-use crate::integrations::kube::{HttpProber, ProbeError, ProbeTarget};
+use vipcast_base::time::Instant;
+use vipcast_host::listen::has_listener;
+use vipcast_integrations::http::Client;
+use vipcast_integrations::kube::{HttpProber, ProbeError, ProbeTarget};
+use vipcast_runtime::clock::now;
+use vipcast_runtime::publish;
 
 /// The default health endpoint of kube-proxy.
 const KUBE_PROXY: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 10256);
@@ -38,7 +38,7 @@ const MAX_ERRORS: u32 = 2;
 
 /// Whether Cilium replaces kube-proxy, according to its ConfigMap.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Replacement {
+pub enum Replacement {
     /// The first read has not ended.
     Pending,
     Enabled,
@@ -49,10 +49,10 @@ pub(crate) enum Replacement {
 
 /// What forwards the traffic of Services on this node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct DataPlane {
+pub struct DataPlane {
     /// Whether it is Cilium's replacement for kube-proxy, whose connections are not in conntrack.
-    pub(crate) is_cilium: bool,
-    pub(crate) state: Proxy,
+    pub is_cilium: bool,
+    pub state: Proxy,
 }
 
 impl DataPlane {
@@ -72,7 +72,7 @@ impl DataPlane {
 
 /// The state of kube-proxy or its replacement on this node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Proxy {
+pub enum Proxy {
     #[default]
     Unknown,
     Healthy,
@@ -240,7 +240,7 @@ fn health_prober(address: SocketAddr) -> Endpoint<HttpProber> {
 }
 
 /// Checks the health endpoint until the process exits. Without an address, the data plane counts as healthy.
-pub(crate) async fn monitor(
+pub async fn monitor(
     address: Option<SocketAddr>,
     mut replacements: publish::Receiver<Replacement>,
     output: publish::Sender<DataPlane>,

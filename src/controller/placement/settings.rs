@@ -1,18 +1,18 @@
 //! Derives the settings of placement from the configuration. Performs no I/O.
 
-use crate::base::vip::Interface;
-use crate::ownership::liveness::AnnounceMode;
-use crate::ownership::placement::agent::AgentSettings;
-use crate::ownership::placement::choice::Strategy;
-use crate::ownership::placement::report::{OriginSource, Profile};
-use crate::ownership::placement::storage::StorageLimits;
-use crate::ownership::session::{Fences, configured_standby_prepend};
-use crate::ownership::stale_routes::stale_bound;
-use crate::settings::{BgpConfig, Config, Election, LeaseConfig, OriginFence, ServicesConfig};
+use vipcast_base::vip::Interface;
+use vipcast_ownership::stale_routes::stale_bound;
+use vipcast_ownership_core::liveness::AnnounceMode;
+use vipcast_ownership_core::placement::agent::AgentSettings;
+use vipcast_ownership_core::placement::choice::Strategy;
+use vipcast_ownership_core::placement::report::{OriginSource, Profile};
+use vipcast_ownership_core::placement::storage::StorageLimits;
+use vipcast_ownership_core::session::{Fences, configured_standby_prepend};
+use vipcast_settings::{BgpConfig, Config, Election, LeaseConfig, OriginFence, ServicesConfig};
 
-pub(crate) struct PlacementSettings {
+pub struct PlacementSettings {
     /// Its instance ID is empty, because that is known only once the elections have started.
-    pub(crate) agent: AgentSettings,
+    pub agent: AgentSettings,
     /// The parts of the profile that never change.
     pub(crate) static_profile: Profile,
     pub(crate) honors_exclude_label: bool,
@@ -22,7 +22,7 @@ pub(crate) struct PlacementSettings {
 
 impl PlacementSettings {
     /// `lease` names the records and gives their timers. `interface` is the default interface.
-    pub(crate) fn of(config: &Config, services: &ServicesConfig, lease: &LeaseConfig, interface: &str) -> Self {
+    pub fn of(config: &Config, services: &ServicesConfig, lease: &LeaseConfig, interface: &str) -> Self {
         let announce_mode = announce_mode(config);
         let bgp = placed_bgp(config);
         Self {
@@ -100,7 +100,7 @@ fn strategy(config: &Config, services: &ServicesConfig) -> Option<Strategy> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::settings::{self, Command, HostFacts, RawConfig, options};
+    use vipcast_settings::{self as settings, Command, HostFacts, RawConfig, options};
 
     #[test]
     fn addresses_of_metallb_objects_are_placed_for_arp_whatever_the_flags_select() {

@@ -8,22 +8,22 @@ use std::sync::Arc;
 
 use super::proxy::DataPlane;
 use super::settings::{PlacementSettings, placed_bgp};
-use crate::base::findings::Findings;
-use crate::base::inventory::Inventory;
-use crate::base::observed::AnnouncerState;
-use crate::base::publish::{self, Receiver, Sender};
-use crate::base::vip::{Facts, ObjectName, Peering};
-use crate::controller::dataplane::connections;
-use crate::controller::reconcile::{DesiredServices, Reconciled};
-use crate::host::net::Links;
-use crate::ownership::election::groups::Leases;
-use crate::ownership::election::store::SharedStore;
-use crate::ownership::liveness::Liveness;
-use crate::ownership::peering::{watch_peering, watch_silent_sessions};
-use crate::ownership::placement::Placements;
-use crate::ownership::placement::records::Records;
-use crate::protocols::bgp::{PeerKey, PeerStatus};
-use crate::settings::{Config, LeaseConfig, ServicesConfig};
+use crate::dataplane::connections;
+use crate::reconcile::{DesiredServices, Reconciled};
+use vipcast_base::findings::Findings;
+use vipcast_base::inventory::Inventory;
+use vipcast_base::observed::AnnouncerState;
+use vipcast_base::vip::{Facts, ObjectName, Peering};
+use vipcast_host::net::Links;
+use vipcast_ownership::election::groups::Leases;
+use vipcast_ownership::election::store::SharedStore;
+use vipcast_ownership::liveness::Liveness;
+use vipcast_ownership::peering::{watch_peering, watch_silent_sessions};
+use vipcast_ownership::placement::Placements;
+use vipcast_ownership::placement::records::Records;
+use vipcast_protocols::bgp::{PeerKey, PeerStatus};
+use vipcast_runtime::publish::{self, Receiver, Sender};
+use vipcast_settings::{Config, LeaseConfig, ServicesConfig};
 
 /// The channels between placement and the rest of the Service controller.
 pub(crate) struct Channels {
@@ -45,7 +45,7 @@ pub(crate) struct Channels {
 }
 
 /// Placement before the elections and the health monitor have started.
-pub(crate) struct PlacementSetup {
+pub struct PlacementSetup {
     pub(super) settings: PlacementSettings,
     pub(super) services: ServicesConfig,
     pub(super) peering: Receiver<Option<Peering>>,

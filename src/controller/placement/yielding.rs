@@ -3,8 +3,8 @@
 //! An impairment that all nodes share moves nothing, so a cluster without kube-proxy has no finding.
 
 use super::proxy::DataPlane;
-use crate::base::findings::{Code, Finding, Findings, Kind};
-use crate::ownership::placement::report::{Impairment, Profile};
+use vipcast_base::findings::{Code, Finding, Findings, Kind};
+use vipcast_ownership_core::placement::report::{Impairment, Profile};
 
 const PROXY_DOWN: Code = Code::new("proxy_down");
 const NODE_NOT_READY: Code = Code::new("node_not_ready");

@@ -7,9 +7,9 @@ use std::net::IpAddr;
 use super::config_map::{AddressUsers, PoolError};
 use super::model::{AddressPool, Model, PoolId};
 use super::renumbering::Renumbering;
-use crate::base::ip_version::IpVersion;
-use crate::controller::request::ServiceRequest;
-use crate::controller::request::pooled::{PoolRequest, RequestedAddresses};
+use crate::request::ServiceRequest;
+use crate::request::pooled::{PoolRequest, RequestedAddresses};
+use vipcast_base::ip_version::IpVersion;
 
 /// A Service that may need an allocation.
 #[derive(Clone, Copy)]

@@ -16,10 +16,10 @@ use super::model::range::{DASHES, RangeError, parse_range};
 use super::model::{AddressPool, PoolId, Range, address, number};
 use super::node_addresses::{NodePorts, NodeRefusal, parse_ports};
 use super::renumbering::{Obstacle, Renumbering};
-use crate::base::ip_version::IpVersion;
-use crate::base::message::Message;
-use crate::controller::request::{AddressSource, ServiceRequest};
-use crate::settings::{listed, shortened};
+use crate::request::{AddressSource, ServiceRequest};
+use vipcast_base::ip_version::IpVersion;
+use vipcast_base::message::Message;
+use vipcast_settings::{listed, shortened};
 
 // The keys that apply to all namespaces.
 const STRICT: &str = "strict";
@@ -87,7 +87,7 @@ impl Pool {
         }
     }
 
-    pub(crate) fn is_strict(&self) -> bool {
+    pub fn is_strict(&self) -> bool {
         self.strictness() != Strictness::Off
     }
 
@@ -258,7 +258,7 @@ impl Pool {
     }
 
     /// The pool of one `cidr-` or `range-` entry.
-    pub(crate) fn pool(&self, key: &str, text: &str) -> Result<AddressPool, InvalidRange> {
+    pub fn pool(&self, key: &str, text: &str) -> Result<AddressPool, InvalidRange> {
         Ok(AddressPool {
             name: key.into(),
             ranges: self.parse_ranges(text)?,
@@ -289,8 +289,8 @@ impl Pool {
 
     /// Chooses addresses for a Service that already has the `assigned` ones. With the key `strict`, it shares an address
     /// only with Services for which `is_in_namespace` is true.
-    #[cfg(test)]
-    pub(crate) fn allocate(
+    #[cfg(any(test, feature = "testing"))]
+    pub fn allocate(
         &self,
         namespace: &str,
         request: &ServiceRequest,
@@ -365,14 +365,14 @@ pub struct Allocation {
     /// The addresses.
     pub addresses: Vec<IpAddr>,
     /// The interface to bind them to, if the ConfigMap names one.
-    pub interface: Option<String>,
+    pub(crate) interface: Option<String>,
 }
 
 /// The Services that use each address. An address with an empty list cannot be shared.
-pub(crate) type AddressUsers = BTreeMap<IpAddr, Vec<Arc<ServiceRequest>>>;
+pub type AddressUsers = BTreeMap<IpAddr, Vec<Arc<ServiceRequest>>>;
 
 /// Whether a key of the ConfigMap declares a pool.
-pub(crate) fn is_pool_key(key: &str) -> bool {
+pub fn is_pool_key(key: &str) -> bool {
     let key = key.to_ascii_lowercase();
     matches!(key.split_once('-'), Some((CIDR | RANGE, _)))
 }
@@ -471,7 +471,7 @@ fn family_position(earlier: &[IpAddr], address: IpAddr) -> usize {
 /// Why a pool cannot supply an address. `key` is the pool's name, and `named` is the one that the Service requests.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{}", self.message())]
-pub(crate) enum PoolError {
+pub enum PoolError {
     Missing { namespace: String },
     Invalid { key: String, range: InvalidRange },
     NoRange { key: String, family: IpVersion },
@@ -543,13 +543,13 @@ impl PoolError {
 /// An entry of a pool that is no CIDR, range or address.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{} {}", shortened(.entry), .error.message())]
-pub(crate) struct InvalidRange {
+pub struct InvalidRange {
     entry: String,
-    pub(crate) error: RangeError,
+    pub error: RangeError,
 }
 
 /// Splits a pool at commas and whitespace, ignoring comments, list markers and spaces around the dash of a range.
-pub(crate) fn entries(text: &str) -> Vec<String> {
+pub fn entries(text: &str) -> Vec<String> {
     let mut entries = Vec::new();
     for line in text.replace(DASHES, "-").split(['\n', '\r']) {
         let without_comment = line.split('#').next().unwrap_or_default().trim();
@@ -587,8 +587,8 @@ fn parse_cidr(text: &str, skips_ends: bool) -> Option<Range> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::ip_version::IpVersion::{V4, V6};
-    use crate::controller::request::Port;
+    use crate::request::Port;
+    use vipcast_base::ip_version::IpVersion::{V4, V6};
 
     fn pool(data: &[(&str, &str)]) -> Pool {
         Pool::new(data.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect())

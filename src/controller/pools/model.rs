@@ -1,19 +1,19 @@
 //! The pools and advertisements that Services are served from, whichever objects declare them. Performs no I/O.
 
-pub(crate) mod range;
+pub mod range;
 mod size;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 
-use crate::base::ip_version::IpVersion;
-use crate::base::labels::{Labels, Selector};
-use crate::base::peer::PeerName;
-use crate::base::vip::Route;
-pub(crate) use crate::controller::request::pooled::PoolId;
-use crate::settings::is_valid_vip;
-use crate::wire::bgp::Communities;
+pub(crate) use crate::request::pooled::PoolId;
+use vipcast_base::ip_version::IpVersion;
+use vipcast_base::labels::{Labels, Selector};
+use vipcast_base::peer::PeerName;
+use vipcast_base::vip::Route;
+use vipcast_settings::is_valid_vip;
+use vipcast_wire::bgp::Communities;
 
 /// Kubernetes' label for nodes that load balancers should avoid.
 pub(crate) const EXCLUDE_LABEL: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
@@ -23,11 +23,11 @@ const MAX_SEARCH: u128 = 1 << 17;
 
 /// The pools and advertisements of a cluster. Selectors of nodes, namespaces and pools are already resolved.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Model {
+pub struct Model {
     /// Ordered by name. They do not overlap.
-    pub(crate) pools: Vec<AddressPool>,
-    pub(crate) l2: Vec<L2Advertisement>,
-    pub(crate) bgp: Vec<BgpAdvertisement>,
+    pub pools: Vec<AddressPool>,
+    pub l2: Vec<L2Advertisement>,
+    pub bgp: Vec<BgpAdvertisement>,
     /// The labels of the pools that an advertisement selects by label.
     pub(crate) selected_labels: BTreeMap<PoolId, Labels>,
     /// The IPAddressPools that exist, but are invalid and do not apply.
@@ -68,14 +68,14 @@ impl Model {
 }
 
 /// From the first to the last address, both of one family.
-pub(crate) type Range = (IpAddr, IpAddr);
+pub type Range = (IpAddr, IpAddr);
 
 /// Addresses that Services may be given.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct AddressPool {
-    pub(crate) name: PoolId,
+pub struct AddressPool {
+    pub name: PoolId,
     /// In the order in which they are searched.
-    pub(crate) ranges: Vec<Range>,
+    pub ranges: Vec<Range>,
     /// Whether Services that request neither this pool nor one of its addresses may be given one.
     pub(crate) auto_assign: bool,
     /// Whether IPv4 addresses that end in 0 or 255 are outside the pool.
@@ -85,7 +85,7 @@ pub(crate) struct AddressPool {
     /// `None` admits every Service, and is tried after the pools that have a scope.
     pub(crate) scope: Option<PoolScope>,
     /// The ports that Services may use at the addresses of nodes. Without any, they get no such address.
-    pub(crate) node_ports: BTreeSet<u16>,
+    pub node_ports: BTreeSet<u16>,
     /// Whether allocated IPv6 addresses follow a change of its prefix.
     pub(crate) renumbers: bool,
 }
@@ -96,11 +96,11 @@ impl AddressPool {
         self.ranges.iter().any(|(first, last)| (*first..=*last).contains(&address))
     }
 
-    pub(crate) fn contains(&self, address: IpAddr) -> bool {
+    pub fn contains(&self, address: IpAddr) -> bool {
         self.spans(address) && !self.avoids(address)
     }
 
-    pub(crate) fn has_family(&self, family: IpVersion) -> bool {
+    pub fn has_family(&self, family: IpVersion) -> bool {
         self.ranges_of(family).next().is_some()
     }
 
@@ -195,17 +195,17 @@ impl Coverage {
 
 /// One node answers ARP and NDP for each covered address.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct L2Advertisement {
+pub struct L2Advertisement {
     pub(crate) coverage: Coverage,
     /// The interfaces that may be used, or none for any.
-    pub(crate) interfaces: BTreeSet<String>,
+    pub interfaces: BTreeSet<String>,
     /// The preferred nodes. The highest sum over all advertisements ranks first.
     pub(crate) weights: BTreeMap<String, u32>,
 }
 
 /// Every eligible node advertises a route for each covered address.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct BgpAdvertisement {
+pub struct BgpAdvertisement {
     pub(crate) coverage: Coverage,
     pub(crate) length_v4: u8,
     pub(crate) length_v6: u8,

@@ -8,18 +8,18 @@ use std::net::IpAddr;
 use std::num::NonZeroU16;
 
 use super::model::Model;
-use crate::base::keyed::Set;
-use crate::base::labels::Labels;
-use crate::base::message::Message;
-use crate::controller::request::ServiceRequest;
-use crate::settings::{listed, shortened};
+use crate::request::ServiceRequest;
+use vipcast_base::keyed::Set;
+use vipcast_base::labels::Labels;
+use vipcast_base::message::Message;
+use vipcast_settings::{listed, shortened};
 
 /// The annotation of an IPAddressPool that lists the ports.
-pub(crate) const PORTS_ANNOTATION: &str = "vipcast.io/node-address-ports";
+pub const PORTS_ANNOTATION: &str = "vipcast.io/node-address-ports";
 
 /// The addresses that Nodes report, and that no router, VIP or other load balancer has. A copy is cheap.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct NodeAddresses {
+pub struct NodeAddresses {
     pub(crate) addresses: Set<IpAddr>,
     /// Whether any node implements Services with IPVS.
     pub(crate) has_ipvs: bool,
@@ -27,7 +27,7 @@ pub(crate) struct NodeAddresses {
 
 /// Why a Service cannot use the address of a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum NodeRefusal {
+pub enum NodeRefusal {
     OutsidePool,
     NoPorts { setting: String },
     Port { port: u16, setting: String },

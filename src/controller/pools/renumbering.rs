@@ -3,10 +3,10 @@
 use std::net::IpAddr;
 
 use super::model::{AddressPool, Range, address, number};
-use crate::base::ip_version::IpVersion;
-use crate::base::message::Message;
-use crate::controller::request::{AddressSource, ServiceRequest};
-use crate::settings::is_valid_vip;
+use crate::request::{AddressSource, ServiceRequest};
+use vipcast_base::ip_version::IpVersion;
+use vipcast_base::message::Message;
+use vipcast_settings::is_valid_vip;
 
 /// The annotation that marks an IPAddressPool.
 pub(crate) const RENUMBER_ANNOTATION: &str = "vipcast.io/renumber";
@@ -23,7 +23,7 @@ pub(crate) struct Renumbering {
 
 /// Why an address is not renumbered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Obstacle {
+pub enum Obstacle {
     Requested,
     Ambiguous(IpAddr, IpAddr),
     NoTarget,
@@ -102,7 +102,7 @@ fn with_prefix_of((first, last): Range, old: IpAddr) -> Option<IpAddr> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::controller::pools::model::tests::pool;
+    use crate::pools::model::tests::pool;
 
     #[test]
     fn an_address_keeps_its_host_part_if_exactly_one_range_has_it() {

@@ -1,4 +1,4 @@
-//! Decides which of its requested addresses each Service gets.
+//! Decides which of its requested addresses each Service gets. Pure.
 //!
 //! If Services conflict, one that has the address in its status *keeps* it, so that a new Service cannot take a running
 //! one down. Otherwise the oldest wins. A refused address adds a message to the Service's `refusals`.
@@ -11,13 +11,13 @@ use super::arrivals::Origin;
 use super::results::Evaluation;
 use super::sharing::{AddressUsage, AddressUsages, Holders, Occupants, shown_to};
 use super::{ReservedBy, ServiceCache, node_lists};
-use crate::base::annotations::OPTIONS;
-use crate::base::message::Message;
-use crate::base::vip::{Attributes, Nodes, ObjectName};
-use crate::controller::pools::node_addresses::NodeRefusal;
-use crate::controller::request::{AddressSource, ServiceRequest};
-use crate::ownership::placement::demand::{History, MAX_ELECTED_ADDRESSES};
-use crate::settings::Election;
+use crate::pools::node_addresses::NodeRefusal;
+use crate::request::{AddressSource, ServiceRequest};
+use vipcast_base::annotations::OPTIONS;
+use vipcast_base::message::Message;
+use vipcast_base::vip::{Attributes, Nodes, ObjectName};
+use vipcast_ownership_core::placement::demand::{History, MAX_ELECTED_ADDRESSES};
+use vipcast_settings::Election;
 
 /// The supported number of addresses if every node advertises all of them.
 const MAX_ADDRESSES: usize = 10_000;

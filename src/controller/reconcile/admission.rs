@@ -12,13 +12,13 @@ use ipnetwork::IpNetwork;
 
 use super::ReservedBy;
 use super::sharing::shown_to;
-use crate::base::annotations::SHARE_WITH;
-use crate::base::keyed::{Map, Set};
-use crate::base::vip::ObjectName;
-use crate::controller::index::AddressIndex;
-use crate::controller::pools::config_map::Pool;
-use crate::controller::request::{ServiceObject, ServiceRequest, TCP};
-use crate::settings::listed;
+use crate::index::AddressIndex;
+use crate::pools::config_map::Pool;
+use crate::request::{ServiceObject, ServiceRequest, TCP};
+use vipcast_base::annotations::SHARE_WITH;
+use vipcast_base::keyed::{Map, Set};
+use vipcast_base::vip::ObjectName;
+use vipcast_settings::listed;
 
 /// The prefix lengths of point-to-point subnets (RFC 3021, RFC 6164).
 const POINT_TO_POINT_V4: u8 = 31;
@@ -26,7 +26,7 @@ const POINT_TO_POINT_V6: u8 = 127;
 
 /// What the nodes and the cluster's networks use. All nodes have the same list. A copy is cheap.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct ClusterReserved {
+pub struct ClusterReserved {
     /// The addresses and routers of all nodes, and the control-plane VIPs.
     pub(crate) addresses: Map<IpAddr, ReservedBy>,
     /// The addresses of nodes that look like a provider's floating IP.

@@ -1,20 +1,20 @@
-//! Finds the L2Advertisements and BGPAdvertisements that cover a Service, and what they mean for this node.
+//! Finds the L2Advertisements and BGPAdvertisements that cover a Service, and what they mean for this node. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
 use super::UnservedReason;
-use crate::base::labels::Labels;
-use crate::base::message::Message;
-use crate::base::vip::{Interface, ObjectName, Route};
-use crate::controller::findings::{NOT_ADVERTISED, similar};
-use crate::controller::pools::choice::Applicant;
-use crate::controller::pools::model::{BgpAdvertisement, Coverage, EXCLUDE_LABEL, L2Advertisement, Model, PoolId};
-use crate::controller::request::pooled::PoolRequest;
-use crate::controller::request::{Readiness, ServiceRequest};
-use crate::ownership::placement::hints::NodeGroup;
-use crate::settings::shortened;
+use crate::findings::{NOT_ADVERTISED, similar};
+use crate::pools::choice::Applicant;
+use crate::pools::model::{BgpAdvertisement, Coverage, EXCLUDE_LABEL, L2Advertisement, Model, PoolId};
+use crate::request::pooled::PoolRequest;
+use crate::request::{Readiness, ServiceRequest};
+use vipcast_base::labels::Labels;
+use vipcast_base::message::Message;
+use vipcast_base::vip::{Interface, ObjectName, Route};
+use vipcast_ownership_core::placement::hints::NodeGroup;
+use vipcast_settings::shortened;
 
 /// The name prefixes of the interfaces that lead to pods, virtual machines and overlays. An L2Advertisement covers one
 /// only by naming it.

@@ -4,11 +4,11 @@ use std::net::IpAddr;
 
 use super::ServiceCache;
 use super::addresses::AdmittedService;
-use crate::base::message::Message;
-use crate::base::vip::ObjectName;
-use crate::controller::pools::choice::Applicant;
-use crate::controller::pools::renumbering::Renumbering;
-use crate::controller::request::{AddressSource, ServiceRequest};
+use crate::pools::choice::Applicant;
+use crate::pools::renumbering::Renumbering;
+use crate::request::{AddressSource, ServiceRequest};
+use vipcast_base::message::Message;
+use vipcast_base::vip::ObjectName;
 
 impl ServiceCache {
     /// A warning for each address that a Service keeps although no pool object contains it.

@@ -7,9 +7,9 @@ use std::net::IpAddr;
 
 use super::ServiceCache;
 use super::addresses::AdmittedService;
-use crate::base::vip::ObjectName;
-use crate::controller::pools::config_map::permits::Permit;
-use crate::controller::request::{AddressSource, has_family};
+use crate::pools::config_map::permits::Permit;
+use crate::request::{AddressSource, has_family};
+use vipcast_base::vip::ObjectName;
 
 /// What is known about the origin of a Service's address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -17,15 +17,15 @@ use std::sync::Arc;
 use super::addresses::AdmittedService;
 use super::sharing::{FOREIGN_SERVICE, Occupants};
 use super::{ReservedBy, ServiceCache};
-use crate::base::annotations::{OPTIONS, SHARE_WITH, VLAN};
-use crate::base::ip_version::IpVersion;
-use crate::base::message::Message;
-use crate::base::text::{MAX_CELL, elide};
-use crate::base::vip::{Attributes, ObjectName};
-use crate::controller::pools::config_map::permits::{Permit, RouteOption};
-use crate::controller::pools::config_map::{PoolError, Strictness};
-use crate::controller::request::{DhcpRequest, ServiceRequest};
-use crate::settings::shortened;
+use crate::pools::config_map::permits::{Permit, RouteOption};
+use crate::pools::config_map::{PoolError, Strictness};
+use crate::request::{DhcpRequest, ServiceRequest};
+use vipcast_base::annotations::{OPTIONS, SHARE_WITH, VLAN};
+use vipcast_base::ip_version::IpVersion;
+use vipcast_base::message::Message;
+use vipcast_base::text::{MAX_CELL, elide};
+use vipcast_base::vip::{Attributes, ObjectName};
+use vipcast_settings::shortened;
 
 /// What a route has without the option (RFC 4271 leaves it open, but all routers agree).
 const DEFAULT_LOCAL_PREF: u32 = 100;

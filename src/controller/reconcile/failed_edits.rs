@@ -7,11 +7,11 @@ use std::net::IpAddr;
 
 use super::ServiceCache;
 use super::addresses::AdmittedService;
-use crate::base::ip_version::IpVersion;
-use crate::base::message::Message;
-use crate::base::vip::ObjectName;
-use crate::controller::request::evidence::Mark;
-use crate::controller::request::{MAX_ADDRESSES, ServiceObject, ServiceRequest, names_family};
+use crate::request::evidence::Mark;
+use crate::request::{MAX_ADDRESSES, ServiceObject, ServiceRequest, names_family};
+use vipcast_base::ip_version::IpVersion;
+use vipcast_base::message::Message;
+use vipcast_base::vip::ObjectName;
 
 /// Lets go of the addresses that an edit has only removed. An entry that was unusable `before` replaces none of them.
 pub(super) fn release_removed(object: &ServiceObject, request: &mut ServiceRequest, before: &ServiceRequest) {

@@ -3,13 +3,13 @@
 use std::net::IpAddr;
 
 use super::ServiceCache;
-use crate::base::annotations::{EGRESS, INTERFACE, VLAN};
-use crate::base::message::Message;
-use crate::base::vip::{Nodes, ObjectName};
-use crate::controller::pools::choice::Applicant;
-use crate::controller::request::ServiceRequest;
-use crate::controller::request::endpoints::EndpointSync;
-use crate::controller::request::needs::{Holder, ServiceNeeds};
+use crate::pools::choice::Applicant;
+use crate::request::ServiceRequest;
+use crate::request::endpoints::EndpointSync;
+use crate::request::needs::{Holder, ServiceNeeds};
+use vipcast_base::annotations::{EGRESS, INTERFACE, VLAN};
+use vipcast_base::message::Message;
+use vipcast_base::vip::{Nodes, ObjectName};
 
 impl ServiceCache {
     /// Adds the needs of one Service, and returns warnings.
@@ -85,10 +85,10 @@ impl ServiceCache {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::controller::reconcile::Reconciled;
-    use crate::controller::reconcile::tests::{host, name, object, services};
-    use crate::controller::request::egress::Pods;
-    use crate::settings::Election;
+    use crate::reconcile::Reconciled;
+    use crate::reconcile::tests::{host, name, object, services};
+    use crate::request::egress::Pods;
+    use vipcast_settings::Election;
 
     /// An egress Service with an unready pod on each of these nodes.
     fn reconcile(election: Election, policy: &str, nodes: &[&str]) -> Reconciled {

@@ -1,4 +1,4 @@
-//! Chooses the interfaces on which this node binds an address, or answers for it.
+//! Chooses the interfaces on which this node binds an address, or answers for it. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -10,19 +10,19 @@ use super::advertised::{Advertisements, PoolObjects, is_internal};
 use super::services::ServiceTable;
 use super::serving::ServiceContext;
 use super::{Dirty, HostState};
-use crate::base::ip_version::IpVersion;
-use crate::base::keyed::Set;
-use crate::base::vip::{Claim, Interface};
+use vipcast_base::ip_version::IpVersion;
+use vipcast_base::keyed::Set;
+use vipcast_base::vip::{Claim, Interface};
 
 /// An interface on which ARP can be answered now.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(in crate::controller) struct LanInterface {
-    pub(in crate::controller) name: Arc<str>,
+pub(crate) struct LanInterface {
+    pub(crate) name: Arc<str>,
     /// The parent of a macvlan or an ipvlan, and otherwise `name`. Interfaces with the same device are on one LAN.
-    pub(in crate::controller) device: Arc<str>,
-    pub(in crate::controller) has_subnet: bool,
+    pub(crate) device: Arc<str>,
+    pub(crate) has_subnet: bool,
     /// Whether NDP can be answered too.
-    pub(in crate::controller) has_ipv6: bool,
+    pub(crate) has_ipv6: bool,
 }
 
 impl LanInterface {
@@ -33,11 +33,11 @@ impl LanInterface {
 
 /// The interfaces of this host. An edit marks the Services that it affects.
 #[derive(Clone, Debug, Default)]
-pub(in crate::controller) struct Interfaces {
+pub(crate) struct Interfaces {
     /// Whether Services that name no interface use the one that is attached to their subnet.
-    pub(in crate::controller) selects_by_subnet: bool,
+    pub(crate) selects_by_subnet: bool,
     /// The default interface, if clients reach Service addresses only by ARP and NDP.
-    pub(in crate::controller) default_lan: Option<Arc<str>>,
+    pub(crate) default_lan: Option<Arc<str>>,
     names: Set<String>,
     /// The interface that is attached to each subnet.
     attachments: BTreeMap<IpNetwork, Arc<str>>,

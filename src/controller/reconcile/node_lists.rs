@@ -7,11 +7,11 @@
 use std::net::IpAddr;
 
 use super::{ReservedBy, ServiceCache};
-use crate::base::message::Message;
-use crate::base::vip::{ObjectName, Vip};
-use crate::controller::findings::STOP_OTHER_CONTROLLER;
-use crate::controller::request::evidence::Mark;
-use crate::controller::request::{AddressSource, ServiceRequest};
+use crate::findings::STOP_OTHER_CONTROLLER;
+use crate::request::evidence::Mark;
+use crate::request::{AddressSource, ServiceRequest};
+use vipcast_base::message::Message;
+use vipcast_base::vip::{ObjectName, Vip};
 
 impl ServiceCache {
     /// The addresses of nodes in the status, if that is a node list. Otherwise empty.

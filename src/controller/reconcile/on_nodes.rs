@@ -1,4 +1,4 @@
-//! Admits Services to the addresses of nodes, which vipcast neither binds nor announces.
+//! Admits Services to the addresses of nodes, which vipcast neither binds nor announces. Pure.
 //!
 //! Such an address stays reserved. [`Mark::OnNode`] keeps it so while it is in a status, where it would otherwise pass
 //! for a VIP that a kubelet reports, and be announced once its pool or its Node has changed.
@@ -8,12 +8,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::ServiceCache;
-use crate::base::annotations::{EGRESS, FLUSH, KEEP_CONNECTIONS};
-use crate::base::message::Message;
-use crate::base::vip::ObjectName;
-use crate::controller::pools::node_addresses::{self, NodeRefusal};
-use crate::controller::request::evidence::Mark;
-use crate::controller::request::{KeepConnections, ServiceRequest};
+use crate::pools::node_addresses::{self, NodeRefusal};
+use crate::request::evidence::Mark;
+use crate::request::{KeepConnections, ServiceRequest};
+use vipcast_base::annotations::{EGRESS, FLUSH, KEEP_CONNECTIONS};
+use vipcast_base::message::Message;
+use vipcast_base::vip::ObjectName;
 
 impl ServiceCache {
     /// Whether a Service may use the address of a node. `None` for any other address.

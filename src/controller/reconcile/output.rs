@@ -1,4 +1,4 @@
-//! The output of reconciliation. A copy of it is cheap.
+//! The output of reconciliation. A copy of it is cheap. Pure.
 //!
 //! It has three readers. The announcer gets *claims*: the addresses that this node can serve. Placement gets *demands*:
 //! what each address requires of a node. The tasks that write statuses and Events get one *verdict* per Service.
@@ -8,21 +8,21 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use super::UnservedReason;
-use crate::base::findings::Finding;
-use crate::base::ip_version::IpVersion;
-use crate::base::keyed::{Map, Set};
-use crate::base::message::Message;
-use crate::base::vip::{Claim, Interface, Nodes, ObjectName, Owner, ServiceClaims, Vip};
-use crate::controller::pools::node_addresses::NodeAddresses;
-use crate::controller::request::ServiceRequest;
-use crate::controller::request::evidence::{Evidence, Mark};
-use crate::controller::request::needs::Needs;
-use crate::controller::request::pooled::PoolRequest;
-use crate::ownership::placement::demand::{Age, Demands};
+use crate::pools::node_addresses::NodeAddresses;
+use crate::request::ServiceRequest;
+use crate::request::evidence::{Evidence, Mark};
+use crate::request::needs::Needs;
+use crate::request::pooled::PoolRequest;
+use vipcast_base::findings::Finding;
+use vipcast_base::ip_version::IpVersion;
+use vipcast_base::keyed::{Map, Set};
+use vipcast_base::message::Message;
+use vipcast_base::vip::{Claim, Interface, Nodes, ObjectName, Owner, ServiceClaims, Vip};
+use vipcast_ownership_core::placement::demand::{Age, Demands};
 
 /// The complete result of one reconciliation.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Reconciled {
+pub struct Reconciled {
     /// The result if addresses follow leases, and no node yields.
     pub(crate) desired: DesiredServices,
     pub(crate) demands: Demands,
@@ -56,24 +56,24 @@ pub(crate) struct Overwrites {
 
 /// The desired state of all Services on this node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct DesiredServices {
+pub struct DesiredServices {
     /// The VIPs that this node serves if it is elected.
-    pub(crate) claims: ServiceClaims,
+    pub claims: ServiceClaims,
     /// The leases besides the global one, each with its eligible nodes; `None` if all nodes are eligible.
-    pub(crate) leases: Map<ObjectName, Option<BTreeSet<String>>>,
+    pub leases: Map<ObjectName, Option<BTreeSet<String>>>,
     /// The result for each Service.
-    pub(crate) verdicts: Map<ObjectName, Arc<ServiceVerdict>>,
+    pub verdicts: Map<ObjectName, Arc<ServiceVerdict>>,
     /// Addresses that no Service can have, as this host sees it.
-    pub(crate) reserved: Map<IpAddr, ReservedBy>,
+    pub reserved: Map<IpAddr, ReservedBy>,
     /// Those of them that a pool can open to Services.
-    pub(crate) node_addresses: NodeAddresses,
+    pub node_addresses: NodeAddresses,
     /// Whether an initial list is still outstanding.
-    pub(crate) is_incomplete: bool,
+    pub is_incomplete: bool,
 }
 
 impl DesiredServices {
     /// All verdicts, the oldest Service's first.
-    pub(crate) fn by_age(&self) -> Vec<&Arc<ServiceVerdict>> {
+    pub fn by_age(&self) -> Vec<&Arc<ServiceVerdict>> {
         let mut all: Vec<_> = self.verdicts.values().collect();
         // The sort is stable, so Services of the same age stay in the order of their names.
         all.sort_by_key(|verdict| verdict.request.created);
@@ -118,36 +118,36 @@ impl ReservedBy {
 
 /// The result of reconciling one Service.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct ServiceVerdict {
+pub struct ServiceVerdict {
     /// The namespace and name.
-    pub(crate) name: ObjectName,
+    pub name: ObjectName,
     /// The parsed request.
-    pub(crate) request: Arc<ServiceRequest>,
+    pub request: Arc<ServiceRequest>,
     /// What it asks of the pools, if they are declared by objects.
-    pub(crate) pool_request: Option<Arc<PoolRequest>>,
+    pub pool_request: Option<Arc<PoolRequest>>,
     /// The accepted addresses.
-    pub(crate) addresses: Vec<IpAddr>,
+    pub addresses: Vec<IpAddr>,
     /// The interface that they are bound to.
-    pub(crate) interface: Interface,
+    pub interface: Interface,
     /// Which nodes serve it.
-    pub(crate) nodes: Nodes,
+    pub nodes: Nodes,
     /// The addresses that this node is eligible to serve, before leader election.
-    pub(crate) served: Vec<IpAddr>,
+    pub served: Vec<IpAddr>,
     /// Why some or all addresses are not served.
-    pub(crate) unserved_reason: Option<UnservedReason>,
+    pub unserved_reason: Option<UnservedReason>,
     /// Validation errors.
-    pub(crate) refusals: Vec<Message>,
-    pub(crate) evidence: Evidence,
+    pub refusals: Vec<Message>,
+    pub evidence: Evidence,
     /// Whether the status needs an update.
-    pub(crate) is_status_wrong: bool,
+    pub is_status_wrong: bool,
     /// Whether all `served` addresses are bound on this node, or need no binding.
-    pub(crate) is_served_here: bool,
+    pub is_served_here: bool,
     /// Whether it has policy Local, and an endpoint on this node that is serving, even if it is terminating.
-    pub(crate) has_local_endpoint: bool,
+    pub has_local_endpoint: bool,
     /// Whether the allocator has to create or update its allocation.
-    pub(crate) needs_address: bool,
+    pub needs_address: bool,
     /// Whether it is being deleted, and waits for the cloud provider that vipcast replaces.
-    pub(crate) awaits_cleanup: bool,
+    pub awaits_cleanup: bool,
 }
 
 impl ServiceVerdict {

@@ -1,4 +1,4 @@
-//! Counts how often another controller has replaced the status that vipcast wrote.
+//! Counts how often another controller has replaced the status that vipcast wrote. Pure.
 //!
 //! Each version of a Service passes through here. Later steps may never see one that lasts only milliseconds.
 
@@ -6,8 +6,8 @@ use std::net::IpAddr;
 
 use super::ServiceCache;
 use super::output::Overwrites;
-use crate::base::vip::ObjectName;
-use crate::controller::request::{AddressSource, ServiceRequest};
+use crate::request::{AddressSource, ServiceRequest};
+use vipcast_base::vip::ObjectName;
 
 impl ServiceCache {
     /// Compares a new version of a Service with the cached one.

@@ -7,16 +7,16 @@ use std::net::IpAddr;
 use super::output::Remarks;
 use super::serving::ServiceContext;
 use super::{ServiceCache, UnservedReason};
-use crate::base::annotations::{ADDRESSES, INTERFACE, PREFERRED_NODES};
-use crate::base::findings::{Finding, Kind, Severity};
-use crate::base::ip_version::IpVersion;
-use crate::base::message::Message;
-use crate::base::vip::{Interface, ObjectName};
-use crate::controller::findings::{
+use crate::findings::{
     IGNORED_INPUT, NOT_ADVERTISED, OUTSIDE_POOL, OUTSIDE_SUBNET, ROUTED_IN_SUBNET, UNKNOWN_NODE, WRONG_INTERFACE,
     from_message, service_error, service_warning,
 };
-use crate::controller::pools::renumbering::Renumbering;
+use crate::pools::renumbering::Renumbering;
+use vipcast_base::annotations::{ADDRESSES, INTERFACE, PREFERRED_NODES};
+use vipcast_base::findings::{Finding, Kind, Severity};
+use vipcast_base::ip_version::IpVersion;
+use vipcast_base::message::Message;
+use vipcast_base::vip::{Interface, ObjectName};
 
 impl ServiceCache {
     /// The remarks about a Service that has these `addresses`.

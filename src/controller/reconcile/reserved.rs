@@ -1,4 +1,5 @@
 //! Decides which addresses no Service can have: those of API servers, routers, nodes, the control plane and ClusterIPs.
+//! Pure.
 //!
 //! Announcing one would divert its traffic. Node addresses are the hard case, because a Service address is on a node
 //! too once it is bound, and a kubelet may report it as its own.
@@ -13,10 +14,10 @@ use super::advertised::PoolObjects;
 use super::results::AddressState;
 use super::services::ServiceTable;
 use super::{Dirty, HostState, ReservedBy};
-use crate::base::vip::{ObjectName, Vip};
-use crate::controller::index::AddressIndex;
-use crate::controller::request::evidence::Mark;
-use crate::settings::ServicesConfig;
+use crate::index::AddressIndex;
+use crate::request::evidence::Mark;
+use vipcast_base::vip::{ObjectName, Vip};
+use vipcast_settings::ServicesConfig;
 
 /// The state that only reservations depend on. An edit marks the addresses that it affects.
 #[derive(Clone, Debug, Default)]

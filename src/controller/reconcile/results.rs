@@ -1,4 +1,4 @@
-//! Keeps the results of all Services, and replaces those that were evaluated again.
+//! Keeps the results of all Services, and replaces those that were evaluated again. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -6,9 +6,9 @@ use std::sync::Arc;
 
 use super::output::Remarks;
 use super::{Dirty, Reconciled, ServiceVerdict};
-use crate::base::vip::{Claim, ObjectName, Vip};
-use crate::controller::request::needs::{NeedsTable, ServiceNeeds};
-use crate::ownership::placement::demand::Demand;
+use crate::request::needs::{NeedsTable, ServiceNeeds};
+use vipcast_base::vip::{Claim, ObjectName, Vip};
+use vipcast_ownership_core::placement::demand::Demand;
 
 /// The result for one Service.
 pub(super) struct Evaluation {

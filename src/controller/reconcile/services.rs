@@ -1,4 +1,4 @@
-//! Keeps what was parsed from each Service, and finds the Services that use an address or an interface.
+//! Keeps what was parsed from each Service, and finds the Services that use an address or an interface. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -6,15 +6,15 @@ use std::sync::Arc;
 
 use super::Dirty;
 use super::results::AddressState;
-use crate::base::annotations::WEIGHTED;
-use crate::base::message::Message;
-use crate::base::vip::{Interface, ObjectName};
-use crate::controller::index::Index;
-use crate::controller::request::annotations::Annotations;
-use crate::controller::request::needs::FeatureRequests;
-use crate::controller::request::{AddressSource, Readiness, ServiceObject, ServiceRequest, hints};
-use crate::ownership::placement::hints::Hints;
-use crate::settings::ServicesConfig;
+use crate::index::Index;
+use crate::request::annotations::Annotations;
+use crate::request::needs::FeatureRequests;
+use crate::request::{AddressSource, Readiness, ServiceObject, ServiceRequest, hints};
+use vipcast_base::annotations::WEIGHTED;
+use vipcast_base::message::Message;
+use vipcast_base::vip::{Interface, ObjectName};
+use vipcast_ownership_core::placement::hints::Hints;
+use vipcast_settings::ServicesConfig;
 
 /// The requests of all Services, with their indexes.
 #[derive(Clone, Debug, Default)]

@@ -1,4 +1,4 @@
-//! Derives the claims and the demands for the addresses of one Service.
+//! Derives the claims and the demands for the addresses of one Service. Pure.
 //!
 //! A [`Claim`] tells the announcer that this node can serve an address if it is chosen. A [`Demand`] tells placement
 //! what the address requires of a node, and exists on every node if any can serve it.
@@ -10,16 +10,16 @@ use std::sync::Arc;
 use super::advertised::Advertisements;
 use super::results::EligibleNodes;
 use super::{ServiceCache, UnservedReason};
-use crate::base::annotations::{ADDRESSES, ANY_NODE, OPTIONS, VLAN};
-use crate::base::ip_version::IpVersion;
-use crate::base::message::Message;
-use crate::base::vip::{Claim, Interface, Nodes, ObjectName, Owner, Via, Vip};
-use crate::controller::findings::{INVALID_REQUEST, NO_ADDRESS, NO_ELIGIBLE_NODE};
-use crate::controller::request::endpoints::EndpointSync;
-use crate::controller::request::readiness::local_policy_reason;
-use crate::controller::request::{AddressSource, Readiness, ServiceRequest};
-use crate::ownership::placement::demand::{Age, Demand, History};
-use crate::settings::{Election, LeaseConfig};
+use crate::findings::{INVALID_REQUEST, NO_ADDRESS, NO_ELIGIBLE_NODE};
+use crate::request::endpoints::EndpointSync;
+use crate::request::readiness::local_policy_reason;
+use crate::request::{AddressSource, Readiness, ServiceRequest};
+use vipcast_base::annotations::{ADDRESSES, ANY_NODE, OPTIONS, VLAN};
+use vipcast_base::ip_version::IpVersion;
+use vipcast_base::message::Message;
+use vipcast_base::vip::{Claim, Interface, Nodes, ObjectName, Owner, Via, Vip};
+use vipcast_ownership_core::placement::demand::{Age, Demand, History};
+use vipcast_settings::{Election, LeaseConfig};
 
 /// Number of leases that `--servicesElection` spreads Services over, which bounds the load on the API.
 pub(super) const SHARED_LEASES: u64 = 8;
@@ -333,7 +333,7 @@ fn spread_lease(name: &ObjectName, request: &ServiceRequest, main: &LeaseConfig)
 }
 
 /// The lease that belongs to one Service alone.
-pub(in crate::controller) fn dedicated_lease(service: &ObjectName) -> ObjectName {
+pub(crate) fn dedicated_lease(service: &ObjectName) -> ObjectName {
     let (namespace, name) = service.parts();
     ObjectName::new(namespace, &format!("{DEDICATED_PREFIX}{name}"))
 }
@@ -341,9 +341,9 @@ pub(in crate::controller) fn dedicated_lease(service: &ObjectName) -> ObjectName
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::controller::reconcile::ServiceVerdict;
-    use crate::controller::reconcile::tests::{host, name, object, services};
-    use crate::settings::Election;
+    use crate::reconcile::ServiceVerdict;
+    use crate::reconcile::tests::{host, name, object, services};
+    use vipcast_settings::Election;
 
     /// The verdict of n1 on a Service with policy Local, this value of [`ANY_NODE`] and these ready endpoints.
     fn verdict(election: Election, any_node: &str, endpoints: &[Option<&str>]) -> ServiceVerdict {

@@ -1,4 +1,4 @@
-//! Decides whether Services may share an address.
+//! Decides whether Services may share an address. Pure.
 //!
 //! They may if their ports differ and the same nodes serve them, because only one set of nodes can announce an address.
 //!
@@ -10,10 +10,10 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use super::addresses::AdmittedService;
-use crate::base::vip::{Nodes, ObjectName};
-use crate::controller::request::evidence::Mark;
-use crate::controller::request::{Port, ServiceRequest};
-use crate::settings::Election;
+use crate::request::evidence::Mark;
+use crate::request::{Port, ServiceRequest};
+use vipcast_base::vip::{Nodes, ObjectName};
+use vipcast_settings::Election;
 
 /// Stands for a Service whose name a tenant must not learn.
 pub(super) const FOREIGN_SERVICE: &str = "a Service of another namespace";

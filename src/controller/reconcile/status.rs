@@ -6,7 +6,7 @@ use std::net::IpAddr;
 
 use super::addresses::AdmittedService;
 use super::{ReservedBy, ServiceCache};
-use crate::controller::request::{AddressSource, ServiceRequest};
+use crate::request::{AddressSource, ServiceRequest};
 
 /// How the status of a Service relates to its addresses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

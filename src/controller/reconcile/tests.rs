@@ -10,14 +10,14 @@ mod tenants;
 use super::serving::SHARED_LEASES;
 use super::*;
 use super::{DesiredServices, Reconciled, ServiceVerdict};
-use crate::base::annotations::ADDRESSES;
-use crate::base::message::Message;
-use crate::base::vip::{Attributes, Claim, Interface, Nodes, Owner};
-use crate::controller::pools::Pools;
-use crate::controller::pools::config_map::Pool;
-use crate::controller::request::Readiness;
-use crate::controller::request::egress::Pods;
-use crate::settings::{Class, Election, LeaseConfig, PoolName};
+use crate::pools::Pools;
+use crate::pools::config_map::Pool;
+use crate::request::Readiness;
+use crate::request::egress::Pods;
+use vipcast_base::annotations::ADDRESSES;
+use vipcast_base::message::Message;
+use vipcast_base::vip::{Attributes, Claim, Interface, Nodes, Owner};
+use vipcast_settings::{Class, Election, LeaseConfig, PoolName};
 
 /// The desired state in lists, the oldest Service first.
 #[derive(Debug, PartialEq)]
@@ -60,7 +60,7 @@ pub(in super::super) fn config(election: Election) -> ServicesConfig {
         lease: (election != Election::None).then_some(lease),
         interface: Interface::None,
         reads_endpoints: false,
-        port_filter: crate::settings::PortFilter::Default,
+        port_filter: vipcast_settings::PortFilter::Default,
         writes_status: true,
         pool: None,
         reserved: Vec::new(),

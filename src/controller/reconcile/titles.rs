@@ -6,9 +6,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use crate::base::vip::ObjectName;
-use crate::controller::request::evidence::Mark;
-use crate::controller::request::{ServiceObject, ServiceRequest};
+use crate::request::evidence::Mark;
+use crate::request::{ServiceObject, ServiceRequest};
+use vipcast_base::vip::ObjectName;
 
 /// The titles of the Services that have any, each with the Service's UID.
 #[derive(Clone, Debug, Default)]

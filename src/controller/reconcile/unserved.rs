@@ -2,16 +2,16 @@
 
 use std::fmt;
 
-use crate::base::annotations::OPTIONS;
-use crate::base::findings::{Code, Finding};
-use crate::base::ip_version::IpVersion;
-use crate::base::message::Message;
-use crate::base::vip::ObjectName;
-use crate::controller::findings::{NO_ENDPOINTS, service_error};
+use crate::findings::{NO_ENDPOINTS, service_error};
+use vipcast_base::annotations::OPTIONS;
+use vipcast_base::findings::{Code, Finding};
+use vipcast_base::ip_version::IpVersion;
+use vipcast_base::message::Message;
+use vipcast_base::vip::ObjectName;
 
 /// Why this node does not serve an address. The variant decides who reports it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum UnservedReason {
+pub enum UnservedReason {
     /// No node can. Every verdict has room for a reason, so the largest is boxed.
     Everywhere(Box<(Code, Message)>),
     NoEndpoints {

@@ -1,4 +1,4 @@
-//! Derives the verdict of one Service whose addresses have been admitted.
+//! Derives the verdict of one Service whose addresses have been admitted. Pure.
 //!
 //! Each step narrows the addresses: the *requested* ones that pass all rules are *admitted*, those of them that no
 //! other host answers for are the verdict's `addresses`, and those that this node is eligible to announce are `served`.
@@ -12,12 +12,12 @@ use super::results::Evaluation;
 use super::serving::{ServiceClaimSet, ServiceContext};
 use super::status::StatusState;
 use super::{ServiceCache, ServiceVerdict, UnservedReason, node_lists};
-use crate::base::message::Message;
-use crate::base::vip::{Claim, Interface, Nodes, Vip};
-use crate::controller::pools::choice::Applicant;
-use crate::controller::request::evidence::{Evidence, Unannounced};
-use crate::controller::request::needs::ServiceNeeds;
-use crate::ownership::placement::demand::Demand;
+use crate::pools::choice::Applicant;
+use crate::request::evidence::{Evidence, Unannounced};
+use crate::request::needs::ServiceNeeds;
+use vipcast_base::message::Message;
+use vipcast_base::vip::{Claim, Interface, Nodes, Vip};
+use vipcast_ownership_core::placement::demand::Demand;
 
 impl ServiceCache {
     /// Computes the claims, the demands and the verdict of one Service.

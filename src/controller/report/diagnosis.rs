@@ -17,12 +17,12 @@ use std::time::Duration;
 pub(super) use self::checker::Checker;
 pub(super) use self::observations::{Context, Observations, Sessions};
 pub(super) use self::survey::Members;
-use crate::base::findings::{Finding, Findings, Severity};
-use crate::base::schedule::Schedule;
-use crate::base::time::Instant;
-use crate::base::vip::{Nodes, ObjectName};
-use crate::controller::findings::{INVALID_REQUEST, NO_USABLE_POOL, OUTSIDE_POOL, POOL_FULL};
-use crate::controller::writer::view::View;
+use crate::findings::{INVALID_REQUEST, NO_USABLE_POOL, OUTSIDE_POOL, POOL_FULL};
+use crate::writer::view::View;
+use vipcast_base::findings::{Finding, Findings, Severity};
+use vipcast_base::schedule::Schedule;
+use vipcast_base::time::Instant;
+use vipcast_base::vip::{Nodes, ObjectName};
 
 /// How long a fault has to last: pods or sessions may be starting, or an address may be moving.
 const DELAY: Duration = Duration::from_secs(10);
@@ -37,7 +37,7 @@ const SURVEY_LIFETIME: Duration = Duration::from_secs(300);
 
 /// Whether the findings name the Services that the drain of this node has left without a node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum DrainSurvey {
+pub enum DrainSurvey {
     /// The node is not drained, or each Service has an owner.
     #[default]
     NotNeeded,

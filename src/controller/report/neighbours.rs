@@ -2,12 +2,12 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use crate::base::publish;
-use crate::base::vip::{Condition, NodeHealth};
-use crate::integrations::kube::nodes::NodeAddresses;
-use crate::ownership::election::OtherNode;
-use crate::ownership::status_page::status_page_at;
-use crate::settings::Config;
+use vipcast_base::vip::{Condition, NodeHealth};
+use vipcast_integrations::kube::nodes::NodeAddresses;
+use vipcast_ownership::status_page::status_page_at;
+use vipcast_ownership_core::election::OtherNode;
+use vipcast_runtime::publish;
+use vipcast_settings::Config;
 
 /// The other nodes with their status page URLs, assuming that they use the same port as this node.
 pub(crate) fn watch_neighbours(

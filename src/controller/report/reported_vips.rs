@@ -7,14 +7,14 @@ use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::net::IpAddr;
 
-use crate::base::findings::{Findings, Kind, Severity};
-use crate::base::message::Message;
-use crate::base::publish;
-use crate::base::publisher::Publisher;
-use crate::controller::findings::{NODE_REPORTS_VIP, from_message};
-use crate::controller::reconcile::ReservedBy;
-use crate::controller::reconcile::admission::ClusterReserved;
-use crate::integrations::kube::nodes::NodeAddresses;
+use crate::findings::{NODE_REPORTS_VIP, from_message};
+use crate::reconcile::ReservedBy;
+use crate::reconcile::admission::ClusterReserved;
+use vipcast_base::findings::{Findings, Kind, Severity};
+use vipcast_base::message::Message;
+use vipcast_integrations::kube::nodes::NodeAddresses;
+use vipcast_runtime::publish;
+use vipcast_runtime::publisher::Publisher;
 
 /// Each Node with its first address of each IP family. A later one may be an ExternalIP that is a VIP on purpose.
 pub(super) fn node_ips(nodes: &BTreeMap<String, Vec<IpAddr>>) -> impl Iterator<Item = (&String, IpAddr)> {

@@ -21,18 +21,18 @@ use kube::Client;
 use kube::api::{DynamicObject, PostParams};
 use serde_json::{Value, json};
 
-use crate::base::annotations::VIP_HOST;
-use crate::base::call::{CallError, Rejection};
-use crate::base::clock::{Timer, now};
-use crate::base::time::LogThrottle;
-use crate::base::vip::ObjectName;
-use crate::controller::reconcile::ServiceVerdict;
-use crate::controller::request::ASSIGNED;
-use crate::controller::request::watched::CLEANUP;
-use crate::controller::writer::ServiceWriter;
-use crate::controller::writer::reporting::Reporting;
-use crate::controller::writer::service_api::{CONDITIONS, REQUEST_TIMEOUT, array_at, dynamic_api, set_marks};
-use crate::integrations::kube::Route;
+use crate::reconcile::ServiceVerdict;
+use crate::request::ASSIGNED;
+use crate::request::watched::CLEANUP;
+use crate::writer::ServiceWriter;
+use crate::writer::reporting::Reporting;
+use crate::writer::service_api::{CONDITIONS, REQUEST_TIMEOUT, array_at, dynamic_api, set_marks};
+use vipcast_base::annotations::VIP_HOST;
+use vipcast_base::call::{CallError, Rejection};
+use vipcast_base::time::LogThrottle;
+use vipcast_base::vip::ObjectName;
+use vipcast_integrations::kube::Route;
+use vipcast_runtime::clock::{Timer, now};
 
 use queue::{Outcome, ServiceUpdate, WriteQueue};
 
@@ -225,8 +225,8 @@ mod tests {
     use rand::{RngExt as _, SeedableRng as _};
 
     use super::*;
-    use crate::controller::request::MAX_ADDRESSES;
-    use crate::controller::request::evidence::Mark;
+    use crate::request::MAX_ADDRESSES;
+    use crate::request::evidence::Mark;
 
     #[test]
     fn the_status_has_the_addresses_and_the_assigned_condition() {

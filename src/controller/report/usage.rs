@@ -10,57 +10,57 @@ use kube::{Client, Resource, ResourceExt as _};
 use serde::de::DeserializeOwned;
 
 use super::diagnosis::{Checker, Context, Members, Observations};
-use crate::base::clock::{now, wall};
-use crate::base::findings::{Finding, Severity};
-use crate::base::keyed::Set;
-use crate::base::vip::ServiceClaims;
-use crate::controller::findings::NO_ENDPOINTS;
-use crate::controller::inputs::follow::{lan_interface, new_cache, set_links};
-use crate::controller::inputs::reservations;
-use crate::controller::inputs::reservations::services_lease;
-use crate::controller::ipam::ledger::initial_errors;
-use crate::controller::metallb::forecast::inventory;
-use crate::controller::pools::Pools;
-use crate::controller::reconcile::{HostState, ReservedBy, ServiceCache};
-use crate::controller::request::watched::{EndpointObject, WatchedService};
-use crate::controller::writer::view::View;
-use crate::host::net::{Link, Links};
-use crate::integrations::kube::nodes::Node;
-use crate::ownership::placement::records::Records;
-use crate::protocols::dns;
-use crate::settings::{Config, ServicesConfig};
+use crate::findings::NO_ENDPOINTS;
+use crate::inputs::follow::{lan_interface, new_cache, set_links};
+use crate::inputs::reservations;
+use crate::inputs::reservations::services_lease;
+use crate::ipam::ledger::initial_errors;
+use crate::metallb::forecast::inventory;
+use crate::pools::Pools;
+use crate::reconcile::{HostState, ReservedBy, ServiceCache};
+use crate::request::watched::{EndpointObject, WatchedService};
+use crate::writer::view::View;
+use vipcast_base::findings::{Finding, Severity};
+use vipcast_base::keyed::Set;
+use vipcast_base::vip::ServiceClaims;
+use vipcast_host::net::{Link, Links};
+use vipcast_integrations::kube::nodes::Node;
+use vipcast_ownership::placement::records::Records;
+use vipcast_protocols::dns;
+use vipcast_runtime::clock::{now, wall};
+use vipcast_settings::{Config, ServicesConfig};
 
 /// The features that at least one Service requests, and the findings about all Services.
 #[derive(Debug)]
-pub(crate) struct Usage {
-    pub(crate) has_egress: bool,
+pub struct Usage {
+    pub has_egress: bool,
     /// Whether any Service forwards pods on other nodes.
-    pub(crate) forwards: bool,
-    pub(crate) has_flush: bool,
+    pub forwards: bool,
+    pub has_flush: bool,
     /// The name and the parent of each VLAN interface.
-    pub(crate) vlans: Vec<(String, String)>,
+    pub vlans: Vec<(String, String)>,
     /// The DNS names that Services request in place of addresses.
-    pub(crate) names: Vec<String>,
+    pub names: Vec<String>,
     /// What the Services' addresses would be announced on.
-    pub(crate) claims: ServiceClaims,
-    pub(crate) findings: Vec<Finding>,
+    pub claims: ServiceClaims,
+    pub findings: Vec<Finding>,
 }
 
 /// What the daemon on this host would start with.
-pub(crate) struct Inspection<'a> {
-    pub(crate) config: &'a Config,
-    pub(crate) services: &'a ServicesConfig,
-    pub(crate) client: Client,
+pub struct Inspection<'a> {
+    pub config: &'a Config,
+    pub services: &'a ServicesConfig,
+    pub client: Client,
     /// `None` if there are none, or they cannot be read.
-    pub(crate) pools: Option<Pools>,
-    pub(crate) links: &'a Links,
+    pub pools: Option<Pools>,
+    pub links: &'a Links,
     /// The default interface.
-    pub(crate) interface: &'a str,
+    pub interface: &'a str,
 }
 
 impl Inspection<'_> {
     /// Lists the objects, and runs the daemon's reconciliation and checks once.
-    pub(crate) async fn run(self) -> kube::Result<Usage> {
+    pub async fn run(self) -> kube::Result<Usage> {
         let mut cache = self.read_services().await?;
         let nodes = unless_denied(list_all(Api::<Node>::all(self.client.clone())).await)?.unwrap_or_default();
         let records = Records::new(&services_lease(self.config, self.services), self.services);

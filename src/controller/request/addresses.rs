@@ -1,4 +1,4 @@
-//! Finds the addresses that a Service requests.
+//! Finds the addresses that a Service requests. Pure.
 //!
 //! They may come from an annotation, from `spec.loadBalancerIP`, from a status that another controller wrote, from the
 //! allocator, or from DHCP. An invalid one is left out, and adds a message to `errors`.
@@ -7,10 +7,10 @@ use std::net::IpAddr;
 
 use super::record::Record;
 use super::{AddressSource, DhcpRequest, LEASED, MAX_ADDRESSES, ServiceObject, has_family};
-use crate::base::annotations::{ADDRESSES, ALLOCATED};
-use crate::base::ip_version::IpVersion;
-use crate::base::message::Message;
-use crate::settings::{is_valid_vip, listed, shortened, virtual_ip};
+use vipcast_base::annotations::{ADDRESSES, ALLOCATED};
+use vipcast_base::ip_version::IpVersion;
+use vipcast_base::message::Message;
+use vipcast_settings::{is_valid_vip, listed, shortened, virtual_ip};
 
 /// A warning if a Service that requires both IP families requests only one.
 pub(super) fn missing_family_warning(addresses: &[IpAddr], dhcp_requests: &[DhcpRequest]) -> Option<Message> {
@@ -111,7 +111,7 @@ pub(super) fn parse_addresses(texts: &[String], families: &[IpVersion], errors: 
 }
 
 /// Whether an entry of the request looks like an address of this family, even if it is invalid.
-pub(in crate::controller) fn names_family(object: &ServiceObject, family: IpVersion) -> bool {
+pub(crate) fn names_family(object: &ServiceObject, family: IpVersion) -> bool {
     let text = object.annotation(ADDRESSES).or_else(|| object.spec.requested_address());
     let looks_like_v6 = |entry: &str| entry.contains(':') && !entry.contains('.');
     listed(text.unwrap_or_default()).any(|entry| looks_like_v6(entry) == family.is_v6())

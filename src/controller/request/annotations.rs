@@ -6,8 +6,8 @@ use std::num::NonZeroU16;
 use ipnetwork::IpNetwork;
 
 use super::{PROTOCOLS, ServiceObject};
-use crate::base::message::Message;
-use crate::settings::{listed, shortened};
+use vipcast_base::message::Message;
+use vipcast_settings::{listed, shortened};
 
 /// The maximum length of a list of ports or networks.
 const MAX_ITEMS: usize = 256;

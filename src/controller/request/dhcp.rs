@@ -1,4 +1,4 @@
-//! Reads the request of a Service for addresses by DHCP.
+//! Reads the request of a Service for addresses by DHCP. Pure.
 //!
 //! As in kube-vip, the unspecified address stands for DHCP. The node that obtains the lease stores the address in an
 //! annotation, from which all nodes read it.
@@ -6,10 +6,10 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use super::{DhcpRequest, LEASED, ServiceObject};
-use crate::base::annotations::{DHCP_HOSTNAME, MAC_ADDRESS, REQUESTED_IP};
-use crate::base::ip_version::IpVersion;
-use crate::base::message::Message;
-use crate::settings::{listed, shortened};
+use vipcast_base::annotations::{DHCP_HOSTNAME, MAC_ADDRESS, REQUESTED_IP};
+use vipcast_base::ip_version::IpVersion;
+use vipcast_base::message::Message;
+use vipcast_settings::{listed, shortened};
 
 /// The addresses that request DHCP, in the order of [`LEASED`].
 const PLACEHOLDERS: [IpAddr; 2] = [IpAddr::V4(Ipv4Addr::UNSPECIFIED), IpAddr::V6(Ipv6Addr::UNSPECIFIED)];

@@ -1,4 +1,4 @@
-//! Egress: connections that a Service's pods open leave with the Service's address. See docs/design/egress.md.
+//! Egress: connections that a Service's pods open leave with the Service's address. See docs/design/egress.md. Pure.
 //!
 //! This module parses the annotations, and `dataplane::egress` applies them.
 
@@ -10,11 +10,11 @@ use ipnetwork::IpNetwork;
 
 use super::annotations::{Annotations, Ports};
 use super::needs::Target;
-use crate::base::annotations::{
+use vipcast_base::annotations::{
     ALL_NODES, ALLOWED_NETWORKS, DENIED_NETWORKS, DESTINATION_PORTS, EGRESS, INCLUDES_CLUSTER, IPV6,
 };
-use crate::base::ip_version::IpVersion;
-use crate::base::message::Message;
+use vipcast_base::ip_version::IpVersion;
+use vipcast_base::message::Message;
 
 /// The egress annotations of one Service.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -115,8 +115,8 @@ impl EgressRequest {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::controller::request::ServiceObject;
-    use crate::wire::udp::UDP;
+    use crate::request::ServiceObject;
+    use vipcast_wire::udp::UDP;
 
     const TCP: u8 = 6;
     const SCTP: u8 = 132;

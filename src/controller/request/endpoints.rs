@@ -1,11 +1,11 @@
-//! Keeps what reconciliation reads from EndpointSlices and Endpoints.
+//! Keeps what reconciliation reads from EndpointSlices and Endpoints. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use super::readiness::{API_SERVICE, Readiness};
-use crate::base::ip_version::IpVersion;
-use crate::base::vip::ObjectName;
+use vipcast_base::ip_version::IpVersion;
+use vipcast_base::vip::ObjectName;
 
 /// The endpoints of all Services, including those that vipcast does not manage.
 #[derive(Clone, Debug, Default)]

@@ -16,7 +16,7 @@ const CONFIRMED: &str = "confirmed.vipcast.io";
 
 /// A status condition about one address. A status without any, as earlier releases wrote it, keeps its meaning.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Mark {
+pub enum Mark {
     /// No node has announced the address yet, so the first one has to probe it.
     Unannounced(IpAddr),
     /// Another Service had the address first.
@@ -74,7 +74,7 @@ impl Mark {
 
 /// What limits the title of a Service to its addresses.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Evidence {
+pub struct Evidence {
     /// The addresses that need a conflict probe, and that no node has announced.
     pub(crate) unannounced: Vec<Unannounced>,
     /// The addresses that another Service had first.

@@ -1,7 +1,7 @@
-//! `kube-vip.io/flush-conntrack`: deletes an address's conntrack entries on the node that takes it over.
+//! `kube-vip.io/flush-conntrack`: deletes an address's conntrack entries on the node that takes it over. Pure.
 
 use super::annotations::{Annotations, Ports};
-use crate::base::annotations::{DESTINATION_PORTS, FLUSH, SOURCE_PORTS};
+use vipcast_base::annotations::{DESTINATION_PORTS, FLUSH, SOURCE_PORTS};
 
 /// The destination ports of the connections to delete. An empty list selects all protocols and ports.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 
 use super::annotations::Annotations;
 use super::{AUTO_INTERFACE, ServiceObject};
-use crate::base::annotations::{FAIL_BACK, INTERFACE, NODE_SELECTOR, PREFERRED_NODES};
-use crate::base::labels::{MAX_REQUIREMENTS, Selector};
-use crate::base::message::Message;
-use crate::ownership::placement::hints::{Hints, MAX_ITEMS};
-use crate::settings::{is_dns_subdomain, listed};
+use vipcast_base::annotations::{FAIL_BACK, INTERFACE, NODE_SELECTOR, PREFERRED_NODES};
+use vipcast_base::labels::{MAX_REQUIREMENTS, Selector};
+use vipcast_base::message::Message;
+use vipcast_ownership_core::placement::hints::{Hints, MAX_ITEMS};
+use vipcast_settings::{is_dns_subdomain, listed};
 
 /// Parses the annotations. An invalid one adds to `errors` and keeps its value from `previous`.
 pub(crate) fn read(object: &ServiceObject, previous: &Hints, errors: &mut Vec<Message>) -> Hints {

@@ -1,16 +1,16 @@
-//! Describes the input of a Service that other programs act on, and vipcast does not.
+//! Describes the input of a Service that other programs act on, and vipcast does not. Pure.
 
 use std::net::IpAddr;
 
 use super::pooled::{PoolRequest, RequestedAddresses, annotation};
 use super::record::Record;
 use super::{AddressSource, ServiceObject, ServiceRequest};
-use crate::base::annotations::{ADDRESSES, Kind, REQUESTED_ADDRESSES, REQUESTED_POOL, TABLE};
-use crate::base::message::Message;
-use crate::settings::listed;
+use vipcast_base::annotations::{ADDRESSES, Kind, REQUESTED_ADDRESSES, REQUESTED_POOL, TABLE};
+use vipcast_base::message::Message;
+use vipcast_settings::listed;
 
 /// A message for each ignored input. `pool_request` is set if the pools are MetalLB's objects.
-pub(in crate::controller) fn ignored_input(
+pub(crate) fn ignored_input(
     object: &ServiceObject,
     request: &ServiceRequest,
     pool_request: Option<&PoolRequest>,

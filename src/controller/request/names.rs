@@ -7,13 +7,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 
-use crate::base::annotations::ADDRESSES;
-use crate::base::ip_version::IpVersion;
-use crate::base::message::Message;
-use crate::base::time::Instant;
-use crate::base::vip::ObjectName;
-use crate::controller::request::{MAX_ADDRESSES, ServiceObject};
-use crate::settings::{is_dns_subdomain, is_valid_vip, listed, shortened};
+use crate::request::{MAX_ADDRESSES, ServiceObject};
+use vipcast_base::annotations::ADDRESSES;
+use vipcast_base::ip_version::IpVersion;
+use vipcast_base::message::Message;
+use vipcast_base::time::Instant;
+use vipcast_base::vip::ObjectName;
+use vipcast_settings::{is_dns_subdomain, is_valid_vip, listed, shortened};
 
 /// The maximum number of names in all Services. Each is checked every 3 s.
 const MAX_NAMES: usize = 256;

@@ -16,13 +16,13 @@ use super::egress;
 use super::egress::{Assignment, Pods};
 use super::flush::Flush;
 use super::vlan::{MAX_VLANS, Vlan};
-use crate::base::annotations::{EGRESS, VLAN};
-use crate::base::ip_version::IpVersion;
-use crate::base::message::Message;
-use crate::base::vip::{Interface, ObjectName};
-use crate::controller::request::{ServiceObject, ServiceRequest};
-use crate::ownership::placement::demand::Age;
-use crate::settings::{Election, ServicesConfig};
+use crate::request::{ServiceObject, ServiceRequest};
+use vipcast_base::annotations::{EGRESS, VLAN};
+use vipcast_base::ip_version::IpVersion;
+use vipcast_base::message::Message;
+use vipcast_base::vip::{Interface, ObjectName};
+use vipcast_ownership_core::placement::demand::Age;
+use vipcast_settings::{Election, ServicesConfig};
 
 /// The needs of all Services, oldest first. They are the same on every node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

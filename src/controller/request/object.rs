@@ -1,4 +1,4 @@
-//! The parts of a Kubernetes Service that vipcast reads.
+//! The parts of a Kubernetes Service that vipcast reads. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -6,12 +6,12 @@ use std::net::IpAddr;
 use serde::{Deserialize, Deserializer};
 
 use super::ASSIGNED;
-use crate::base::ip_version::IpVersion;
-use crate::base::vip::ObjectName;
+use vipcast_base::ip_version::IpVersion;
+use vipcast_base::vip::ObjectName;
 
 /// The protocols that have ports, with their IANA numbers.
-pub(in crate::controller) const PROTOCOLS: [(&str, u8); 3] = [(TCP, IPPROTO_TCP), ("UDP", 17), ("SCTP", 132)];
-pub(in crate::controller) const TCP: &str = "TCP";
+pub(crate) const PROTOCOLS: [(&str, u8); 3] = [(TCP, IPPROTO_TCP), ("UDP", 17), ("SCTP", 132)];
+pub(crate) const TCP: &str = "TCP";
 const IPPROTO_TCP: u8 = 6;
 
 /// The fields of a Service that vipcast reads.
@@ -55,12 +55,12 @@ impl ServiceObject {
     }
 
     /// Whether vipcast wrote the addresses in the status.
-    pub(in crate::controller) fn is_status_ours(&self) -> bool {
+    pub(crate) fn is_status_ours(&self) -> bool {
         self.status.conditions.iter().any(|condition| condition.kind == ASSIGNED)
     }
 
     /// The distinct addresses in the status, in its order.
-    pub(in crate::controller) fn ingress(&self) -> Vec<IpAddr> {
+    pub(crate) fn ingress(&self) -> Vec<IpAddr> {
         let entries = self.status.load_balancer.ingress.iter();
         let mut addresses: Vec<IpAddr> = entries.filter_map(|ingress| ingress.ip.as_ref()?.parse().ok()).collect();
         // The status may come from another controller, which can repeat an address.
@@ -72,9 +72,7 @@ impl ServiceObject {
 }
 
 /// Deserializes `null`, which Go writes for an empty list, as the default value.
-pub(in crate::controller) fn or_default<'de, D: Deserializer<'de>, T: Default + Deserialize<'de>>(
-    from: D,
-) -> Result<T, D::Error> {
+pub(crate) fn or_default<'de, D: Deserializer<'de>, T: Default + Deserialize<'de>>(from: D) -> Result<T, D::Error> {
     Ok(Option::deserialize(from)?.unwrap_or_default())
 }
 
@@ -84,48 +82,48 @@ pub(in crate::controller) fn or_default<'de, D: Deserializer<'de>, T: Default + 
 pub struct ServiceSpec {
     /// The Service type. Only `LoadBalancer` is managed.
     #[serde(rename = "type")]
-    pub kind: String,
+    pub(crate) kind: String,
     /// The deprecated field for requesting one address.
     #[serde(rename = "loadBalancerIP")]
-    pub load_balancer_ip: Option<String>,
+    pub(crate) load_balancer_ip: Option<String>,
     /// The ClusterIPs, or the string `None`.
     #[serde(rename = "clusterIPs", deserialize_with = "or_default")]
-    pub cluster_ips: Vec<String>,
+    pub(crate) cluster_ips: Vec<String>,
     /// The load balancer implementation that manages the Service.
-    pub load_balancer_class: Option<String>,
+    pub(crate) load_balancer_class: Option<String>,
     /// `Local`: only nodes with an endpoint serve it.
-    pub external_traffic_policy: Option<String>,
+    pub(crate) external_traffic_policy: Option<String>,
     /// The labels of its pods.
     #[serde(deserialize_with = "or_default")]
-    pub selector: BTreeMap<String, String>,
+    pub(crate) selector: BTreeMap<String, String>,
     /// `IPv4`, `IPv6` or both.
     #[serde(deserialize_with = "or_default")]
-    pub ip_families: Vec<String>,
+    pub(crate) ip_families: Vec<String>,
     /// The dual-stack policy.
-    pub ip_family_policy: Option<String>,
+    pub(crate) ip_family_policy: Option<String>,
     /// The ports.
     #[serde(deserialize_with = "or_default")]
-    pub ports: Vec<Port>,
+    pub(crate) ports: Vec<Port>,
     /// The only networks whose clients may connect.
     #[serde(rename = "loadBalancerSourceRanges", deserialize_with = "or_default")]
-    pub source_ranges: Vec<String>,
+    pub(crate) source_ranges: Vec<String>,
     /// Addresses that kube-proxy captures, and that vipcast does not announce.
     #[serde(rename = "externalIPs", deserialize_with = "or_default")]
-    pub external_ips: Vec<String>,
+    pub(crate) external_ips: Vec<String>,
 }
 
 impl ServiceSpec {
-    pub(in crate::controller) fn is_load_balancer(&self) -> bool {
+    pub(crate) fn is_load_balancer(&self) -> bool {
         self.kind == "LoadBalancer"
     }
 
     /// Whether only nodes with an endpoint serve the Service.
-    pub(in crate::controller) fn is_local(&self) -> bool {
+    pub(crate) fn is_local(&self) -> bool {
         self.external_traffic_policy.as_deref() == Some("Local")
     }
 
     /// Whether the Service can use an IP family. One that lists none can use both.
-    pub(in crate::controller) fn has_family(&self, family: IpVersion) -> bool {
+    pub(crate) fn has_family(&self, family: IpVersion) -> bool {
         self.ip_families.is_empty() || self.ip_families.iter().any(|name| name == family.name())
     }
 
@@ -140,15 +138,15 @@ impl ServiceSpec {
 pub struct Port {
     /// `TCP`, `UDP` or `SCTP`.
     #[serde(default)]
-    pub protocol: String,
+    pub(crate) protocol: String,
     /// The number.
-    pub port: u16,
+    pub(crate) port: u16,
 }
 
 impl Port {
     /// The protocol's number in IP. As in Kubernetes, the default is TCP.
     #[must_use]
-    pub fn number(&self) -> u8 {
+    pub(crate) fn number(&self) -> u8 {
         let known = PROTOCOLS.into_iter().find(|(name, _)| *name == self.protocol);
         known.map_or(IPPROTO_TCP, |(_, number)| number)
     }
@@ -160,34 +158,34 @@ impl Port {
 pub struct ServiceStatus {
     /// The load balancer status.
     #[serde(deserialize_with = "or_default")]
-    pub load_balancer: LoadBalancer,
+    pub(crate) load_balancer: LoadBalancer,
     /// The conditions.
     #[serde(deserialize_with = "or_default")]
-    pub conditions: Vec<StatusCondition>,
+    pub(crate) conditions: Vec<StatusCondition>,
 }
 
 /// `LoadBalancerStatus`.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
-pub struct LoadBalancer {
+pub(crate) struct LoadBalancer {
     /// The addresses.
     #[serde(deserialize_with = "or_default")]
-    pub ingress: Vec<Ingress>,
+    pub(crate) ingress: Vec<Ingress>,
 }
 
 /// `LoadBalancerIngress`.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
-pub struct Ingress {
+pub(crate) struct Ingress {
     /// An address.
-    pub ip: Option<String>,
+    pub(crate) ip: Option<String>,
 }
 
 /// `Condition`.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
-pub struct StatusCondition {
+pub(crate) struct StatusCondition {
     /// The condition type.
     #[serde(rename = "type")]
-    pub kind: String,
+    pub(crate) kind: String,
 }

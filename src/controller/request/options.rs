@@ -1,15 +1,15 @@
 //! Reads the annotations that change how a Service is announced. An invalid one adds a message to `errors`, and
-//! affects only its own setting.
+//! affects only its own setting. Pure.
 
 use std::time::Duration;
 
 use super::annotations::Annotations;
 use super::{AUTO_INTERFACE, ServiceObject, spelling};
-use crate::base::annotations::{INTERFACE, KEEP_CONNECTIONS, Kind, LEASE, OPTIONS, TABLE, keys_of};
-use crate::base::message::Message;
-use crate::base::text::elide;
-use crate::base::vip::{Attributes, Interface, ObjectName};
-use crate::settings::{
+use vipcast_base::annotations::{INTERFACE, KEEP_CONNECTIONS, Kind, LEASE, OPTIONS, TABLE, keys_of};
+use vipcast_base::message::Message;
+use vipcast_base::text::elide;
+use vipcast_base::vip::{Attributes, Interface, ObjectName};
+use vipcast_settings::{
     KeepConnectionsConfig, ServicesConfig, attributes, is_dns_subdomain, is_interface_name, shortened,
 };
 
@@ -22,7 +22,7 @@ const MAX_ERROR_BYTES: usize = 300;
 
 /// What a Service asks for its open connections in a planned move.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum KeepConnections {
+pub enum KeepConnections {
     #[default]
     Unspecified,
     Yes,

@@ -1,25 +1,25 @@
-//! Parses a Service that has its addresses from an IPAddressPool. Its status is the only record of them.
+//! Parses a Service that has its addresses from an IPAddressPool. Its status is the only record of them. Pure.
 
 use std::net::IpAddr;
 
 use super::evidence::Mark;
 use super::record::IMPLEMENTATION;
 use super::{AddressSource, ServiceObject, ServiceRequest, ServiceStatus, has_family};
-use crate::base::annotations::{
+use vipcast_base::annotations::{
     ADDRESSES, ALLOCATED, ALLOCATED_FROM, IGNORE, OPTIONS, POOL_LABELS, REQUESTED_ADDRESSES, REQUESTED_POOL,
     SHARING_KEY,
 };
-use crate::base::ip_version::IpVersion;
-use crate::base::labels::Labels;
-use crate::base::message::Message;
-use crate::settings::{ServicesConfig, is_valid_vip, listed, shortened, virtual_ip};
+use vipcast_base::ip_version::IpVersion;
+use vipcast_base::labels::Labels;
+use vipcast_base::message::Message;
+use vipcast_settings::{ServicesConfig, is_valid_vip, listed, shortened, virtual_ip};
 
 /// The name of a pool: that of its IPAddressPool, or its key in the ConfigMap.
 pub(crate) type PoolId = std::sync::Arc<str>;
 
 /// What a Service asks of the pools.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct PoolRequest {
+pub struct PoolRequest {
     pub(crate) addresses: RequestedAddresses,
     /// The only pool that may be used.
     pub(crate) pool: Option<PoolId>,
@@ -45,22 +45,18 @@ pub(crate) enum RequestedAddresses {
 }
 
 /// A parsed Service whose addresses come from an IPAddressPool.
-pub(in crate::controller) struct PooledService {
-    pub(in crate::controller) request: ServiceRequest,
-    pub(in crate::controller) pool_request: PoolRequest,
+pub(crate) struct PooledService {
+    pub(crate) request: ServiceRequest,
+    pub(crate) pool_request: PoolRequest,
 }
 
 /// A key of MetalLB under its current and its former prefix. If a Service has both, the first applies.
-pub(in crate::controller) fn spellings(key: &str) -> [String; 2] {
+pub(crate) fn spellings(key: &str) -> [String; 2] {
     [key.to_owned(), key.replace("metallb.io/", "metallb.universe.tf/")]
 }
 
 /// Parses a Service. Returns `None` if vipcast does not manage it.
-pub(in crate::controller) fn read(
-    object: &ServiceObject,
-    labels: Labels,
-    config: &ServicesConfig,
-) -> Option<PooledService> {
+pub(crate) fn read(object: &ServiceObject, labels: Labels, config: &ServicesConfig) -> Option<PooledService> {
     // MetalLB ignores these two annotations, so honoring them would renumber or drop a Service in a migration.
     let mut without_addresses = object.clone();
     let has_kube_vip_addresses = without_addresses.annotations.remove(ADDRESSES).is_some();
@@ -222,9 +218,9 @@ fn is_spec_overridden(object: &ServiceObject, labels: &Labels) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::controller::reconcile::tests::{config, object};
-    use crate::controller::request::Ingress;
-    use crate::settings::Election;
+    use crate::reconcile::tests::{config, object};
+    use crate::request::Ingress;
+    use vipcast_settings::Election;
 
     fn parse(annotations: &[(&str, &str)], in_spec: Option<&str>) -> PooledService {
         let (label, value) = IMPLEMENTATION;

@@ -1,9 +1,9 @@
-//! Endpoint readiness of a Service, by node.
+//! Endpoint readiness of a Service, by node. Pure.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use crate::base::ip_version::IpVersion;
+use vipcast_base::ip_version::IpVersion;
 
 /// The maximum number of nodes that a message names.
 const MAX_NAMED_NODES: usize = 3;
@@ -14,22 +14,22 @@ pub(crate) const API_SERVICE: (&str, &str) = ("default", "kubernetes");
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Readiness {
     /// The IP family of the endpoints. `None` counts for both families, because Endpoints list only the primary one.
-    pub family: Option<IpVersion>,
+    pub(crate) family: Option<IpVersion>,
     /// Whether any endpoint is ready, wherever it is.
-    pub is_ready: bool,
+    pub(crate) is_ready: bool,
     /// Whether any endpoint is serving, including terminating ones.
-    pub is_serving: bool,
+    pub(crate) is_serving: bool,
     /// The nodes with ready endpoints.
-    pub ready: BTreeSet<String>,
+    pub(crate) ready: BTreeSet<String>,
     /// The nodes with serving endpoints.
-    pub serving: BTreeSet<String>,
+    pub(crate) serving: BTreeSet<String>,
     /// The endpoints' addresses, if they are API servers.
-    pub servers: BTreeSet<IpAddr>,
+    pub(crate) servers: BTreeSet<IpAddr>,
 }
 
 impl Readiness {
     /// Adds an endpoint with its `ready` and `serving` conditions.
-    pub(crate) fn add_endpoint(&mut self, node: Option<&str>, ready: bool, serves: bool) {
+    pub fn add_endpoint(&mut self, node: Option<&str>, ready: bool, serves: bool) {
         self.is_ready |= ready;
         self.is_serving |= serves;
 
@@ -44,7 +44,7 @@ impl Readiness {
 
     /// Merges several summaries.
     #[cfg(test)]
-    pub fn join<'a>(all: impl Iterator<Item = &'a Self>) -> Self {
+    pub(crate) fn join<'a>(all: impl Iterator<Item = &'a Self>) -> Self {
         let mut joined = Self::default();
         for summary in all {
             joined.is_ready |= summary.is_ready;
@@ -63,7 +63,7 @@ impl Readiness {
 
     /// The nodes with ready endpoints or, if there are none, with serving ones.
     #[must_use]
-    pub const fn nodes(&self) -> &BTreeSet<String> {
+    pub(crate) const fn nodes(&self) -> &BTreeSet<String> {
         if self.is_ready { &self.ready } else { &self.serving }
     }
 }

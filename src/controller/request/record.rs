@@ -2,11 +2,11 @@
 
 use std::net::IpAddr;
 
-use crate::base::annotations::{ADDRESSES, ALLOCATED, PINNED, REPLACED};
-use crate::base::ip_version::IpVersion;
-use crate::controller::request::evidence::Mark;
-use crate::controller::request::{ServiceObject, ServiceRequest, has_family};
-use crate::settings::{listed, virtual_ip};
+use crate::request::evidence::Mark;
+use crate::request::{ServiceObject, ServiceRequest, has_family};
+use vipcast_base::annotations::{ADDRESSES, ALLOCATED, PINNED, REPLACED};
+use vipcast_base::ip_version::IpVersion;
+use vipcast_settings::{listed, virtual_ip};
 
 /// The label of a Service that has its address from a pool, as kube-vip-cloud-provider writes it.
 pub(crate) const IMPLEMENTATION: (&str, &str) = ("implementation", "kube-vip");

@@ -1,14 +1,14 @@
-//! Names the annotations that were probably meant for vipcast, but have no effect.
+//! Names the annotations that were probably meant for vipcast, but have no effect. Pure.
 //!
 //! Such an annotation is reported and not honoured, because honouring it could move a running Service on upgrade.
 
 use std::collections::BTreeMap;
 
 use super::pooled;
-use crate::base::annotations::{Kind, keys_of};
-use crate::base::message::Message;
-use crate::controller::findings::MAX_TYPO_DISTANCE;
-use crate::settings::{distance, shortened};
+use crate::findings::MAX_TYPO_DISTANCE;
+use vipcast_base::annotations::{Kind, keys_of};
+use vipcast_base::message::Message;
+use vipcast_settings::{distance, shortened};
 
 /// The same for the prefix of a key. It is lower, because other projects have similar prefixes.
 const MAX_PREFIX_DISTANCE: usize = 1;
@@ -93,7 +93,7 @@ fn simplified(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::annotations::{ADDRESSES, NODE_SELECTOR};
+    use vipcast_base::annotations::{ADDRESSES, NODE_SELECTOR};
 
     #[test]
     fn a_key_with_the_wrong_case_punctuation_or_prefix_is_recognized() {

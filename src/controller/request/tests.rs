@@ -1,6 +1,6 @@
 use super::*;
-use crate::base::annotations::{ADDRESSES, DHCP_HOSTNAME, KEEP_CONNECTIONS, MAC_ADDRESS, OPTIONS, REQUESTED_IP};
-use crate::settings::{Class, Election};
+use vipcast_base::annotations::{ADDRESSES, DHCP_HOSTNAME, KEEP_CONNECTIONS, MAC_ADDRESS, OPTIONS, REQUESTED_IP};
+use vipcast_settings::{Class, Election};
 
 fn config() -> ServicesConfig {
     ServicesConfig {
@@ -11,7 +11,7 @@ fn config() -> ServicesConfig {
         lease: None,
         interface: Interface::Usual,
         reads_endpoints: false,
-        port_filter: crate::settings::PortFilter::Default,
+        port_filter: vipcast_settings::PortFilter::Default,
         writes_status: true,
         pool: None,
         reserved: Vec::new(),

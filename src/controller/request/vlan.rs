@@ -1,11 +1,11 @@
-//! `kube-vip.io/serviceVLAN`: the 802.1Q interface on which a Service's addresses are bound.
+//! `kube-vip.io/serviceVLAN`: the 802.1Q interface on which a Service's addresses are bound. Pure.
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use super::annotations::Annotations;
-use crate::base::annotations::VLAN;
-use crate::settings::is_interface_name;
+use vipcast_base::annotations::VLAN;
+use vipcast_settings::is_interface_name;
 
 /// The maximum number of VLANs. A node's placement profile lists at most 64 interfaces.
 pub(crate) const MAX_VLANS: usize = 32;

@@ -1,4 +1,4 @@
-//! The parts of a Service that the watch deserializes, and their conversion to a [`ServiceObject`].
+//! The parts of a Service that the watch deserializes, and their conversion to a [`ServiceObject`]. Pure.
 //!
 //! A list holds all Services of a cluster at once, so the full types of `k8s-openapi` would take too much memory.
 //!
@@ -11,9 +11,9 @@ use serde::Deserialize;
 
 pub(crate) use self::endpoints::{EndpointObject, Slice};
 use super::{ServiceObject, ServiceSpec, ServiceStatus};
-use crate::base::labels::Labels;
-use crate::controller::request::or_default;
-use crate::integrations::kube::partial::{metadata, resource};
+use crate::request::or_default;
+use vipcast_base::labels::Labels;
+use vipcast_integrations::kube::partial::{metadata, resource};
 
 /// The finalizer that delays the deletion of a Service until a cloud provider has cleaned up.
 pub(crate) const CLEANUP: &str = "service.kubernetes.io/load-balancer-cleanup";
@@ -22,7 +22,7 @@ pub(crate) const CLEANUP: &str = "service.kubernetes.io/load-balancer-cleanup";
 #[derive(Clone, Debug, Deserialize)]
 pub struct Service {
     #[serde(deserialize_with = "metadata")]
-    metadata: ObjectMeta,
+    pub metadata: ObjectMeta,
     #[serde(default, deserialize_with = "or_default")]
     spec: ServiceSpec,
     #[serde(default, deserialize_with = "or_default")]
@@ -33,7 +33,7 @@ resource!(Service, NamespaceResourceScope, "Service", "", "services");
 
 /// Converts a Service to the model.
 #[must_use]
-pub fn object(Service { metadata, spec, status }: Service) -> ServiceObject {
+pub(crate) fn object(Service { metadata, spec, status }: Service) -> ServiceObject {
     ServiceObject {
         is_deleted: metadata.deletion_timestamp.is_some(),
         has_cleanup_finalizer: metadata.finalizers.iter().flatten().any(|finalizer| finalizer == CLEANUP),
@@ -102,8 +102,8 @@ mod tests {
         let read = |ranges: serde_json::Value| {
             let service = serde_json::json!({"metadata": {}, "spec": {"type": "LoadBalancer", "loadBalancerSourceRanges": ranges}});
             let object = WatchedService::with_labels(serde_json::from_value(service).unwrap()).object;
-            let config = crate::controller::reconcile::tests::config(crate::settings::Election::None);
-            crate::controller::request::read(&object, &config).unwrap().source_ranges
+            let config = crate::reconcile::tests::config(vipcast_settings::Election::None);
+            crate::request::read(&object, &config).unwrap().source_ranges
         };
         let expected: [ipnetwork::IpNetwork; 2] = ["10.0.0.0/8", "fd00::/8"].map(|text| text.parse().unwrap());
         assert_eq!(read(serde_json::json!([" 10.0.0.0/8 ", "fd00::/8"])), expected);
@@ -112,7 +112,7 @@ mod tests {
 
     #[test]
     fn trimming_a_service_does_not_change_its_request() {
-        let config = crate::controller::reconcile::tests::config(crate::settings::Election::None);
+        let config = crate::reconcile::tests::config(vipcast_settings::Election::None);
         for (kind, policy) in [("LoadBalancer", "Local"), ("LoadBalancer", "Cluster"), ("NodePort", "Local")] {
             let service: Service = serde_json::from_value(serde_json::json!({
                 "metadata": {"annotations": {"kube-vip.io/loadbalancerIPs": "10.0.0.1"}},
@@ -120,10 +120,7 @@ mod tests {
             }))
             .unwrap();
             let [full, trimmed] = [object(service.clone()), trimmed_object(service)];
-            assert_eq!(
-                crate::controller::request::read(&trimmed, &config),
-                crate::controller::request::read(&full, &config)
-            );
+            assert_eq!(crate::request::read(&trimmed, &config), crate::request::read(&full, &config));
         }
     }
 

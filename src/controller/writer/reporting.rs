@@ -7,8 +7,8 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use crate::base::publish;
-use crate::ownership::placement::Placements;
+use vipcast_ownership::placement::Placements;
+use vipcast_runtime::publish;
 
 /// This many nodes at the start of the write order record Events even if they have never written a status.
 const EVENT_RECORDERS: usize = 8;

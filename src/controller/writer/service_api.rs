@@ -11,11 +11,11 @@ use kube::Client;
 use kube::api::{Api, ApiResource, DynamicObject, PostParams};
 use serde_json::{Value, json};
 
-use crate::base::call::{CallError, Rejection};
-use crate::base::vip::ObjectName;
-use crate::controller::request::evidence::Mark;
-use crate::controller::request::watched::Service;
-use crate::integrations::kube::Route;
+use crate::request::evidence::Mark;
+use crate::request::watched::Service;
+use vipcast_base::call::{CallError, Rejection};
+use vipcast_base::vip::ObjectName;
+use vipcast_integrations::kube::Route;
 
 /// Timeout of one write.
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);

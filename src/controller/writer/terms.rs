@@ -1,25 +1,25 @@
-//! Derives from the grants which groups of Services this node serves.
+//! Derives from the grants which groups of Services this node serves. Pure.
 //!
 //! The Services of a group have the same [`Nodes`]: they follow one lease, or all nodes announce them.
 
-use crate::base::keyed::Map;
-use crate::base::vip::{Grant, Nodes};
+use vipcast_base::keyed::Map;
+use vipcast_base::vip::{Grant, Nodes};
 
 /// The groups that this node serves, with their lease terms. Unlike the grants, this does not change on each renewal.
 ///
 /// The term is `None` for [`Nodes::All`], which has no election. A term therefore means that this node is the leader.
-pub(in crate::controller) type Terms = Map<Nodes, Option<u64>>;
+pub(crate) type Terms = Map<Nodes, Option<u64>>;
 
 /// Keeps the [`Terms`] in line with the grants.
 #[derive(Clone, Debug, Default)]
-pub(in crate::controller) struct TermTracker {
+pub(crate) struct TermTracker {
     grants: Map<Nodes, Grant>,
     terms: Terms,
 }
 
 impl TermTracker {
     /// Returns whether the terms have changed.
-    pub(in crate::controller) fn update(&mut self, grants: &Map<Nodes, Grant>) -> bool {
+    pub(crate) fn update(&mut self, grants: &Map<Nodes, Grant>) -> bool {
         let mut is_changed = false;
         for change in grants.changes_since(&self.grants) {
             let term = match change.new {
@@ -34,7 +34,7 @@ impl TermTracker {
         is_changed
     }
 
-    pub(in crate::controller) const fn terms(&self) -> &Terms {
+    pub(crate) const fn terms(&self) -> &Terms {
         &self.terms
     }
 }
@@ -44,8 +44,8 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::base::time::{Instant, Until};
-    use crate::base::vip::{ObjectName, Preference, Tenure};
+    use vipcast_base::time::{Instant, Until};
+    use vipcast_base::vip::{ObjectName, Preference, Tenure};
 
     #[test]
     fn a_renewal_changes_no_term() {

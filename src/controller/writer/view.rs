@@ -1,4 +1,4 @@
-//! What decides the writes to Services, and which Services a change of it affects.
+//! What decides the writes to Services, and which Services a change of it affects. Pure.
 //!
 //! A Service under a lease is written by the leader alone. Without an election, any node may write. The nodes then wait
 //! according to their position in the write order, so that the later ones see the result and do not write at all.
@@ -7,10 +7,10 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::terms::Terms;
-use crate::base::vip::{Nodes, ObjectName};
-use crate::controller::index::Index;
-use crate::controller::reconcile::{DesiredServices, ServiceVerdict};
-use crate::ownership::placement::Placements;
+use crate::index::Index;
+use crate::reconcile::{DesiredServices, ServiceVerdict};
+use vipcast_base::vip::{Nodes, ObjectName};
+use vipcast_ownership::placement::Placements;
 
 /// If there is no leader and the Nodes are not listed, each node delays its write by a different time below this limit,
 /// so that usually only one writes.
@@ -26,23 +26,23 @@ const SLOTS_PER_GROUP: u32 = 256;
 
 /// A consistent copy of the inputs of a task that writes to Services.
 #[derive(Debug, Default)]
-pub(in crate::controller) struct View {
+pub(crate) struct View {
     /// This node's name.
-    pub(in crate::controller) node: String,
-    pub(in crate::controller) desired: DesiredServices,
-    pub(in crate::controller) placements: Placements,
-    pub(in crate::controller) terms: Terms,
+    pub(crate) node: String,
+    pub(crate) desired: DesiredServices,
+    pub(crate) placements: Placements,
+    pub(crate) terms: Terms,
     /// The Services of each key in `terms`.
     by_nodes: Index<Nodes>,
 }
 
 impl View {
-    pub(in crate::controller) fn new(node: String) -> Self {
+    pub(crate) fn new(node: String) -> Self {
         Self { node, ..Self::default() }
     }
 
     /// Returns the Services whose verdict, owner or term has changed.
-    pub(in crate::controller) fn update(
+    pub(crate) fn update(
         &mut self,
         desired: &DesiredServices,
         placements: &Placements,
@@ -74,7 +74,7 @@ impl View {
     }
 
     /// The delay before this node writes to a Service; `None` if it is drained or another node is the leader.
-    pub(in crate::controller) fn delay(&self, verdict: &ServiceVerdict) -> Option<Duration> {
+    pub(crate) fn delay(&self, verdict: &ServiceVerdict) -> Option<Duration> {
         let is_leader = self.terms.get(&verdict.nodes)?.is_some();
         if is_leader {
             return Some(Duration::ZERO);
@@ -116,7 +116,7 @@ mod tests {
 
     #[test]
     fn a_change_affects_only_the_services_that_depend_on_it() {
-        let mut desired = crate::controller::reconcile::tests::numbered_services(1000).desired;
+        let mut desired = crate::reconcile::tests::numbered_services(1000).desired;
         let mut placements = Placements::default();
         let mut view = View::new("n1".to_owned());
         let mut terms = Terms::new();

@@ -6,14 +6,14 @@ use super::ServiceWriter;
 use super::reporting::Reporting;
 use super::terms::{TermTracker, Terms};
 use super::view::View;
-use crate::base::publish;
-use crate::base::vip::{Facts, ObjectName};
-use crate::controller::reconcile::DesiredServices;
-use crate::ownership::placement::Placements;
+use crate::reconcile::DesiredServices;
+use vipcast_base::vip::{Facts, ObjectName};
+use vipcast_ownership::placement::Placements;
+use vipcast_runtime::publish;
 
 /// Follows the inputs of a task that writes to Services.
-pub(in crate::controller) struct ViewWatch {
-    pub(in crate::controller) view: View,
+pub(crate) struct ViewWatch {
+    pub(crate) view: View,
     desired: publish::Receiver<DesiredServices>,
     placements: publish::Receiver<Placements>,
     terms: TermWatch,
@@ -21,7 +21,7 @@ pub(in crate::controller) struct ViewWatch {
 
 impl ViewWatch {
     /// Brings the view up to date, and returns the Services that the changes affect.
-    pub(in crate::controller) fn update(&mut self) -> BTreeSet<ObjectName> {
+    pub(crate) fn update(&mut self) -> BTreeSet<ObjectName> {
         // The placements are published first, so in this order they are never older than the verdicts.
         let desired = self.desired.get_and_update();
         let placements = self.placements.get_and_update();
@@ -29,7 +29,7 @@ impl ViewWatch {
     }
 
     /// Waits for a change. Cancel safe.
-    pub(in crate::controller) async fn changed(&mut self) {
+    pub(crate) async fn changed(&mut self) {
         tokio::select! {
             Ok(()) = self.desired.changed() => {}
             Ok(()) = self.placements.changed() => {}
@@ -40,20 +40,20 @@ impl ViewWatch {
 }
 
 /// Follows the terms of this node.
-pub(in crate::controller) struct TermWatch {
+pub(crate) struct TermWatch {
     facts: publish::Receiver<Facts>,
     tracker: TermTracker,
 }
 
 impl TermWatch {
     /// The latest terms, which count as seen: [`Self::changed`] does not report a change that this has returned.
-    pub(in crate::controller) fn current(&mut self) -> &Terms {
+    pub(crate) fn current(&mut self) -> &Terms {
         self.tracker.update(&self.facts.get_and_update().grants);
         self.tracker.terms()
     }
 
     /// Waits until the terms change, which a renewal does not cause. Cancel safe.
-    pub(in crate::controller) async fn changed(&mut self) -> Result<(), publish::Closed> {
+    pub(crate) async fn changed(&mut self) -> Result<(), publish::Closed> {
         loop {
             let is_changed = self.tracker.update(&self.facts.get_and_update().grants);
             if is_changed {
@@ -65,11 +65,11 @@ impl TermWatch {
 }
 
 impl ServiceWriter {
-    pub(in crate::controller) fn watch_terms(&self) -> TermWatch {
+    pub(crate) fn watch_terms(&self) -> TermWatch {
         TermWatch { facts: self.facts.clone(), tracker: TermTracker::default() }
     }
 
-    pub(in crate::controller) fn watch_view(&self, reporting: &Reporting) -> ViewWatch {
+    pub(crate) fn watch_view(&self, reporting: &Reporting) -> ViewWatch {
         ViewWatch {
             view: View::new(self.node.clone()),
             desired: self.desired.clone(),

@@ -9,18 +9,18 @@ use super::Error;
 use super::identifier::choose_router_id;
 use super::shutdown::SPEAKER_TASK;
 use super::summary::log_start;
-use crate::announcer::backends::{self, Backends};
-use crate::announcer::bgp::{restart, speaker};
-use crate::announcer::{Announcer, ElasticIpStatuses};
-use crate::base::observed::AnnouncerState;
-use crate::base::provider::ProviderStatuses;
-use crate::base::publish;
-use crate::base::tasks::Tasks;
-use crate::base::time::Until;
-use crate::base::vip::{Facts, Vip};
-use crate::host::net::{FailureCount, Links, removals};
-use crate::protocols::bgp::{Speaker, SpeakerHandle};
-use crate::settings::Config;
+use vipcast_announcer::backends::{self, Backends};
+use vipcast_announcer::bgp::{restart, speaker};
+use vipcast_announcer::{Announcer, ElasticIpStatuses};
+use vipcast_base::observed::AnnouncerState;
+use vipcast_base::provider::ProviderStatuses;
+use vipcast_base::time::Until;
+use vipcast_base::vip::{Facts, Vip};
+use vipcast_host::net::{FailureCount, Links, removals};
+use vipcast_protocols::bgp::{Speaker, SpeakerHandle};
+use vipcast_runtime::publish;
+use vipcast_runtime::tasks::Tasks;
+use vipcast_settings::Config;
 
 /// Handles to the announcer and its backends.
 pub(super) struct AnnouncerHandles {

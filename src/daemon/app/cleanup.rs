@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use crate::announcer::ElasticIpStatuses;
-use crate::base::clock::{now, timeout_at};
-use crate::base::publish;
 use crate::daemon::hooks;
+use vipcast_announcer::ElasticIpStatuses;
+use vipcast_runtime::clock::{now, timeout_at};
+use vipcast_runtime::publish;
 
 /// The timeout for unassigning the Elastic IPs that no successor has taken, after the lease is released.
 const DETACH_TIMEOUT: Duration = Duration::from_secs(4);

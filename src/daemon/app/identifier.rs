@@ -3,8 +3,8 @@
 use std::net::{IpAddr, Ipv4Addr};
 
 use super::Error;
-use crate::host::net::{Addresses, Identity, router_id};
-use crate::settings::Config;
+use vipcast_host::net::{Addresses, Identity, router_id};
+use vipcast_settings::Config;
 
 /// The configured router ID, or else the IPv4 address of the configured interface, or else one derived from the
 /// host's addresses.

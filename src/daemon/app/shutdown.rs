@@ -6,20 +6,22 @@ use futures::future::OptionFuture;
 use tokio::task::AbortHandle;
 
 use super::cleanup::Cleanup;
-use crate::announcer::bgp::restart;
-use crate::announcer::return_path;
-use crate::announcer::unbinding::{is_foreign, is_unbinding};
-use crate::base::clock::{now, timeout_at};
-use crate::base::observed::AnnouncerState;
-use crate::base::publish;
-use crate::base::tasks::Tasks;
-use crate::base::vip::Facts;
-use crate::ownership::election::groups::ElectionsHandle;
-use crate::ownership::liveness::Liveness;
-use crate::ownership::placement;
-use crate::ownership::shutdown_order::{CLOSE_TIMEOUT, HANDOVER_TIMEOUT, RELEASE_TIMEOUT, SUCCESSOR_TIMEOUT, Step};
-use crate::protocols::bgp::SpeakerHandle;
-use crate::settings::Config;
+use vipcast_announcer::bgp::restart;
+use vipcast_announcer::return_path;
+use vipcast_announcer::unbinding::{is_foreign, is_unbinding};
+use vipcast_base::observed::AnnouncerState;
+use vipcast_base::vip::Facts;
+use vipcast_ownership::election::groups::ElectionsHandle;
+use vipcast_ownership::liveness::Liveness;
+use vipcast_ownership::placement;
+use vipcast_ownership_core::shutdown_order::{
+    CLOSE_TIMEOUT, HANDOVER_TIMEOUT, RELEASE_TIMEOUT, SUCCESSOR_TIMEOUT, Step,
+};
+use vipcast_protocols::bgp::SpeakerHandle;
+use vipcast_runtime::clock::{now, timeout_at};
+use vipcast_runtime::publish;
+use vipcast_runtime::tasks::Tasks;
+use vipcast_settings::Config;
 
 /// The Shutdown Communication sent to peers (RFC 9003).
 const SHUTDOWN_MESSAGE: &str = "vipcast is shutting down on this node";
@@ -188,8 +190,8 @@ mod tests {
     use futures::FutureExt as _;
 
     use super::*;
-    use crate::base::observed::BindFailure;
-    use crate::base::vip::{Claim, Grant, Leftovers, Nodes, Vip};
+    use vipcast_base::observed::BindFailure;
+    use vipcast_base::vip::{Claim, Grant, Leftovers, Nodes, Vip};
 
     fn vip(last: u8) -> Vip {
         Vip::new([192, 0, 2, last].into())

@@ -2,7 +2,7 @@
 
 use std::net::Ipv4Addr;
 
-use crate::settings::{Config, Election, LeaseStoreKind, PeerSettings};
+use vipcast_settings::{Config, Election, LeaseStoreKind, PeerSettings};
 
 /// Logs a one-line summary of the configuration. Fields that are `None` are left out.
 pub(super) fn log_start(config: &Config, interface: &str, router_id: Ipv4Addr) {

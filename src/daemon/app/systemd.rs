@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use sd_notify::{NotifyState, notify, watchdog_enabled};
 
-use crate::base::clock::{now, sleep_until};
-use crate::base::tasks::Tasks;
+use vipcast_runtime::clock::{now, sleep_until};
+use vipcast_runtime::tasks::Tasks;
 
 /// Reports that start-up has succeeded, and starts feeding the watchdog so that systemd restarts a hung runtime.
 pub(super) fn ready(tasks: &mut Tasks) {

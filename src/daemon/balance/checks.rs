@@ -15,12 +15,13 @@ use tokio::time::timeout;
 use super::is_local_exhaustion;
 use super::servers::{Backend, ProbeProtocol};
 use super::silence::{Answers, SilenceWatch};
-use crate::base::clock::now;
-use crate::base::publish;
-use crate::base::time::Instant;
-use crate::integrations::kube::{BackendProber, ProbeError, Vips};
-use crate::ownership::health::{CheckPolicy, CheckResult, Health, HealthCheck, TimedGate, Timeout, probe};
-use crate::protocols::dns;
+use vipcast_base::time::Instant;
+use vipcast_integrations::kube::{BackendProber, ProbeError, Vips};
+use vipcast_ownership::health::{HealthCheck, probe};
+use vipcast_ownership_core::health::{CheckPolicy, CheckResult, Health, TimedGate, Timeout};
+use vipcast_protocols::dns;
+use vipcast_runtime::clock::now;
+use vipcast_runtime::publish;
 
 /// Health check interval and thresholds.
 const CHECK_POLICY: CheckPolicy = CheckPolicy { period: Duration::from_secs(1), fall: 2, rise: 1 };

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 
-use crate::base::publish;
-use crate::integrations::kube::Endpoints;
-use crate::protocols::dns::Directory;
-use crate::settings::split_host_port;
+use vipcast_integrations::kube::Endpoints;
+use vipcast_protocols::dns::Directory;
+use vipcast_runtime::publish;
+use vipcast_settings::split_host_port;
 
 /// How often the list of API servers is refreshed.
 const DISCOVERY_INTERVAL: Duration = Duration::from_secs(15);

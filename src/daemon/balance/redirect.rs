@@ -7,13 +7,13 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use crate::base::findings::Findings;
-use crate::base::keyed::Set;
-use crate::base::observed::AnnouncerState;
-use crate::base::publish;
-use crate::base::vip::Vip;
-use crate::host::net::{Keeper, Ruleset};
-use crate::integrations::kube::Vips;
+use vipcast_base::findings::Findings;
+use vipcast_base::keyed::Set;
+use vipcast_base::observed::AnnouncerState;
+use vipcast_base::vip::Vip;
+use vipcast_host::net::{Keeper, Ruleset};
+use vipcast_integrations::kube::Vips;
+use vipcast_runtime::publish;
 
 /// The inputs of the redirect, and the list for its failures.
 #[derive(Clone)]

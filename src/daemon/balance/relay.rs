@@ -16,8 +16,8 @@ use socket2::SockRef;
 use super::servers::Connection;
 use super::transfer::{Buffers, ReadMode, Remainder, Transfer};
 use super::{keepalive, reset};
-use crate::base::clock::now;
-use crate::base::time::Instant;
+use vipcast_base::time::Instant;
+use vipcast_runtime::clock::now;
 
 /// Set in the epoll token of a backend's socket. The other bits are the key of its pair.
 pub(super) const SERVER_BIT: u64 = 1;

@@ -12,19 +12,19 @@ use std::time::Duration;
 use super::CONNECT_TIMEOUT;
 use super::checks::{CheckedBackend, start_checks};
 use super::silence::{Answers, Responsiveness};
-use crate::base::clock::{now, timeout_at};
-use crate::base::publish;
-use crate::integrations::kube::Vips;
-use crate::ownership::health::{Health, HealthState};
-use crate::protocols::dns;
-use crate::settings::split_host_port;
+use vipcast_integrations::kube::Vips;
+use vipcast_ownership_core::health::{Health, HealthState};
+use vipcast_protocols::dns;
+use vipcast_runtime::clock::{now, timeout_at};
+use vipcast_runtime::publish;
+use vipcast_settings::split_host_port;
 
 /// New connections prefer other backends once a probe has been pending for this long.
 const LATE_AFTER: Duration = Duration::from_millis(1600);
 
 /// The protocol used for health checks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ProbeProtocol {
+pub(crate) enum ProbeProtocol {
     /// HTTPS requests for `/readyz`.
     ApiServer,
     /// HTTP without TLS.
@@ -35,9 +35,9 @@ pub enum ProbeProtocol {
 
 /// A backend. The relay threads and its health check share it, so its state is in atomics and channels.
 #[derive(Debug)]
-pub struct Backend {
+pub(crate) struct Backend {
     /// `HOST:PORT`.
-    pub address: String,
+    pub(crate) address: String,
     /// What `address` resolves to.
     resolved: publish::Sender<Vec<SocketAddr>>,
     /// The result of the health checks.
@@ -130,13 +130,13 @@ impl Backend {
 
     /// The result of the health checks.
     #[must_use]
-    pub fn health(&self) -> Health {
+    pub(crate) fn health(&self) -> Health {
         Health::clone(&self.health.get())
     }
 
     /// Whether the backend is in the rotation for new connections.
     #[must_use]
-    pub fn is_ready(&self) -> bool {
+    pub(crate) fn is_ready(&self) -> bool {
         let has_failed_connection = self.has_failed_connection.load(Ordering::Relaxed);
         let state = self.health.get().state;
         !has_failed_connection && self.is_responsive() && state != HealthState::Bad
@@ -144,7 +144,7 @@ impl Backend {
 
     /// The numbers of open, total and failed connections.
     #[must_use]
-    pub fn counts(&self) -> [u64; 3] {
+    pub(crate) fn counts(&self) -> [u64; 3] {
         [&self.open, &self.total, &self.failures].map(|count| count.load(Ordering::Relaxed))
     }
 }
@@ -175,7 +175,7 @@ impl Candidates {
 
 /// The backends of one load balancer.
 #[derive(Debug, Default)]
-pub struct Backends {
+pub(crate) struct Backends {
     all: RwLock<Arc<[Arc<Backend>]>>,
     /// Advances with each client, and selects the ready backend that is tried first.
     turn: AtomicUsize,
@@ -184,7 +184,7 @@ pub struct Backends {
 impl Backends {
     /// The current backends.
     #[must_use]
-    pub fn all(&self) -> Arc<[Arc<Backend>]> {
+    pub(crate) fn all(&self) -> Arc<[Arc<Backend>]> {
         self.all.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 

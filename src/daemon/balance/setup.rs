@@ -6,16 +6,16 @@ use std::sync::Arc;
 
 use super::discovery::{static_backends, watch_api_servers};
 use super::redirect::Redirect;
-use crate::base::findings::Findings;
-use crate::base::message::Message;
-use crate::base::observed::AnnouncerState;
-use crate::base::publish;
-use crate::base::tasks::Tasks;
 use crate::daemon::balance::{self, Backends, ProbeProtocol, follow, serve};
-use crate::host::listen::{self, wildcard};
-use crate::integrations::kube::Vips;
-use crate::integrations::kube::context::Kubernetes;
-use crate::settings::{BalancerConfig, Config};
+use vipcast_base::findings::Findings;
+use vipcast_base::message::Message;
+use vipcast_base::observed::AnnouncerState;
+use vipcast_host::listen::{self, wildcard};
+use vipcast_integrations::kube::Vips;
+use vipcast_integrations::kube::context::Kubernetes;
+use vipcast_runtime::publish;
+use vipcast_runtime::tasks::Tasks;
+use vipcast_settings::{BalancerConfig, Config};
 
 /// Makes the kernel pick a free port.
 const EPHEMERAL_PORT: u16 = 0;

@@ -5,11 +5,11 @@
 use std::time::Duration;
 
 use super::servers::ProbeProtocol;
-use crate::base::clock::{now, sleep_until, timeout_at};
-use crate::base::publish;
-use crate::base::time::{Instant, LONE_SILENCE_LIMIT};
-use crate::integrations::kube::BackendProber;
-use crate::ownership::health::timeout::{ANSWER_MARGIN, COMPARE_AFTER, SHARED_SILENCE_LIMIT};
+use vipcast_base::time::{Instant, LONE_SILENCE_LIMIT};
+use vipcast_integrations::kube::BackendProber;
+use vipcast_ownership_core::health::timeout::{ANSWER_MARGIN, COMPARE_AFTER, SHARED_SILENCE_LIMIT};
+use vipcast_runtime::clock::{now, sleep_until, timeout_at};
+use vipcast_runtime::publish;
 
 /// The round trips of a request on a new connection: TCP, TLS and HTTP.
 const COLD_ROUND_TRIPS: u32 = 3;

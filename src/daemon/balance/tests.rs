@@ -6,10 +6,10 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{sleep, timeout};
 
 use super::*;
-use crate::base::clock::now;
-use crate::base::publish;
-use crate::host::namespace::closed_port;
-use crate::ownership::health::HealthState;
+use vipcast_host::namespace::closed_port;
+use vipcast_ownership_core::health::HealthState;
+use vipcast_runtime::clock::now;
+use vipcast_runtime::publish;
 
 const LOOPBACK: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
 const TIMEOUT: Duration = Duration::from_secs(30);

@@ -5,11 +5,11 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use super::lasting::Lasting;
-use crate::base::findings::{Code, Finding, Kind, summarize};
-use crate::base::time::Instant;
 use crate::daemon::status::snapshot::Snapshot;
-use crate::ownership::election::Leadership;
-use crate::ownership::election::agreement::{Comparison, Comparisons, Setting, Values};
+use vipcast_base::findings::{Code, Finding, Kind, summarize};
+use vipcast_base::time::Instant;
+use vipcast_ownership_core::election::Leadership;
+use vipcast_ownership_core::election::agreement::{Comparison, Comparisons, Setting, Values};
 
 const SETTINGS_DIFFER: Code = Code::new("settings_differ");
 
@@ -143,8 +143,8 @@ mod tests {
     use serde_json::{Value, from_value, json};
 
     use super::*;
-    use crate::ownership::election::agreement::{OtherSettings, SharedSettings};
-    use crate::settings::testing::config;
+    use vipcast_ownership_core::election::agreement::{OtherSettings, SharedSettings};
+    use vipcast_settings::testing::config;
 
     /// The view of n1, whose settings come first.
     fn comparison(all: &[Value]) -> Comparison {

@@ -20,13 +20,13 @@ use x509_cert::der::Decode as _;
 use x509_cert::ext::pkix::SubjectAltName;
 use x509_cert::ext::pkix::name::GeneralName;
 
-use crate::base::findings::{Code, Finding, Kind, Severity, summarize};
-use crate::base::publish;
-use crate::host::net::tcp_sockets::{self, Selector};
-use crate::integrations::http::tls::{self, Trust};
-use crate::integrations::kube::{local, locate};
-use crate::protocols::dns;
-use crate::settings::Config;
+use vipcast_base::findings::{Code, Finding, Kind, Severity, summarize};
+use vipcast_host::net::tcp_sockets::{self, Selector};
+use vipcast_integrations::http::tls::{self, Trust};
+use vipcast_integrations::kube::{local, locate};
+use vipcast_protocols::dns;
+use vipcast_runtime::publish;
+use vipcast_settings::Config;
 
 pub(super) const WRONG_API_PORT: Code = Code::new("wrong_api_port");
 const CERTIFICATE_LACKS_VIP: Code = Code::new("certificate_lacks_vip");

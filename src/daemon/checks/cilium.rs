@@ -17,15 +17,15 @@ use tokio::time::sleep;
 use self::conflicts::{Node, Settings};
 use super::Checks;
 use super::permissions::REQUEST_TIMEOUT;
-use crate::base::call::CallError;
-use crate::base::clock::{now, sleep_until};
-use crate::base::findings::{Finding, Findings};
-use crate::base::publish;
-use crate::base::publisher::Publisher;
-pub(crate) use crate::controller::placement::proxy::DataPlane;
-use crate::controller::placement::proxy::{self, Proxy, Replacement};
-use crate::host::net::{Links, interface_addresses};
-use crate::integrations::kube::{Endpoints, Route};
+use vipcast_base::call::CallError;
+use vipcast_base::findings::{Finding, Findings};
+pub(crate) use vipcast_controller::placement::proxy::DataPlane;
+use vipcast_controller::placement::proxy::{self, Proxy, Replacement};
+use vipcast_host::net::{Links, interface_addresses};
+use vipcast_integrations::kube::{Endpoints, Route};
+use vipcast_runtime::clock::{now, sleep_until};
+use vipcast_runtime::publish;
+use vipcast_runtime::publisher::Publisher;
 
 /// The ConfigMap with the agent's settings.
 pub(crate) const CONFIG_MAP: &str = "cilium-config";

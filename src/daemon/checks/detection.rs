@@ -3,15 +3,15 @@
 use std::time::Duration;
 
 use super::lasting::Lasting;
-use crate::base::findings::{Code, Finding, Kind, Severity, summarize};
-use crate::base::message::Message;
-use crate::base::time::{Instant, PROMISE_INTERVALS};
-use crate::base::vip::NodeHealth;
 use crate::daemon::status::snapshot::Snapshot;
-use crate::ownership::election::candidates::GONE_AFTER;
-use crate::ownership::liveness::Evidence;
-use crate::protocols::bgp::PeerKey;
-use crate::wire::bfd::State;
+use vipcast_base::findings::{Code, Finding, Kind, Severity, summarize};
+use vipcast_base::message::Message;
+use vipcast_base::time::{Instant, PROMISE_INTERVALS};
+use vipcast_base::vip::NodeHealth;
+use vipcast_ownership_core::election::candidates::GONE_AFTER;
+use vipcast_ownership_core::liveness::Evidence;
+use vipcast_protocols::bgp::PeerKey;
+use vipcast_wire::bfd::State;
 
 pub(super) const HEARTBEATS_BLOCKED: Code = Code::new("heartbeats_blocked");
 pub(super) const HEARTBEATS_UNAVAILABLE: Code = Code::new("heartbeats_unavailable");
@@ -105,7 +105,7 @@ fn check_patience(snapshot: &Snapshot) -> Option<Finding> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ownership::liveness::Protection;
+    use vipcast_ownership_core::liveness::Protection;
 
     /// The codes at the end of each phase. A phase has a duration in seconds, and the node that does not answer.
     fn codes_after(phases: &[(u64, &str)], evidence: &Evidence) -> Vec<Vec<Code>> {

@@ -3,13 +3,13 @@
 use super::api_server::{UNLESS_API_VIP, WRONG_API_PORT};
 use super::network::INTERFACE_DOWN;
 use super::state::{ADDRESS_PROBLEM, BIND_FAILED, ELASTIC_IP_FAILED, starting};
-use crate::base::findings::{Code, Finding, Kind, Severity};
-use crate::base::time::Instant;
-use crate::base::vip::{HealthCause, NodeHealth};
 use crate::daemon::status::snapshot::{Snapshot, has_no_api_server};
-use crate::ownership::election::Leadership;
-use crate::protocols::bgp::PeerStatus;
-use crate::settings::{Config, HealthTarget};
+use vipcast_base::findings::{Code, Finding, Kind, Severity};
+use vipcast_base::time::Instant;
+use vipcast_base::vip::{HealthCause, NodeHealth};
+use vipcast_ownership_core::election::Leadership;
+use vipcast_protocols::bgp::PeerStatus;
+use vipcast_settings::{Config, HealthTarget};
 
 pub(super) const NODE_UNHEALTHY: Code = Code::new("node_unhealthy");
 
@@ -120,11 +120,11 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::base::vip::{Condition, ObjectName};
-    use crate::ownership::election::OtherNode;
-    use crate::ownership::election::groups::ElectionState;
-    use crate::ownership::health::{Failure, Health};
-    use crate::settings::testing::config;
+    use vipcast_base::vip::{Condition, ObjectName};
+    use vipcast_ownership::election::groups::ElectionState;
+    use vipcast_ownership_core::election::OtherNode;
+    use vipcast_ownership_core::health::{Failure, Health};
+    use vipcast_settings::testing::config;
 
     const NOW: Instant = Instant::from_boot(Duration::ZERO);
 

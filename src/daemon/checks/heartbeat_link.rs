@@ -6,11 +6,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::detection::{HEARTBEATS_BLOCKED, HEARTBEATS_UNAVAILABLE};
 use super::health::NODE_UNHEALTHY;
-use crate::base::findings::{Code, Finding, Kind, Severity, summarize};
-use crate::base::vip::{Interface, ServiceClaims};
-use crate::host::net::{Link, Links};
-use crate::ownership::liveness::{AnnounceMode, Evidence};
-use crate::settings::Config;
+use vipcast_base::findings::{Code, Finding, Kind, Severity, summarize};
+use vipcast_base::vip::{Interface, ServiceClaims};
+use vipcast_host::net::{Link, Links};
+use vipcast_ownership_core::liveness::{AnnounceMode, Evidence};
+use vipcast_settings::Config;
 
 pub(crate) const HEARTBEATS_ELSEWHERE: Code = Code::new("heartbeats_elsewhere");
 
@@ -102,10 +102,10 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::base::vip::{Claim, Nodes, Via, Vip, by_address};
     use crate::daemon::status::causes;
-    use crate::ownership::liveness::Path;
-    use crate::settings::testing::config;
+    use vipcast_base::vip::{Claim, Nodes, Via, Vip, by_address};
+    use vipcast_ownership_core::liveness::Path;
+    use vipcast_settings::testing::config;
 
     const SERVICES: &[(&str, &str)] = &[
         ("bgp", "false"),

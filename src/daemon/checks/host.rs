@@ -2,17 +2,16 @@
 
 use std::collections::BTreeSet;
 use std::fmt::Display;
-use std::fs;
-use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
+use std::{fs, io};
 
-use crate::base::findings::{Code, Finding, Kind, Severity};
 use crate::daemon::hooks::{self, Event};
-use crate::integrations::kube::{Validity, locate, validity};
-use crate::settings::hooks::Hooks;
-use crate::settings::{Capability, Config};
+use vipcast_base::findings::{Code, Finding, Kind, Severity};
+use vipcast_integrations::kube::{Validity, locate, validity};
+use vipcast_settings::hooks::Hooks;
+use vipcast_settings::{Capability, Config};
 
 const CAPABILITY_MISSING: Code = Code::new("capability_missing");
 const KERNEL_OLD: Code = Code::new("kernel_old");
@@ -167,7 +166,7 @@ mod tests {
     use rustix::thread::CapabilitySet;
 
     use super::*;
-    use crate::host::namespace::set_capability;
+    use vipcast_host::namespace::set_capability;
 
     #[test]
     fn a_capability_has_the_bit_of_its_number() {

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::base::time::Instant;
+use vipcast_base::time::Instant;
 
 /// A longer gap between two samples is a stall of this process, in which nothing was observed.
 const MAX_GAP: Duration = Duration::from_secs(5);

@@ -22,16 +22,16 @@ use self::table::Mount;
 pub(crate) use self::table::MountTable;
 use super::Checks;
 use super::permissions::REQUEST_TIMEOUT;
-use crate::base::call::CallError;
-use crate::base::clock::now;
-use crate::base::findings::{Code, Finding, Kind};
-use crate::base::message::Message;
-use crate::base::publish;
-use crate::base::publisher::Publisher;
 use crate::daemon::reload::ConfigLoader;
 use crate::daemon::reload::startup::WaitReason;
-use crate::integrations::kube::{Endpoint, Endpoints, call_error, locate};
-use crate::settings::{Config, LeaseConfig, LeaseStoreKind};
+use vipcast_base::call::CallError;
+use vipcast_base::findings::{Code, Finding, Kind};
+use vipcast_base::message::Message;
+use vipcast_integrations::kube::{Endpoint, Endpoints, call_error, locate};
+use vipcast_runtime::clock::now;
+use vipcast_runtime::publish;
+use vipcast_runtime::publisher::Publisher;
+use vipcast_settings::{Config, LeaseConfig, LeaseStoreKind};
 
 const FILE_REPLACED: Code = Code::new("file_replaced");
 
@@ -199,7 +199,7 @@ mod tests {
     use kube::client::Body;
 
     use super::*;
-    use crate::settings::testing::config;
+    use vipcast_settings::testing::config;
 
     /// A server that answers every request with this status.
     fn server(code: u16) -> Endpoint {

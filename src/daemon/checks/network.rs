@@ -4,10 +4,10 @@ use std::fs;
 use std::net::IpAddr;
 use std::path::Path;
 
-use crate::base::findings::{Code, Finding, Kind, Severity};
-use crate::base::vip::Interface;
-use crate::host::net::{LOOPBACK_NAME, Link, Links, without_carrier};
-use crate::settings::Config;
+use vipcast_base::findings::{Code, Finding, Kind, Severity};
+use vipcast_base::vip::Interface;
+use vipcast_host::net::{LOOPBACK_NAME, Link, Links, without_carrier};
+use vipcast_settings::Config;
 
 pub(super) const INTERFACE_DOWN: Code = Code::new("interface_down");
 const INTERFACE_NOT_ETHERNET: Code = Code::new("interface_not_ethernet");
@@ -224,7 +224,7 @@ fn is_default_route_interface(interface: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::settings::testing::config;
+    use vipcast_settings::testing::config;
 
     fn links() -> Links {
         let addresses: [(&str, &[&str]); 6] = [
@@ -313,7 +313,7 @@ mod tests {
     #[test]
     fn arp_mode_needs_ethernet() {
         let mut links = links();
-        links.get_mut(&2).unwrap().mac = Some(crate::host::net::Mac([2, 0, 0, 0, 0, 1]));
+        links.get_mut(&2).unwrap().mac = Some(vipcast_host::net::Mac([2, 0, 0, 0, 0, 1]));
         links.get_mut(&3).unwrap().is_infiniband = true;
         let cause = |name| check_link_type(&links, name, "--interface").map(|finding| finding.cause);
         assert_eq!([cause("eth0"), cause("eth9")], [None, None]);

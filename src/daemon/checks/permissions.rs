@@ -5,14 +5,14 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use crate::base::call::CallError;
-use crate::base::findings::{Code, Finding, Kind, Severity};
-use crate::controller::metallb::access;
-use crate::integrations::kube::Endpoint;
-use crate::integrations::kube::nodes::WITHOUT_ADDRESSES;
-use crate::integrations::kube::rbac::{self, Permission, Rule};
-use crate::settings::options::NAMESPACE;
-use crate::settings::{Config, Election, LeaseStoreKind, PoolName, ProviderConfig, ServicesConfig};
+use vipcast_base::call::CallError;
+use vipcast_base::findings::{Code, Finding, Kind, Severity};
+use vipcast_controller::metallb::access;
+use vipcast_integrations::kube::Endpoint;
+use vipcast_integrations::kube::nodes::WITHOUT_ADDRESSES;
+use vipcast_integrations::kube::rbac::{self, Permission, Rule};
+use vipcast_settings::options::NAMESPACE;
+use vipcast_settings::{Config, Election, LeaseStoreKind, PoolName, ProviderConfig, ServicesConfig};
 
 const PERMISSION_MISSING: Code = Code::new("permission_missing");
 

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use super::lasting::Lasting;
-use crate::base::findings::{Code, Finding, Kind, Severity};
-use crate::base::time::Instant;
 use crate::daemon::status::snapshot::Snapshot;
-use crate::ownership::election::Leadership;
-use crate::settings::Config;
+use vipcast_base::findings::{Code, Finding, Kind, Severity};
+use vipcast_base::time::Instant;
+use vipcast_ownership_core::election::Leadership;
+use vipcast_settings::Config;
 
 const NO_OTHER_CANDIDATE: Code = Code::new("no_other_candidate");
 
@@ -54,14 +54,14 @@ fn uncontested_lease(snapshot: &Snapshot) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::vip::{Condition, FenceAttributes, ObjectName};
-    use crate::ownership::election::OtherNode;
-    use crate::ownership::election::groups::ElectionState;
+    use vipcast_base::vip::{Condition, FenceAttributes, ObjectName};
+    use vipcast_ownership::election::groups::ElectionState;
+    use vipcast_ownership_core::election::OtherNode;
 
     #[test]
     fn a_leader_that_stays_alone_among_several_api_servers_gets_advice() {
         let at = |seconds| Instant::from_boot(Duration::from_secs(seconds));
-        let config = crate::settings::testing::config(&[("leaderElection", "true")], &[]);
+        let config = vipcast_settings::testing::config(&[("leaderElection", "true")], &[]);
         let first_advice = |leadership: &Leadership, other_nodes: Vec<OtherNode>, api_servers: usize| {
             let lease = ObjectName::new("kube-system", "lock");
             let mut snapshot = Snapshot { other_nodes, ..Snapshot::empty(at(0)) };

@@ -4,20 +4,20 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::health::{NODE_UNHEALTHY, check_health};
-use crate::base::findings::{Code, Finding, Kind, Severity};
-use crate::base::message::Message;
-use crate::base::observed::BindCause;
-use crate::base::time::Instant;
-use crate::base::vip::Nodes;
 use crate::daemon::hooks::Progress;
 use crate::daemon::reload::ReloadStatus;
 use crate::daemon::status::snapshot::Snapshot;
-use crate::ownership::election::Leadership;
-use crate::ownership::paxos::survey::{Outcome, Survey};
-use crate::ownership::peering::is_on_this_host;
-use crate::protocols::bgp::adj_out::Unsendable;
-use crate::protocols::bgp::{Obstacle, PeerKey, PeerStatus};
-use crate::settings::{Config, Diagnostic, LeaseConfig, advise_on_med};
+use vipcast_base::findings::{Code, Finding, Kind, Severity};
+use vipcast_base::message::Message;
+use vipcast_base::observed::BindCause;
+use vipcast_base::time::Instant;
+use vipcast_base::vip::Nodes;
+use vipcast_ownership::peering::is_on_this_host;
+use vipcast_ownership_core::election::Leadership;
+use vipcast_ownership_core::paxos::survey::{Outcome, Survey};
+use vipcast_protocols::bgp::adj_out::Unsendable;
+use vipcast_protocols::bgp::{Obstacle, PeerKey, PeerStatus};
+use vipcast_settings::{Config, Diagnostic, LeaseConfig, advise_on_med};
 
 const CONFIG_WARNING: Code = Code::new("config_warning");
 const CONFIG_REJECTED: Code = Code::new("config_rejected");
@@ -344,14 +344,14 @@ pub(super) fn check_hooks(progress: &Progress) -> impl Iterator<Item = Finding> 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::findings::AuthFailure;
-    use crate::base::observed::BindFailure;
-    use crate::base::vip::{Condition, FenceAttributes, NodeHealth, ObjectName, Vip};
     use crate::daemon::reload::Rejection;
-    use crate::ownership::election::groups::ElectionState;
-    use crate::ownership::paxos::voting::{Greeting, VotingState};
-    use crate::protocols::bgp::fsm::StateName;
-    use crate::protocols::bgp::{CONFLICT_REMEDY, Mismatch, PeerHost};
+    use vipcast_base::findings::AuthFailure;
+    use vipcast_base::observed::BindFailure;
+    use vipcast_base::vip::{Condition, FenceAttributes, NodeHealth, ObjectName, Vip};
+    use vipcast_ownership::election::groups::ElectionState;
+    use vipcast_ownership_core::paxos::voting::{Greeting, VotingState};
+    use vipcast_protocols::bgp::fsm::StateName;
+    use vipcast_protocols::bgp::{CONFLICT_REMEDY, Mismatch, PeerHost};
 
     const NOW: Instant = Instant::from_boot(Duration::ZERO);
 
@@ -419,7 +419,7 @@ mod tests {
 
     #[test]
     fn a_semicolon_in_a_setting_does_not_start_the_remedy() {
-        use crate::settings::testing::{checked, facts};
+        use vipcast_settings::testing::{checked, facts};
         let parts = |flags: &[(&str, &str)], variables: &[(&str, &str)]| {
             let warnings = checked(flags, variables, &facts()).unwrap().warnings;
             let finding = check_configuration(&ReloadStatus { warnings, ..ReloadStatus::initial(NOW) }).remove(0);
@@ -459,7 +459,7 @@ mod tests {
         snapshot.elastic_ips.get_or_insert_default().entry(vip).or_default().failure = Some(error.clone());
         std::sync::Arc::make_mut(&mut snapshot.placements).problem = Some(error);
 
-        let findings = check_all(&crate::settings::testing::config(&[], &[]), &snapshot, NOW);
+        let findings = check_all(&vipcast_settings::testing::config(&[], &[]), &snapshot, NOW);
         let blaming = findings.into_iter().filter(|finding| finding.auth_failure == auth_failure);
         let expected = [PROVIDER_FAILING, LEASE_FAILING, NODE_UNHEALTHY, PEER_UNREACHABLE, ELASTIC_IP_FAILED];
         assert_eq!(codes(blaming), expected.map(|code| (Severity::Error, code)));
@@ -509,7 +509,7 @@ mod tests {
     #[test]
     fn advice_on_the_fence_needs_a_fabric_and_an_operator_who_has_not_chosen() {
         let advice = |node: Option<&str>, flags: &[(&str, &str)]| {
-            let config = crate::settings::testing::config(&[&[("leaderElection", "true")], flags].concat(), &[]);
+            let config = vipcast_settings::testing::config(&[&[("leaderElection", "true")], flags].concat(), &[]);
             let election = ElectionState { incomparable_node: node.map(str::to_owned), ..ElectionState::default() };
             let mut snapshot = Snapshot::empty(NOW);
             snapshot.elections.all.insert(ObjectName::new("kube-system", "lock"), election);
@@ -530,7 +530,7 @@ mod tests {
     fn a_slow_lapse_of_a_short_lease_gets_advice_for_an_hour() {
         let advice = |slow_lapse_at, duration, seconds_later| {
             let config =
-                crate::settings::testing::config(&[("leaderElection", "true"), ("leaseDuration", duration)], &[]);
+                vipcast_settings::testing::config(&[("leaderElection", "true"), ("leaseDuration", duration)], &[]);
             let election = ElectionState { slow_lapse_at, ..ElectionState::default() };
             let mut snapshot = Snapshot::empty(NOW);
             snapshot.elections.all.insert(ObjectName::new("kube-system", "lock"), election);

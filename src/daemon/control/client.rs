@@ -11,8 +11,8 @@ use socket2::{Domain, SockAddr, Socket, Type};
 
 use super::location;
 use super::protocol::{Command, MAX_RESPONSE_BYTES, Request, Response};
-use crate::base::clock::now;
 use crate::daemon::status::document::{DrainCheck, NodeStatus, Role, VERSION};
+use vipcast_runtime::clock::now;
 
 /// The timeout of a request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -23,7 +23,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Why a request failed. Each path is that of the socket.
 #[derive(Debug, thiserror::Error)]
-pub enum Error {
+pub(crate) enum Error {
     /// There is no socket.
     #[error(
         "control socket {} does not exist; check that vipcast is running on this node with the same --controlSocket",

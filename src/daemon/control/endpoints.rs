@@ -9,17 +9,17 @@ use std::time::Duration;
 use http::{Request, StatusCode};
 use tokio::sync::{mpsc, oneshot};
 
-use crate::base::clock::now;
-use crate::base::text::{escape, escape_json};
-use crate::base::time::Instant;
 use crate::daemon::control::{ControlServer, Controllable};
 use crate::daemon::http::{self as web, NodeAddresses, Page, Pages, TEXT, Visit, liveness_page};
 use crate::daemon::shutdown::SignalStream;
 use crate::daemon::status::anonymous::AnonymousView;
 use crate::daemon::status::document::NodeStatus;
 use crate::daemon::status::{page, table};
-use crate::ownership::status_page::StatusKey;
-use crate::settings::Config;
+use vipcast_base::text::{escape, escape_json};
+use vipcast_base::time::Instant;
+use vipcast_ownership::status_page::StatusKey;
+use vipcast_runtime::clock::now;
+use vipcast_settings::Config;
 
 /// How long a rendered page is cached. Anyone can send requests, which must not monopolize the CPU.
 const CACHE_TTL: Duration = Duration::from_millis(500);

@@ -5,30 +5,30 @@ use serde::{Deserialize, Serialize};
 use crate::daemon::status::document::{NodeStatus, VERSION};
 
 /// The maximum request size in bytes, including the newline.
-pub const MAX_REQUEST_BYTES: usize = 1024;
+pub(crate) const MAX_REQUEST_BYTES: usize = 1024;
 /// The maximum response size in bytes: enough for thousands of addresses with dozens of peers each.
-pub const MAX_RESPONSE_BYTES: usize = 64 << 20;
+pub(crate) const MAX_RESPONSE_BYTES: usize = 64 << 20;
 
 /// A request. Unknown fields are rejected, so that a command is never partly understood.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Request {
+pub(crate) struct Request {
     /// [`VERSION`].
-    pub version: u32,
+    pub(crate) version: u32,
     /// The operation.
-    pub command: Command,
+    pub(crate) command: Command,
     /// For `drain`: whether the drain survives a restart.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub persistent: bool,
+    pub(crate) persistent: bool,
     /// For `log`: the minimum level, named as in configuration files.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub level: Option<String>,
+    pub(crate) level: Option<String>,
 }
 
 /// An operation on the daemon.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Command {
+pub(crate) enum Command {
     /// Return the status document.
     Status,
     /// Hand leases over, withdraw the VIPs and stop campaigning. The response does not wait for completion.
@@ -44,7 +44,7 @@ pub enum Command {
 impl Request {
     /// Creates a request with the current protocol version.
     #[must_use]
-    pub const fn new(command: Command) -> Self {
+    pub(crate) const fn new(command: Command) -> Self {
         Self { version: VERSION, command, persistent: false, level: None }
     }
 }

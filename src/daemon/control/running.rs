@@ -3,11 +3,6 @@
 use std::collections::BTreeMap;
 
 use super::{CommandError, Controllable};
-use crate::base::findings::Finding;
-use crate::base::publish;
-use crate::base::time::Instant;
-use crate::base::vip::Nodes;
-use crate::controller::report::DrainSurvey;
 use crate::daemon::checks::agreement::drain_losses;
 use crate::daemon::status::document::{BUILD, DrainCheck, NodeStatus, Pool, UNKNOWN_BUILD};
 use crate::daemon::status::failover::{Failover, RouterDetection};
@@ -18,10 +13,15 @@ use crate::daemon::status::report::{Report, moment};
 use crate::daemon::status::service_features::ServiceFeatures;
 use crate::daemon::status::snapshot::{Snapshot, Sources};
 use crate::daemon::status::timestamps::Moment;
-use crate::host::net::FailureCount;
-use crate::ownership::drain::DrainControl;
-use crate::protocols::bgp::{PeerKey, SpeakerConfig, SpeakerHandle};
-use crate::settings::{Config, has_unelected_services};
+use vipcast_base::findings::Finding;
+use vipcast_base::time::Instant;
+use vipcast_base::vip::Nodes;
+use vipcast_controller::report::DrainSurvey;
+use vipcast_host::net::FailureCount;
+use vipcast_ownership::drain::DrainControl;
+use vipcast_protocols::bgp::{PeerKey, SpeakerConfig, SpeakerHandle};
+use vipcast_runtime::publish;
+use vipcast_settings::{Config, has_unelected_services};
 
 /// Implements the control requests of a running node.
 #[derive(Debug)]

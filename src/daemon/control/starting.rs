@@ -1,8 +1,5 @@
 //! Serves control requests while the node waits for its configuration.
 
-use crate::base::clock::now;
-use crate::base::publish;
-use crate::base::time::Instant;
 use crate::daemon::checks::state::starting;
 use crate::daemon::control::{CommandError, Controllable};
 use crate::daemon::reload::startup::WaitReason;
@@ -11,7 +8,10 @@ use crate::daemon::status::document::{
 };
 use crate::daemon::status::report::moment;
 use crate::daemon::status::timestamps::Utc;
-use crate::settings::Config;
+use vipcast_base::time::Instant;
+use vipcast_runtime::clock::now;
+use vipcast_runtime::publish;
+use vipcast_settings::Config;
 
 /// A node whose configuration is not complete yet.
 #[derive(Debug)]

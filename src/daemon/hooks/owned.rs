@@ -1,11 +1,11 @@
 //! Tracks which VIPs with hooks this node owns and has bound. Pure.
 
 use super::schedule::Ownership;
-use crate::announcer::desired::DesiredVips;
-use crate::base::keyed::{Map, Set};
-use crate::base::time::{Instant, Until};
-use crate::base::vip::{Announcement, Deadline, DesiredVip, Facts, Owner, Tenure, Vip};
-use crate::settings::hooks::Hooks;
+use vipcast_announcer::desired::DesiredVips;
+use vipcast_base::keyed::{Map, Set};
+use vipcast_base::time::{Instant, Until};
+use vipcast_base::vip::{Announcement, Deadline, DesiredVip, Facts, Owner, Tenure, Vip};
+use vipcast_settings::hooks::Hooks;
 
 /// The owned VIPs. Standby routes and the local binding during bootstrap are not ownership.
 #[derive(Debug, Default)]

@@ -10,12 +10,12 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
 
 use super::schedule::Call;
-use crate::base::files;
-use crate::base::findings::AuthFailure;
-use crate::base::message::Message;
-use crate::integrations::failure::{Failure, MAX_OUTPUT, secret_parts};
-use crate::integrations::http::{Client, RequestError, percent_decode};
-use crate::settings::hooks::{Hooks, HttpCall};
+use vipcast_base::findings::AuthFailure;
+use vipcast_base::message::Message;
+use vipcast_integrations::failure::{Failure, MAX_OUTPUT, secret_parts};
+use vipcast_integrations::http::{Client, RequestError, percent_decode};
+use vipcast_runtime::files;
+use vipcast_settings::hooks::{Hooks, HttpCall};
 
 /// The size limit of `--hookHeadersFile`.
 const MAX_HEADERS_BYTES: u64 = 64 << 10;
@@ -194,10 +194,10 @@ mod tests {
     use tokio::net::TcpListener;
 
     use super::*;
-    use crate::base::files::testing::{saved_forms, with_file};
     use crate::daemon::hooks::Event;
     use crate::daemon::hooks::schedule::tests::{call, hooks};
-    use crate::settings::hooks::{Template, Url};
+    use vipcast_runtime::files::testing::{saved_forms, with_file};
+    use vipcast_settings::hooks::{Template, Url};
 
     /// The last byte of the VIP, 192.0.2.1.
     const VIP: u8 = 1;

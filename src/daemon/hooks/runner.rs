@@ -11,13 +11,13 @@ use futures::stream::FuturesUnordered;
 use super::owned::OwnedVips;
 use super::schedule::{Action, AttemptResult, Call, Schedule};
 use super::{Event, Progress, inspect, request};
-use crate::base::clock::{Timer, now, timeout_at};
-use crate::base::observed::AnnouncerState;
-use crate::base::publish;
-use crate::base::vip::{Facts, Vip};
-use crate::integrations::command;
-use crate::integrations::failure::Failure;
-use crate::settings::hooks::{Hook, Hooks, Placeholder};
+use vipcast_base::observed::AnnouncerState;
+use vipcast_base::vip::{Facts, Vip};
+use vipcast_integrations::command;
+use vipcast_integrations::failure::Failure;
+use vipcast_runtime::clock::{Timer, now, timeout_at};
+use vipcast_runtime::publish;
+use vipcast_settings::hooks::{Hook, Hooks, Placeholder};
 
 /// Executes the attempts that the [`Schedule`] starts.
 pub(super) struct Runner {

@@ -8,11 +8,11 @@ use std::net::{IpAddr, Ipv6Addr};
 use std::ops::Bound;
 use std::time::Duration;
 
-use crate::base::keyed::Map;
-use crate::base::message::Message;
-use crate::base::time::Instant;
-use crate::base::vip::Vip;
-use crate::settings::hooks::{Hook, Hooks, Placeholder};
+use vipcast_base::keyed::Map;
+use vipcast_base::message::Message;
+use vipcast_base::time::Instant;
+use vipcast_base::vip::Vip;
+use vipcast_settings::hooks::{Hook, Hooks, Placeholder};
 
 /// The number of hooks for Service addresses that run at a time. Those for the control plane never wait for them.
 const MAX_RUNNING: usize = 4;

@@ -6,10 +6,10 @@ use std::net::IpAddr;
 use socket2::SockRef;
 use tokio::net::{TcpListener, TcpStream};
 
-use crate::base::publish;
-use crate::base::vip::KubeVipMasks;
-use crate::host::net::{DestinationFilter, Links};
-use crate::settings::Config;
+use vipcast_base::vip::KubeVipMasks;
+use vipcast_host::net::{DestinationFilter, Links};
+use vipcast_runtime::publish;
+use vipcast_settings::Config;
 
 /// The node's own addresses. They are no VIP of any vipcast process or of kube-vip, and no Service address of IPVS.
 #[derive(Debug)]

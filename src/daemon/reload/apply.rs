@@ -9,15 +9,15 @@ use std::net::IpAddr;
 
 use super::report::describe_changes;
 use super::{Reloader, Trigger};
-use crate::announcer::backends;
-use crate::announcer::bgp::speaker;
-use crate::base::message::Message;
-use crate::base::vip::Vip;
 use crate::daemon::telemetry;
-use crate::host::net;
-use crate::ownership::claims;
-use crate::protocols::bgp::{self, SpeakerConfig};
-use crate::settings::{Checked, Config, Diagnostic};
+use vipcast_announcer::backends;
+use vipcast_announcer::bgp::speaker;
+use vipcast_base::message::Message;
+use vipcast_base::vip::Vip;
+use vipcast_host::net;
+use vipcast_ownership::claims;
+use vipcast_protocols::bgp::{self, SpeakerConfig};
+use vipcast_settings::{Checked, Config, Diagnostic};
 
 /// The warning about each changed option that is read only at startup.
 const NEEDS_RESTART: (&str, &str) = ("cannot change while vipcast runs", "restart it to apply the new value");

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use secrecy::{ExposeSecret, SecretSlice};
 
-use crate::base::files;
+use vipcast_runtime::files;
 
 /// A larger file counts as unreadable; the reload then reports the size limit of configuration files.
 const MAX_FILE_SIZE: u64 = 4 << 20;

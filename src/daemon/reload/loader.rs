@@ -3,7 +3,7 @@
 use std::fmt;
 use std::path::PathBuf;
 
-use crate::settings::{Checked, ConfigErrors, RuntimeInputs};
+use vipcast_settings::{Checked, ConfigErrors, RuntimeInputs};
 
 /// Rebuilds the configuration from the original flags and environment, re-reading the files that they name.
 pub(crate) struct ConfigLoader {

@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use secrecy::{ExposeSecret, SecretSlice, SecretString};
 
-use crate::base::clock::{Timer, now};
-use crate::base::tasks::Error;
-use crate::base::{files, publish};
-use crate::protocols::bgp::{PeerKey, SpeakerHandle};
-use crate::settings::{Config, FilePassword};
+use vipcast_protocols::bgp::{PeerKey, SpeakerHandle};
+use vipcast_runtime::clock::{Timer, now};
+use vipcast_runtime::tasks::Error;
+use vipcast_runtime::{files, publish};
+use vipcast_settings::{Config, FilePassword};
 
 /// The interval between reads. The content is small, and is polled because the kubelet updates a Secret by swapping an
 /// intermediate symlink.

@@ -5,11 +5,11 @@ use std::fmt;
 use super::apply::vips_not_in;
 use super::status::{Rejection, ReloadStatus};
 use super::{Reloader, Trigger};
-use crate::base::clock::now;
-use crate::base::message::Message;
-use crate::base::vip::Vip;
-use crate::protocols::bgp::Changes;
-use crate::settings::{Config, Diagnostic};
+use vipcast_base::message::Message;
+use vipcast_base::vip::Vip;
+use vipcast_protocols::bgp::Changes;
+use vipcast_runtime::clock::now;
+use vipcast_settings::{Config, Diagnostic};
 
 impl Reloader {
     /// Reports new errors and keeps the running configuration.
@@ -147,7 +147,7 @@ fn describe_change<T: fmt::Display>(change: &str, items: impl IntoIterator<Item 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::protocols::bgp::{PeerHost, PeerKey};
+    use vipcast_protocols::bgp::{PeerHost, PeerKey};
 
     fn key(last: u8) -> PeerKey {
         PeerKey { host: PeerHost::Address([10, 0, 0, last].into()), port: 179 }

@@ -3,14 +3,14 @@
 use std::fmt;
 use std::time::Duration;
 
-use crate::base::clock::{now, sleep_until};
-use crate::base::findings::AuthFailure;
-use crate::base::message::Message;
-use crate::base::publish;
-use crate::base::time::Instant;
 use crate::daemon::reload::ConfigLoader;
-use crate::integrations::provider::Reported;
-use crate::settings::{Checked, Config, ConfigErrors, Diagnostic};
+use vipcast_base::findings::AuthFailure;
+use vipcast_base::message::Message;
+use vipcast_base::time::Instant;
+use vipcast_integrations::provider::Reported;
+use vipcast_runtime::clock::{now, sleep_until};
+use vipcast_runtime::publish;
+use vipcast_settings::{Checked, Config, ConfigErrors, Diagnostic};
 
 /// The interval between attempts, which picks up file changes.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -121,8 +121,8 @@ mod tests {
     use std::sync::atomic::{AtomicBool, Ordering};
 
     use super::*;
-    use crate::settings::options::{NODE_PRIORITY, named};
-    use crate::settings::{Command, HostFacts, RawConfig, RuntimeInputs, check};
+    use vipcast_settings::options::{NODE_PRIORITY, named};
+    use vipcast_settings::{Command, HostFacts, RawConfig, RuntimeInputs, check};
 
     /// A source with this node priority, which is unreadable after its first read.
     fn readable_once(priority: &str) -> ConfigLoader {

@@ -1,8 +1,8 @@
 //! What `vipcast status` shows about reloads.
 
-use crate::base::message::Message;
-use crate::base::time::Instant;
-use crate::settings::Diagnostic;
+use vipcast_base::message::Message;
+use vipcast_base::time::Instant;
+use vipcast_settings::Diagnostic;
 
 /// The reload state, for status output.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -15,10 +15,10 @@ use super::document::{
 use super::failover::Failover;
 use super::features::{FailingHook, Hooks};
 use super::service_features::{Egress, ServiceFeatures};
-use crate::base::findings::{Finding, Kind};
-use crate::controller::inputs::reservations::services_lease;
-use crate::ownership::claims;
-use crate::settings::{Config, Election, LeaseConfig};
+use vipcast_base::findings::{Finding, Kind};
+use vipcast_controller::inputs::reservations::services_lease;
+use vipcast_ownership::claims;
+use vipcast_settings::{Config, Election, LeaseConfig};
 
 /// Stands for the name of any Service.
 pub(crate) const HIDDEN_NAME: &str = "(hidden)";

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::base::findings::{Code, Finding, Kind, Object, Severity, summarize};
+use vipcast_base::findings::{Code, Finding, Kind, Object, Severity, summarize};
 
 /// The controller reports this for each Service, without knowing why the sessions are down.
 const SERVICE_WITHOUT_SESSION: &str = "service_without_session";

@@ -14,13 +14,13 @@ use super::features::{Hooks, Priority};
 use super::sent_attributes::SentAttributes;
 use super::service_features::ServiceFeatures;
 use super::timestamps::{Moment, Utc};
-use crate::base::findings::{Finding, Severity};
-use crate::base::time::Instant;
+use vipcast_base::findings::{Finding, Severity};
+use vipcast_base::time::Instant;
 
 /// The version of the document and the control protocol. It increases on incompatible changes, but not for new fields.
-pub const VERSION: u32 = 1;
+pub(crate) const VERSION: u32 = 1;
 /// The source commit, if it was provided at build time.
-pub const BUILD: &str = match option_env!("VIPCAST_COMMIT") {
+pub(crate) const BUILD: &str = match option_env!("VIPCAST_COMMIT") {
     Some(commit) if !commit.is_empty() => commit,
     Some(_) | None => UNKNOWN_BUILD,
 };
@@ -231,70 +231,70 @@ pub(crate) fn state_label(state: &str) -> &str {
 
 /// The self-reported state of another node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct OtherNode {
+pub(crate) struct OtherNode {
     /// Its name.
-    pub node: String,
+    pub(crate) node: String,
     /// As in [`HealthReport::state`].
-    pub state: String,
+    pub(crate) state: String,
     /// Why the node is unhealthy, if it is.
-    pub reason: Option<String>,
+    pub(crate) reason: Option<String>,
     /// The URL of its status page.
-    pub page: Option<String>,
+    pub(crate) page: Option<String>,
 }
 
 /// A load balancer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Balancer {
+pub(crate) struct Balancer {
     /// The listening port.
-    pub port: u16,
+    pub(crate) port: u16,
     /// The backends.
-    pub servers: Vec<BalancerServer>,
+    pub(crate) servers: Vec<BalancerServer>,
 }
 
 /// A load balancer backend.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct BalancerServer {
+pub(crate) struct BalancerServer {
     /// `HOST:PORT`.
-    pub address: String,
+    pub(crate) address: String,
     /// Whether the backend receives new connections.
-    pub ready: bool,
+    pub(crate) ready: bool,
     /// The last health check error, if the backend is not ready.
-    pub reason: Option<String>,
+    pub(crate) reason: Option<String>,
     /// The number of open connections.
-    pub open: u64,
+    pub(crate) open: u64,
     /// The total number of connections.
-    pub total: u64,
+    pub(crate) total: u64,
     /// The number of failed connection attempts.
-    pub failures: u64,
+    pub(crate) failures: u64,
 }
 
 /// A moment in the past.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Since {
+pub(crate) struct Since {
     /// RFC 3339, UTC, derived from the current wall-clock time.
-    pub time: String,
+    pub(crate) time: String,
     /// The elapsed time on the monotonic clock.
-    pub seconds_ago: f64,
+    pub(crate) seconds_ago: f64,
 }
 
 impl Since {
     /// The moment `at`.
     #[must_use]
-    pub fn new(at: Instant, moment: &Moment) -> Self {
+    pub(crate) fn new(at: Instant, moment: &Moment) -> Self {
         Self { time: Utc(moment.wall_at(at)).to_string(), seconds_ago: seconds(moment.now - at) }
     }
 }
 
 /// Converts to seconds with millisecond precision.
 #[must_use]
-pub fn seconds(duration: Duration) -> f64 {
+pub(crate) fn seconds(duration: Duration) -> f64 {
     Duration::from_millis(u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)).as_secs_f64()
 }
 
 /// Which nodes announce the VIPs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Mode {
+pub(crate) enum Mode {
     /// The holder of the lease.
     #[default]
     Lease,
@@ -304,116 +304,116 @@ pub enum Mode {
 
 /// The running configuration and any changes that were not applied.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Configuration {
+pub(crate) struct Configuration {
     /// When the running configuration last changed.
-    pub since: Since,
+    pub(crate) since: Since,
     /// The latest configuration from flags, file and providers, if it was rejected.
-    pub refused: Option<RejectedConfig>,
+    pub(crate) refused: Option<RejectedConfig>,
     /// The changed settings that require a restart.
-    pub needs_restart: Vec<String>,
+    pub(crate) needs_restart: Vec<String>,
 }
 
 /// A rejected configuration.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct RejectedConfig {
+pub(crate) struct RejectedConfig {
     /// When it was rejected.
-    pub since: Since,
+    pub(crate) since: Since,
     /// All validation errors.
-    pub mistakes: Vec<String>,
+    pub(crate) mistakes: Vec<String>,
 }
 
 /// One virtual IP.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Vip {
+pub(crate) struct Vip {
     /// The IP address.
-    pub address: String,
+    pub(crate) address: String,
     /// The Services that use the VIP. Omitted for a control-plane VIP.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub services: Vec<String>,
+    pub(crate) services: Vec<String>,
     /// Whether this node should currently announce the VIP.
-    pub wanted: bool,
+    pub(crate) wanted: bool,
     /// Whether it is bound here.
-    pub bound: bool,
+    pub(crate) bound: bool,
     /// Where the VIP is announced: BGP peers, "LAN of INTERFACE" or "table NUMBER".
-    pub announced_to: Vec<Announced>,
+    pub(crate) announced_to: Vec<Announced>,
     /// The peers that may not have received the withdrawal yet.
-    pub withdrawing_from: Vec<String>,
+    pub(crate) withdrawing_from: Vec<String>,
     /// Why the VIP is not fully announced, or which other host owns it. `null` if there is nothing to report.
-    pub why_not: Option<String>,
+    pub(crate) why_not: Option<String>,
 }
 
 impl Vip {
     /// Whether this node should announce the VIP but has not fully done so.
     #[must_use]
-    pub const fn is_incomplete(&self) -> bool {
+    pub(crate) const fn is_incomplete(&self) -> bool {
         self.wanted && self.why_not.is_some()
     }
 
     /// Whether this node serves the VIP. An Elastic IP is served without an entry in `announced_to`.
     #[must_use]
-    pub const fn is_served(&self) -> bool {
+    pub(crate) const fn is_served(&self) -> bool {
         !self.announced_to.is_empty() || (self.wanted && self.why_not.is_none())
     }
 }
 
 /// One Service.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Service {
+pub(crate) struct Service {
     /// Namespace and name.
-    pub name: String,
+    pub(crate) name: String,
     /// The Service's addresses.
-    pub addresses: Vec<String>,
+    pub(crate) addresses: Vec<String>,
     /// Why this node does not serve the Service. `null` if it does, or would as the leader.
-    pub why_not: Option<String>,
+    pub(crate) why_not: Option<String>,
     /// One message for each rejected address or setting.
-    pub refused: Vec<String>,
+    pub(crate) refused: Vec<String>,
 }
 
 /// A recipient of an announcement.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Announced {
+pub(crate) struct Announced {
     /// As in [`Peer::peer`].
-    pub peer: String,
+    pub(crate) peer: String,
     /// Since when the VIP has been announced continuously.
-    pub since: Since,
+    pub(crate) since: Since,
 }
 
 /// This node's view of an election.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Leadership {
+pub(crate) struct Leadership {
     /// Namespace and name of the Lease.
-    pub lease: String,
+    pub(crate) lease: String,
     /// This node's role.
-    pub role: Role,
+    pub(crate) role: Role,
     /// The leader. `null` if the lease is vacant or its holder is unknown.
-    pub holder: Option<String>,
+    pub(crate) holder: Option<String>,
     /// The term, if this node is the leader.
-    pub term: Option<u64>,
+    pub(crate) term: Option<u64>,
     /// The time until this node, as leader or standby, stops announcing unless the lease is renewed.
-    pub seconds_left: Option<f64>,
+    pub(crate) seconds_left: Option<f64>,
     /// When the role or the holder last changed.
-    pub since: Since,
+    pub(crate) since: Since,
     /// The previous holder, if this process observed one.
-    pub last_holder: Option<LastHolder>,
+    pub(crate) last_holder: Option<LastHolder>,
     /// The healthy candidates other than this node and the holder, most preferred first.
-    pub fit_others: Vec<String>,
+    pub(crate) fit_others: Vec<String>,
     /// A description of the handover in progress.
-    pub handover: Option<String>,
+    pub(crate) handover: Option<String>,
     /// The last renewal, if this node is the leader.
     #[serde(default)]
-    pub renewed: Option<Since>,
+    pub(crate) renewed: Option<Since>,
     /// The number of leader changes that this process has observed.
     #[serde(default)]
-    pub changes: u64,
+    pub(crate) changes: u64,
     /// The number of handovers that this node accepted.
     #[serde(default)]
-    pub handovers: u64,
+    pub(crate) handovers: u64,
 }
 
 /// A node's role in the election.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Role {
+pub(crate) enum Role {
     /// The leader, which announces the VIPs.
     Holder,
     /// A node that announces nothing.
@@ -426,17 +426,17 @@ pub enum Role {
 
 /// A former holder.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LastHolder {
+pub(crate) struct LastHolder {
     /// Its name.
-    pub node: String,
+    pub(crate) node: String,
     /// Whether routers prefer later holders' routes over this one's. True for vipcast, false for others such as
     /// kube-vip.
-    pub fenced: bool,
+    pub(crate) fenced: bool,
 }
 
 /// The node's health, which decides whether it should announce.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct HealthReport {
+pub(crate) struct HealthReport {
     /// One of:
     ///
     /// - `waiting`: not started (see `reason`), or not yet voting in the member election
@@ -448,74 +448,74 @@ pub struct HealthReport {
     /// - `unfit`: unhealthy
     /// - `services-only`: healthy for Services but not for the control plane, like a worker node
     /// - `drained`: taken out of service
-    pub state: String,
+    pub(crate) state: String,
     /// When the state last changed.
-    pub since: Since,
+    pub(crate) since: Since,
     /// Why the node is unhealthy, followed by any problem with its leases.
-    pub reason: Option<String>,
+    pub(crate) reason: Option<String>,
     /// The last failed check, if there was one.
-    pub last_error: Option<TimedMessage>,
+    pub(crate) last_error: Option<TimedMessage>,
 }
 
 /// The node's drain state.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Drain {
+pub(crate) struct Drain {
     /// Whether a drain is requested.
-    pub drained: bool,
+    pub(crate) drained: bool,
     /// Whether `vipcast drain` requested it.
-    pub by_hand: bool,
+    pub(crate) by_hand: bool,
     /// Whether the manual drain survives a restart.
-    pub persistent: bool,
+    pub(crate) persistent: bool,
     /// Whether a cordon requested it.
-    pub cordoned: bool,
+    pub(crate) cordoned: bool,
     /// When the drain was requested.
-    pub since: Option<Since>,
+    pub(crate) since: Option<Since>,
     /// Whether all VIPs are withdrawn and unbound.
-    pub done: bool,
+    pub(crate) done: bool,
 }
 
 /// One peer.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Peer {
+pub(crate) struct Peer {
     /// Address or interface, and port.
-    pub peer: String,
+    pub(crate) peer: String,
     /// The configured description.
-    pub description: Option<String>,
+    pub(crate) description: Option<String>,
     /// The discovered router address of an unnumbered peer.
-    pub router: Option<String>,
+    pub(crate) router: Option<String>,
     /// The session state (RFC 4271 §8.2.2).
-    pub state: String,
+    pub(crate) state: String,
     /// When the state last changed.
-    pub since: Since,
+    pub(crate) since: Since,
     /// The local end of the connection.
-    pub local: Option<String>,
+    pub(crate) local: Option<String>,
     /// The number of times that the session was established.
-    pub times_up: u64,
+    pub(crate) times_up: u64,
     /// The negotiated hold time; 0 disables the timer. `null` if the session is down.
-    pub hold_time_seconds: Option<u64>,
+    pub(crate) hold_time_seconds: Option<u64>,
     /// The BFD session, if enabled.
-    pub bfd: Option<Bfd>,
+    pub(crate) bfd: Option<Bfd>,
     /// Why the last attempt or session failed.
-    pub last_error: Option<String>,
+    pub(crate) last_error: Option<String>,
     /// Why the last established session ended.
-    pub last_down: Option<TimedMessage>,
+    pub(crate) last_down: Option<TimedMessage>,
     /// The last NOTIFICATION sent.
-    pub last_sent: Option<TimedMessage>,
+    pub(crate) last_sent: Option<TimedMessage>,
     /// The last NOTIFICATION received.
-    pub last_received: Option<TimedMessage>,
+    pub(crate) last_received: Option<TimedMessage>,
     /// The routes advertised to the peer.
-    pub announced: Vec<String>,
+    pub(crate) announced: Vec<String>,
     /// The desired routes that cannot be advertised to the peer.
-    pub unsendable: Vec<Unsendable>,
+    pub(crate) unsendable: Vec<Unsendable>,
     /// When the last message was received.
     #[serde(default)]
-    pub heard: Option<Since>,
+    pub(crate) heard: Option<Since>,
     /// Message counts across all sessions, by type.
     #[serde(default)]
-    pub messages: Counts,
+    pub(crate) messages: Counts,
     /// NOTIFICATION counts, by code and subcode.
     #[serde(default)]
-    pub notifications: Counts,
+    pub(crate) notifications: Counts,
 }
 
 impl Peer {
@@ -527,57 +527,57 @@ impl Peer {
 
 /// Message counters.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Counts {
+pub(crate) struct Counts {
     /// Messages sent to the peer.
-    pub sent: BTreeMap<String, u64>,
+    pub(crate) sent: BTreeMap<String, u64>,
     /// Messages received from the peer.
-    pub received: BTreeMap<String, u64>,
+    pub(crate) received: BTreeMap<String, u64>,
 }
 
 /// A BFD session.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Bfd {
+pub(crate) struct Bfd {
     /// The session state (RFC 5880 §6.2).
-    pub state: String,
+    pub(crate) state: String,
     /// When the state last changed.
-    pub since: Since,
+    pub(crate) since: Since,
     /// The detection time. `null` if no packets are being received.
-    pub detection_ms: Option<f64>,
+    pub(crate) detection_ms: Option<f64>,
     /// The number of path failures.
-    pub failures: u64,
+    pub(crate) failures: u64,
     /// The reason for the last failure.
-    pub last_failure: Option<String>,
+    pub(crate) last_failure: Option<String>,
     /// The current send or receive error, if any.
-    pub trouble: Option<String>,
+    pub(crate) trouble: Option<String>,
 }
 
 /// A timestamped message.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct TimedMessage {
+pub(crate) struct TimedMessage {
     /// The timestamp.
-    pub at: Since,
+    pub(crate) at: Since,
     /// The message.
-    pub text: String,
+    pub(crate) text: String,
 }
 
 /// A route that is not sent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Unsendable {
+pub(crate) struct Unsendable {
     /// The route.
-    pub route: String,
+    pub(crate) route: String,
     /// The reason.
-    pub why: String,
+    pub(crate) why: String,
 }
 
 /// An entry in the event history.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Event {
+pub(crate) struct Event {
     /// When the event occurred.
-    pub at: Since,
+    pub(crate) at: Since,
     /// The category.
-    pub kind: EventKind,
+    pub(crate) kind: EventKind,
     /// The message.
-    pub text: String,
+    pub(crate) text: String,
 }
 
 #[cfg(test)]

@@ -2,26 +2,26 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use crate::base::time::Instant;
+use vipcast_base::time::Instant;
 
 /// The buffer's capacity. The oldest event is dropped first.
-pub const CAPACITY: usize = 50;
+pub(crate) const CAPACITY: usize = 50;
 
 /// An entry in the event history.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Event {
+pub(crate) struct Event {
     /// When the event occurred.
-    pub at: Instant,
+    pub(crate) at: Instant,
     /// The category.
-    pub kind: EventKind,
+    pub(crate) kind: EventKind,
     /// The message, without a final period.
-    pub text: String,
+    pub(crate) text: String,
 }
 
 /// An event category.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Serialize, serde::Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum EventKind {
+pub(crate) enum EventKind {
     /// A leadership change.
     Lease,
     /// A session with a peer.
@@ -40,12 +40,12 @@ pub enum EventKind {
 
 impl EventKind {
     /// All categories.
-    pub const ALL: [Self; 7] =
+    pub(crate) const ALL: [Self; 7] =
         [Self::Lease, Self::Peer, Self::Address, Self::Route, Self::Fitness, Self::Drain, Self::Configuration];
 
     /// The name used in the JSON document.
     #[must_use]
-    pub const fn name(self) -> &'static str {
+    pub(crate) const fn name(self) -> &'static str {
         match self {
             Self::Lease => "lease",
             Self::Peer => "peer",
@@ -60,14 +60,14 @@ impl EventKind {
 
 /// The last [`CAPACITY`] events, oldest first, and how many there were of each kind.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Events {
+pub(crate) struct Events {
     last: VecDeque<Event>,
     counts: BTreeMap<EventKind, u64>,
 }
 
 impl Events {
     /// Appends an event.
-    pub fn push(&mut self, event: Event) {
+    pub(crate) fn push(&mut self, event: Event) {
         *self.counts.entry(event.kind).or_default() += 1;
         if self.last.len() == CAPACITY {
             self.last.pop_front();
@@ -76,13 +76,13 @@ impl Events {
     }
 
     /// The retained events, oldest first.
-    pub fn iter(&self) -> impl Iterator<Item = &Event> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Event> {
         self.last.iter()
     }
 
     /// The number of events of each kind, including dropped ones.
     #[must_use]
-    pub const fn counts(&self) -> &BTreeMap<EventKind, u64> {
+    pub(crate) const fn counts(&self) -> &BTreeMap<EventKind, u64> {
         &self.counts
     }
 }

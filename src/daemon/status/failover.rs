@@ -8,12 +8,12 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::settings::ROUTER_SLACK;
+use vipcast_settings::ROUTER_SLACK;
 
 /// How other nodes detect that this one has failed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Detection {
+pub(crate) enum Detection {
     /// By heartbeats, for every lease that this node holds.
     Heartbeat,
     /// By the expiry of a lease.
@@ -53,7 +53,7 @@ impl RouterDetection {
 /// Early takeover and holdover on this node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Failover {
+pub(crate) struct Failover {
     /// How a failure of this node is detected.
     pub(crate) mode: Detection,
     /// Why the lease timer applies.
@@ -113,10 +113,11 @@ mod summary {
     use std::collections::{BTreeMap, BTreeSet};
 
     use super::{Detection, Failover, RouterDetection};
-    use crate::ownership::liveness::{Evidence, Incident, Summary};
-    use crate::ownership::peering::is_on_this_host;
-    use crate::protocols::bgp::{PeerKey, PeerStatus};
-    use crate::wire::bfd::State;
+    use vipcast_ownership::liveness::{Incident, Summary};
+    use vipcast_ownership::peering::is_on_this_host;
+    use vipcast_ownership_core::liveness::Evidence;
+    use vipcast_protocols::bgp::{PeerKey, PeerStatus};
+    use vipcast_wire::bfd::State;
 
     impl RouterDetection {
         /// That of the slowest established session.
@@ -173,13 +174,14 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::base::time::Instant;
     use crate::daemon::status::document::NodeStatus;
     use crate::daemon::status::features::tests::example;
-    use crate::ownership::liveness::{Evidence, Protection, Summary};
-    use crate::protocols::bgp::fsm::{Negotiated, StateName};
-    use crate::protocols::bgp::{PeerKey, PeerStatus};
-    use crate::wire::bgp::Session;
+    use vipcast_base::time::Instant;
+    use vipcast_ownership::liveness::Summary;
+    use vipcast_ownership_core::liveness::{Evidence, Protection};
+    use vipcast_protocols::bgp::fsm::{Negotiated, StateName};
+    use vipcast_protocols::bgp::{PeerKey, PeerStatus};
+    use vipcast_wire::bgp::Session;
 
     /// The status of a node that has heartbeats enabled, and holds one lease for each of `protections`.
     fn failover_of(protections: &[&Protection]) -> Failover {

@@ -7,13 +7,13 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 
-use crate::base::clock::{now, wall};
-use crate::base::findings::{Code, Finding, Findings, Kind, Object, Severity};
-use crate::base::publish;
-use crate::base::time::Instant;
-use crate::controller::writer::enqueue;
 use crate::daemon::checks::state::has_own_events;
-use crate::integrations::kube::events::{Notice, Subject};
+use vipcast_base::findings::{Code, Finding, Findings, Kind, Object, Severity};
+use vipcast_base::time::Instant;
+use vipcast_controller::writer::enqueue;
+use vipcast_integrations::kube::events::{Notice, Subject};
+use vipcast_runtime::clock::{now, wall};
+use vipcast_runtime::publish;
 
 /// A finding is reported once two consecutive samples have it, which skips the states of a start or a handover.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);

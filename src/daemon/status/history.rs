@@ -10,17 +10,17 @@ use std::collections::BTreeMap;
 use super::events::{Event, EventKind, Events};
 use super::kube_events::EventRecorder;
 use super::snapshot::{Observation, Sources};
-use crate::base::clock::{Timer, now};
-use crate::base::keyed::{Change, Set};
-use crate::base::publish;
-use crate::base::tasks::Error;
-use crate::base::time::Instant;
-use crate::base::vip::{Condition, NodeHealth, ObjectName, Vip};
-use crate::ownership::drain::DrainState;
-use crate::ownership::election::Leadership;
-use crate::ownership::election::groups::ElectionState;
-use crate::ownership::election::history::History;
-use crate::protocols::bgp::{PeerKey, PeerStatus};
+use vipcast_base::keyed::{Change, Set};
+use vipcast_base::time::Instant;
+use vipcast_base::vip::{Condition, NodeHealth, ObjectName, Vip};
+use vipcast_ownership::drain::DrainState;
+use vipcast_ownership::election::groups::ElectionState;
+use vipcast_ownership_core::election::Leadership;
+use vipcast_ownership_core::election::history::History;
+use vipcast_protocols::bgp::{PeerKey, PeerStatus};
+use vipcast_runtime::clock::{Timer, now};
+use vipcast_runtime::publish;
+use vipcast_runtime::tasks::Error;
 
 /// The maximum number of items listed in an event. Longer lists are summarized.
 const MAX_LISTED: usize = 3;
@@ -326,14 +326,13 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::base::time::Instant;
-    use crate::base::vip::FenceAttributes;
-    use crate::base::vip::ObjectName;
     use crate::daemon::status::events::Events;
-    use crate::ownership::drain::ManualDrain;
-    use crate::ownership::election::groups::Elections;
-    use crate::protocols::bgp::fsm::StateName;
-    use crate::protocols::bgp::{Advertised, StatusMessage};
+    use vipcast_base::time::Instant;
+    use vipcast_base::vip::{FenceAttributes, ObjectName};
+    use vipcast_ownership::drain::ManualDrain;
+    use vipcast_ownership::election::groups::Elections;
+    use vipcast_protocols::bgp::fsm::StateName;
+    use vipcast_protocols::bgp::{Advertised, StatusMessage};
 
     fn at(seconds: u64) -> Instant {
         Instant::from_boot(Duration::from_secs(seconds))

@@ -11,16 +11,16 @@ use tokio::sync::mpsc;
 
 use super::history::{SessionMessages, address_problems, health_message, leadership_message};
 use super::snapshot::Observation;
-use crate::base::clock::now;
-use crate::base::time::Instant;
-use crate::base::vip::{NodeHealth, ObjectName, Owner, Vip};
-use crate::controller::DesiredServices;
-use crate::controller::writer::enqueue;
-use crate::integrations::kube::events::{Notice, Subject};
-use crate::ownership::election::Leadership;
-use crate::ownership::election::groups::ElectionState;
-use crate::ownership::liveness::Incident;
-use crate::protocols::bgp::PeerKey;
+use vipcast_base::time::Instant;
+use vipcast_base::vip::{NodeHealth, ObjectName, Owner, Vip};
+use vipcast_controller::DesiredServices;
+use vipcast_controller::writer::enqueue;
+use vipcast_integrations::kube::events::{Notice, Subject};
+use vipcast_ownership::election::groups::ElectionState;
+use vipcast_ownership::liveness::Incident;
+use vipcast_ownership_core::election::Leadership;
+use vipcast_protocols::bgp::PeerKey;
+use vipcast_runtime::clock::now;
 
 /// The number of Events per topic and window that are sent immediately. After that only the latest is sent, following a
 /// quiet period or at the end of the window. A flapping session thus reports its final state without a flood.
@@ -269,11 +269,10 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::base::vip::Condition;
-    use crate::base::vip::FenceAttributes;
-    use crate::integrations::kube::events::Subject;
-    use crate::ownership::election::groups::Elections;
-    use crate::ownership::election::history::History;
+    use vipcast_base::vip::{Condition, FenceAttributes};
+    use vipcast_integrations::kube::events::Subject;
+    use vipcast_ownership::election::groups::Elections;
+    use vipcast_ownership_core::election::history::History;
 
     fn at(seconds: u64) -> Instant {
         Instant::from_boot(Duration::from_secs(seconds))

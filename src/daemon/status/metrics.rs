@@ -377,10 +377,10 @@ fn message_samples(peer: &Peer, Counts { sent, received }: &Counts) -> Vec<Sampl
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::findings::{Code, Finding, Kind};
     use crate::daemon::status::document::tests::example;
     use crate::daemon::status::document::{Leadership, Service, Vip};
     use crate::daemon::status::failover::Failover;
+    use vipcast_base::findings::{Code, Finding, Kind};
 
     #[test]
     fn the_failover_and_feature_metrics_are_documented_and_show_the_state() {
@@ -449,7 +449,7 @@ mod tests {
 
     #[test]
     fn advice_has_no_series_that_could_fire_an_alert() {
-        let severity = crate::base::findings::Severity::Advice;
+        let severity = vipcast_base::findings::Severity::Advice;
         let advice = Finding::new(severity, Code::new("test"), Kind::Service.named("a/b"), "cause", "remedy");
         let text = render(&NodeStatus { advice: vec![advice], ..NodeStatus::default() });
         assert!(!text.contains(r#"code="test""#), "{text}");

@@ -9,18 +9,18 @@ use k8s_openapi::api::core::v1::Node;
 use kube::api::{Api, Patch, PatchParams};
 use serde_json::json;
 
-use crate::base::call::CallError;
-use crate::base::clock::{Timer, now};
-use crate::base::keyed::{Change, Map, Set};
-use crate::base::observed::AnnouncerState;
-use crate::base::publish;
-use crate::base::tasks::{Error, Tasks};
-use crate::base::time::LogThrottle;
-use crate::base::vip::{ObjectName, Vip};
-use crate::controller::{DesiredServices, ServiceVerdict};
-use crate::integrations::kube::context::Kubernetes;
-use crate::integrations::kube::{Route, Vips};
-use crate::settings::Config;
+use vipcast_base::call::CallError;
+use vipcast_base::keyed::{Change, Map, Set};
+use vipcast_base::observed::AnnouncerState;
+use vipcast_base::time::LogThrottle;
+use vipcast_base::vip::{ObjectName, Vip};
+use vipcast_controller::{DesiredServices, ServiceVerdict};
+use vipcast_integrations::kube::context::Kubernetes;
+use vipcast_integrations::kube::{Route, Vips};
+use vipcast_runtime::clock::{Timer, now};
+use vipcast_runtime::publish;
+use vipcast_runtime::tasks::{Error, Tasks};
+use vipcast_settings::Config;
 
 /// Timeout of one API request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -298,7 +298,7 @@ mod tests {
     use rand::{RngExt as _, SeedableRng as _};
 
     use super::*;
-    use crate::base::vip::{Interface, Nodes};
+    use vipcast_base::vip::{Interface, Nodes};
 
     /// The labels of an instance that sees all inputs at once.
     fn fresh_labels(bound: &Set<Vip>, vips: &[IpAddr], verdicts: &Verdicts) -> Labels {
@@ -368,7 +368,7 @@ mod tests {
     fn service(name: &str, unserved_reason: Option<&str>) -> ServiceVerdict {
         ServiceVerdict {
             pool_request: None,
-            evidence: crate::controller::request::evidence::Evidence::default(),
+            evidence: vipcast_controller::request::evidence::Evidence::default(),
             name: ObjectName::new("default", name),
             request: Arc::default(),
             addresses: vec![[10, 0, 0, 9].into()],
@@ -376,7 +376,7 @@ mod tests {
             nodes: Nodes::All,
             served: if unserved_reason.is_none() { vec![[10, 0, 0, 9].into()] } else { Vec::new() },
             unserved_reason: unserved_reason
-                .map(|text| crate::controller::reconcile::UnservedReason::NodeLocal(text.to_owned())),
+                .map(|text| vipcast_controller::reconcile::UnservedReason::NodeLocal(text.to_owned())),
             awaits_cleanup: false,
             refusals: Vec::new(),
             is_status_wrong: false,

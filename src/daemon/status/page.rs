@@ -22,7 +22,7 @@ use super::document::{Balancer, BalancerServer, Event, NodeStatus, OtherNode, Pe
 use super::failover::Failover;
 use super::features;
 use super::table::{age, describe_drain, describe_lease, describe_term, describe_version};
-use crate::base::findings::{Finding, Kind, Object};
+use vipcast_base::findings::{Finding, Kind, Object};
 
 const STYLE: &str = include_str!("page.css");
 const SCRIPT: &str = include_str!("page.js");
@@ -270,9 +270,9 @@ fn event_row(event: &Event) -> [Cell; 2] {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::findings::{Code, Kind};
     use crate::daemon::status::document::{Pool, Service, Vip};
     use crate::daemon::status::features;
+    use vipcast_base::findings::{Code, Kind};
 
     const CODE: Code = Code::new("example");
 

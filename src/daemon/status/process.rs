@@ -7,7 +7,7 @@ use rustix::param::{clock_ticks_per_second, page_size};
 use rustix::process::{Resource, getrlimit};
 
 use super::metrics::{Scrape, from_u64, from_usize};
-use crate::base::clock::{now, wall};
+use vipcast_runtime::clock::{now, wall};
 
 /// The boot time in seconds since the Unix epoch. It is computed once, so that a clock step does not look like a
 /// restart of the process.

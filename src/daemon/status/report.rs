@@ -15,12 +15,12 @@ use super::document::{self, Mode, NodeStatus, Since, VERSION};
 use super::history::EventLog;
 use super::snapshot::Snapshot;
 use super::timestamps::{Moment, Utc};
-use crate::base::clock::{now, wall};
-use crate::base::time::Instant;
 use crate::daemon::balance::Backend;
 use crate::daemon::balance::setup::Balancer;
 use crate::daemon::reload::ReloadStatus;
-use crate::protocols::bgp::PeerKey;
+use vipcast_base::time::Instant;
+use vipcast_protocols::bgp::PeerKey;
+use vipcast_runtime::clock::{now, wall};
 
 /// The inputs of the status document, apart from failover and the optional features.
 pub(crate) struct Report<'a> {

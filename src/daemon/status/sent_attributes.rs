@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::wire::bgp::Origin;
+use vipcast_wire::bgp::Origin;
 
 /// The routes that one peer was sent with equal attributes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

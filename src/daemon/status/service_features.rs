@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use super::features::{CONTINUATION, LabelledLine};
 use super::timestamps::Utc;
-use crate::controller::dataplane::effects::Effects;
 use crate::daemon::checks::cilium::DataPlane;
+use vipcast_controller::dataplane::effects::Effects;
 
 /// The number of egress addresses, and of problems, that the text and the web page list.
 const MAX_SHOWN: usize = 10;

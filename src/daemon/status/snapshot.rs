@@ -3,27 +3,28 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::announcer::ElasticIpStatuses;
-use crate::base::findings::Findings;
-use crate::base::observed::AnnouncerState;
-use crate::base::publish;
-use crate::base::vip::{Claim, Condition, Facts, NodeHealth, ObjectName, Owner};
-use crate::controller::DesiredServices;
-use crate::controller::dataplane::effects::Effects;
-use crate::controller::ipam::usage::Usages;
-use crate::controller::report::DrainSurvey;
 use crate::daemon::balance::setup::Balancer;
 use crate::daemon::checks::cilium::DataPlane;
 use crate::daemon::hooks::Progress;
 use crate::daemon::reload::{ReloadEvent, ReloadStatus};
-use crate::ownership::drain::DrainState;
-use crate::ownership::election::OtherNode;
-use crate::ownership::election::groups::{CandidateSettings, ElectionState, Elections};
-use crate::ownership::health::Health;
-use crate::ownership::liveness::{Evidence, Incident, Summary};
-use crate::ownership::paxos::Member;
-use crate::ownership::placement::Placements;
-use crate::protocols::bgp::{PeerKey, PeerStatus};
+use vipcast_announcer::ElasticIpStatuses;
+use vipcast_base::findings::Findings;
+use vipcast_base::observed::AnnouncerState;
+use vipcast_base::vip::{Claim, Condition, Facts, NodeHealth, ObjectName, Owner};
+use vipcast_controller::DesiredServices;
+use vipcast_controller::dataplane::effects::Effects;
+use vipcast_controller::ipam::usage::Usages;
+use vipcast_controller::report::DrainSurvey;
+use vipcast_ownership::drain::DrainState;
+use vipcast_ownership::election::groups::{CandidateSettings, ElectionState, Elections};
+use vipcast_ownership::liveness::{Incident, Summary};
+use vipcast_ownership::paxos::Member;
+use vipcast_ownership::placement::Placements;
+use vipcast_ownership_core::election::OtherNode;
+use vipcast_ownership_core::health::Health;
+use vipcast_ownership_core::liveness::Evidence;
+use vipcast_protocols::bgp::{PeerKey, PeerStatus};
+use vipcast_runtime::publish;
 
 /// The state of all components at one point in time.
 #[derive(Clone, Debug)]
@@ -224,7 +225,7 @@ impl Snapshot {
 
     /// The snapshot of an idle node that started at `at`.
     #[cfg(test)]
-    pub(crate) fn empty(at: crate::base::time::Instant) -> Self {
+    pub(crate) fn empty(at: vipcast_base::time::Instant) -> Self {
         Self {
             facts: Facts::default(),
             announcer: AnnouncerState::default(),
@@ -258,7 +259,7 @@ mod tests {
     use futures::FutureExt as _;
 
     use super::*;
-    use crate::base::clock::now;
+    use vipcast_runtime::clock::now;
 
     fn closed<T: Default>() -> publish::Receiver<T> {
         publish::channel(T::default()).1

@@ -18,8 +18,8 @@ use super::document::{
 use super::failover::Failover;
 use super::features::{self, CONTINUATION};
 use super::sent_attributes::SentAttributes;
-use crate::base::findings::summarize;
-use crate::base::text::MAX_CELL;
+use vipcast_base::findings::summarize;
+use vipcast_base::text::MAX_CELL;
 
 /// The number of events shown. The JSON document has all of them.
 const MAX_EVENTS: usize = 12;

@@ -5,28 +5,28 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 
-use crate::base::time::Instant;
+use vipcast_base::time::Instant;
 
 /// The current monotonic and wall-clock time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Moment {
+pub(crate) struct Moment {
     /// The monotonic time.
-    pub now: Instant,
+    pub(crate) now: Instant,
     /// Since 1970-01-01 UTC.
-    pub wall: Duration,
+    pub(crate) wall: Duration,
 }
 
 impl Moment {
     /// Converts `at` to wall-clock time, using the current offset between the clocks.
     #[must_use]
-    pub fn wall_at(&self, at: Instant) -> Duration {
+    pub(crate) fn wall_at(&self, at: Instant) -> Duration {
         self.wall.saturating_sub(self.now - at)
     }
 }
 
 /// Displays a UTC time in RFC 3339 format with milliseconds: `2026-11-21T16:10:54.000Z`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Utc(pub Duration);
+pub(crate) struct Utc(pub(crate) Duration);
 
 impl fmt::Display for Utc {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -30,7 +30,7 @@ use futures::{StreamExt, stream};
 use rtnetlink::Handle;
 use tokio::sync::Semaphore;
 
-pub(crate) use self::listing::BoundByOthers;
+pub use self::listing::BoundByOthers;
 use self::placement::Placement;
 use self::shared::SharedLifetime;
 use self::unbinding::DeferredResets;
@@ -40,11 +40,11 @@ use super::interface::{LOOPBACK_NAME, list_interfaces, name_of, names, primary_n
 use super::owner::Owner;
 use super::pacer::Pacer;
 use super::routing::default_link;
-use crate::base::ip_version::IpVersion;
-use crate::base::keyed::Set;
-use crate::base::publish;
-use crate::base::time::{Instant, Until};
-use crate::base::vip::KubeVipMasks;
+use vipcast_base::ip_version::IpVersion;
+use vipcast_base::keyed::Set;
+use vipcast_base::time::{Instant, Until};
+use vipcast_base::vip::KubeVipMasks;
+use vipcast_runtime::publish;
 
 /// The maximum number of concurrent netlink requests.
 const MAX_IN_FLIGHT: usize = 64;
@@ -95,7 +95,7 @@ pub struct Addresses {
     /// The addresses that this process has bound, each with its configured interface.
     bound: Arc<Mutex<BTreeMap<IpAddr, BoundAddress>>>,
     /// The addresses that are bound on `lo` or as routes instead of on their configured interface.
-    relocated: publish::Sender<Set<IpAddr>>,
+    pub relocated: publish::Sender<Set<IpAddr>>,
     /// The anchor, and the addresses that are local routes.
     shared: Arc<Mutex<SharedLifetime>>,
     /// When the local routes must expire. See [`Self::shared_deadline`].
@@ -107,8 +107,8 @@ pub struct Addresses {
     /// Identifies this process in the marks.
     owner: Arc<Owner>,
     /// Limits the rate of conflict probes.
-    pacer: Pacer,
-    failures: FailureCount,
+    pub pacer: Pacer,
+    pub failures: FailureCount,
     /// When the last fence ended, or `None` if there was none. The `unbinding` module explains fences.
     fenced: publish::Sender<Option<Until>>,
     deferred_resets: Arc<Mutex<DeferredResets>>,
@@ -139,7 +139,7 @@ impl Addresses {
     ///
     /// # Errors
     /// If a netlink socket cannot be opened, or if the interface does not exist.
-    pub(crate) async fn open(interface: Option<&str>, lan_addresses: &[IpAddr]) -> Result<Self, Error> {
+    pub async fn open(interface: Option<&str>, lan_addresses: &[IpAddr]) -> Result<Self, Error> {
         let handle = open_handle()?;
         let interfaces = list_interfaces().await?;
         let interface = interface.map(primary_name);
@@ -183,7 +183,7 @@ impl Addresses {
     }
 
     /// Recognizes the addresses that kube-vip has left with these masks.
-    pub(crate) fn succeeding_kube_vip(self, kube_vip_masks: KubeVipMasks) -> Self {
+    pub fn succeeding_kube_vip(self, kube_vip_masks: KubeVipMasks) -> Self {
         Self { kube_vip_masks, ..self }
     }
 
@@ -213,17 +213,17 @@ impl Addresses {
     }
 
     /// The addresses that are bound on `lo` or as routes instead of on their configured interface.
-    pub(crate) fn relocated(&self) -> publish::Receiver<Set<IpAddr>> {
+    pub fn relocated(&self) -> publish::Receiver<Set<IpAddr>> {
         self.relocated.subscribe()
     }
 
     /// The packet budget that conflict probes are charged to.
-    pub(crate) const fn pacer(&self) -> &Pacer {
+    pub const fn pacer(&self) -> &Pacer {
         &self.pacer
     }
 
     /// The number of requests that have failed, including those of [`Self::reopened`] handles.
-    pub(crate) fn failures(&self) -> FailureCount {
+    pub fn failures(&self) -> FailureCount {
         self.failures.clone()
     }
 
@@ -289,8 +289,8 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::base::clock;
-    use crate::host::net::listed::AddressEntry;
+    use crate::net::listed::AddressEntry;
+    use vipcast_runtime::clock;
 
     // Interface indexes.
     const ETH: u32 = 2;

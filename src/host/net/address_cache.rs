@@ -23,7 +23,7 @@ use super::mark::{
 };
 use super::monitor::{Match, filter_accepting};
 use super::{ANCHOR, Error, dump};
-use crate::base::ip_version::IpVersion;
+use vipcast_base::ip_version::IpVersion;
 
 /// Each notification is a datagram of a few hundred bytes.
 const BUFFER_SIZE: usize = 4096;
@@ -313,7 +313,7 @@ mod tests {
     use rand::{RngExt as _, SeedableRng as _};
 
     use super::*;
-    use crate::host::net::interface::LOOPBACK;
+    use crate::net::interface::LOOPBACK;
 
     #[tokio::test]
     async fn a_refresh_does_not_wait_for_notifications() {

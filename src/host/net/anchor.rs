@@ -18,13 +18,13 @@ use super::mark::{address_of, host_prefix_length};
 use super::netlink::{Socket, blocking};
 use super::owner::Owner;
 use super::{Error, dump};
-use crate::base::clock::now;
-use crate::base::publish;
-use crate::base::time::{Instant, LATE, Until, lifetime};
+use vipcast_base::time::{Instant, LATE, Until, lifetime};
+use vipcast_runtime::clock::now;
+use vipcast_runtime::publish;
 
 /// The anchor address. As a loopback address it is never a node IP or the source of a packet on the wire. It carries no
 /// mark, so that no version of vipcast takes it for a VIP.
-pub(crate) const ANCHOR: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 118, 0, 1));
+pub const ANCHOR: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 118, 0, 1));
 
 /// The interface name is this prefix and the owner's number.
 const PREFIX: &str = "vipcast";
@@ -145,7 +145,7 @@ fn owner_of(name: &str) -> Option<u32> {
 
 /// Removes the interfaces that dead processes left, each after its anchor has expired. Until then its routes still
 /// carry traffic, and a restarted process can adopt them.
-pub(crate) async fn remove_abandoned() {
+pub async fn remove_abandoned() {
     loop {
         match remove_expired().await {
             Ok(0) => return,

@@ -8,7 +8,7 @@ use tokio::io::unix::AsyncFd;
 
 use super::bpf::{ACCEPT, DROP, load_u8, skip_unless_equal};
 use super::packet_socket::{ARP, link_address, receive_batch, responder_socket};
-use crate::wire::arp::{self, Mac, Operation, Packet};
+use vipcast_wire::arp::{self, Mac, Operation, Packet};
 
 /// The offset of the opcode's low octet in an ARP packet.
 const OPCODE_OFFSET: u32 = 7;
@@ -18,7 +18,7 @@ const REQUESTS: [SockFilter; 4] = [load_u8(OPCODE_OFFSET), skip_unless_equal(OPC
 
 /// Answers ARP requests on one link.
 #[derive(Debug)]
-pub(crate) struct ArpResponder {
+pub struct ArpResponder {
     index: u32,
     mac: Mac,
     socket: AsyncFd<Socket>,
@@ -27,7 +27,7 @@ pub(crate) struct ArpResponder {
 impl ArpResponder {
     /// Whether the kernel answers on this interface for an address, but not for a local route. That is the case with
     /// kube-proxy's `strictARP`.
-    pub(crate) fn is_needed(interface: &str) -> bool {
+    pub fn is_needed(interface: &str) -> bool {
         // The kernel uses the greater of the two values.
         let effective = Self::arp_ignore("all").max(Self::arp_ignore(interface));
         // In modes 1 and 3 the kernel answers only for an address that is assigned to an interface.
@@ -45,7 +45,7 @@ impl ArpResponder {
     }
 
     /// Answers for the addresses that are still owned, until the socket fails. Cancel-safe.
-    pub(crate) async fn serve(&self, is_owned: impl Fn(Ipv4Addr) -> bool) -> io::Error {
+    pub async fn serve(&self, is_owned: impl Fn(Ipv4Addr) -> bool) -> io::Error {
         loop {
             let packets = match receive_batch(&self.socket, arp::LENGTH).await {
                 Ok(packets) => packets,

@@ -41,23 +41,23 @@ const BATCH_SIZE: usize = 100;
 
 /// A tracked connection. The ports are zero if the protocol has none.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Flow {
-    pub(crate) protocol: u8,
-    pub(crate) source: IpAddr,
-    pub(crate) destination: SocketAddr,
+pub struct Flow {
+    pub protocol: u8,
+    pub source: IpAddr,
+    pub destination: SocketAddr,
     /// The source after SNAT.
-    pub(crate) final_source: IpAddr,
+    pub final_source: IpAddr,
     /// The destination after DNAT.
-    pub(crate) final_destination: SocketAddr,
+    pub final_destination: SocketAddr,
 }
 
 /// Deletes the entries that `is_stale` selects and returns their number. Blocks while it reads the whole table.
-pub(crate) fn delete(is_stale: impl Fn(&Flow) -> bool) -> Result<usize, StepError> {
+pub fn delete(is_stale: impl Fn(&Flow) -> bool) -> Result<usize, StepError> {
     delete_entries(|entry| parse_flow(entry).is_some_and(|flow| is_stale(&flow)))
 }
 
 /// Like [`delete`], for the TCP connections that have ended.
-pub(crate) fn delete_closed(is_stale: impl Fn(&Flow) -> bool) -> Result<usize, StepError> {
+pub fn delete_closed(is_stale: impl Fn(&Flow) -> bool) -> Result<usize, StepError> {
     delete_entries(|entry| {
         let is_closed = tcp_state(entry).is_some_and(|state| CLOSED_STATES.contains(&state));
         is_closed && parse_flow(entry).is_some_and(|flow| is_stale(&flow))
@@ -65,7 +65,7 @@ pub(crate) fn delete_closed(is_stale: impl Fn(&Flow) -> bool) -> Result<usize, S
 }
 
 /// The destination of each open TCP connection that `is_wanted` selects. Blocks while it reads the whole table.
-pub(crate) fn open_connections(is_wanted: impl Fn(&Flow) -> bool) -> Result<Vec<IpAddr>, StepError> {
+pub fn open_connections(is_wanted: impl Fn(&Flow) -> bool) -> Result<Vec<IpAddr>, StepError> {
     let select = |entry: &[u8]| {
         let attributes = entry.get(HEADER_LENGTH..)?;
         let state = tcp_state(entry)?;

@@ -10,8 +10,8 @@ use tokio::io::unix::AsyncFd;
 use super::Mac;
 use super::bpf::{ACCEPT, DROP, READ_IPV4_HEADER_LENGTH, load_u8, load_u16, load_u16_after_header, skip_unless_equal};
 use super::packet_socket::{link_address, receive_batch, register};
-use crate::base::ip_version::IpVersion;
-use crate::wire::udp::{Datagram, UDP};
+use vipcast_base::ip_version::IpVersion;
+use vipcast_wire::udp::{Datagram, UDP};
 
 /// ETH_P_IP and ETH_P_IPV6.
 const IPV4: u16 = 0x0800;
@@ -55,7 +55,7 @@ impl Datagrams {
     }
 
     /// Sends an IPv4 datagram to one host. The kernel chooses the next hop on this link and resolves its MAC address.
-    pub(crate) fn send_unicast_v4(&self, datagram: &Datagram<'_>) -> io::Result<()> {
+    pub fn send_unicast_v4(&self, datagram: &Datagram<'_>) -> io::Result<()> {
         let socket = Socket::new(Domain::IPV4, Type::RAW.nonblocking(), Some(Protocol::from(libc::IPPROTO_RAW)))?;
         socket.bind_device_by_index_v4(NonZeroU32::new(self.index))?;
         socket.send_to(&datagram.encode(), &datagram.to.into()).map(drop)

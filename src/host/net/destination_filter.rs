@@ -21,13 +21,13 @@ const IPV6_FIRST_BYTE: u32 = 0x60;
 
 /// Some addresses, and all loopback and IPv6 link-local ones.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct DestinationFilter {
+pub struct DestinationFilter {
     v4: BTreeSet<Ipv4Addr>,
     v6: BTreeSet<Ipv6Addr>,
 }
 
 impl DestinationFilter {
-    pub(crate) fn new(addresses: impl IntoIterator<Item = IpAddr>) -> Self {
+    pub fn new(addresses: impl IntoIterator<Item = IpAddr>) -> Self {
         let mut filter = Self { v4: BTreeSet::new(), v6: [Ipv6Addr::LOCALHOST].into() };
         for address in addresses {
             // The link of each pod can have a link-local address, and a program has no room for them all.
@@ -42,7 +42,7 @@ impl DestinationFilter {
         filter
     }
 
-    pub(crate) fn allows(&self, address: IpAddr) -> bool {
+    pub fn allows(&self, address: IpAddr) -> bool {
         match address.to_canonical() {
             IpAddr::V4(address) => address.is_loopback() || self.v4.contains(&address),
             IpAddr::V6(address) => address.is_unicast_link_local() || self.v6.contains(&address),
@@ -53,7 +53,7 @@ impl DestinationFilter {
     ///
     /// # Errors
     /// If the kernel rejects the program, as it does for hundreds of addresses. The listener then has no filter.
-    pub(crate) fn attach(&self, listener: &SockRef<'_>) -> io::Result<()> {
+    pub fn attach(&self, listener: &SockRef<'_>) -> io::Result<()> {
         let result = listener.attach_filter(&self.program());
         if result.is_err() {
             // The previous filter would drop the connections to a new address. There may be none.

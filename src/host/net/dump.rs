@@ -21,7 +21,7 @@ pub(super) async fn links<T: Send + 'static>(select: fn(&LinkMessage) -> Option<
 }
 
 /// Lists the names of all links, and then their altnames. Blocks.
-pub(crate) fn link_names() -> io::Result<Vec<String>> {
+pub fn link_names() -> io::Result<Vec<String>> {
     let select = |payload: &[u8]| parse_link(&LinkMessage::parse(payload).ok()?);
     let links = Socket::open(NETLINK_ROUTE)?.dump(link_dump_request(), select)?;
     let names = links.iter().map(|(_, link)| &link.name);
@@ -41,7 +41,7 @@ pub(super) async fn addresses(family: AddressFamily) -> Result<Vec<AddressMessag
 }
 
 /// Lists all addresses, including VIPs, each with the index of its link.
-pub(crate) async fn interface_addresses() -> Result<Vec<(IpAddr, u32)>, Error> {
+pub async fn interface_addresses() -> Result<Vec<(IpAddr, u32)>, Error> {
     select_addresses(AddressFamily::Unspec, |message| Some((address_of(&message)?, message.header.index))).await
 }
 
@@ -93,7 +93,7 @@ async fn run_dump<T: Send + 'static>(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::host::namespace::{ip, isolate};
+    use crate::namespace::{ip, isolate};
 
     #[test]
     fn the_names_of_all_links_precede_the_altnames() {

@@ -26,8 +26,8 @@ use self::tunnel::Tunnel;
 use super::step::StepError;
 use super::{Firewall, MarkMask, conntrack};
 
-pub(crate) use super::vxlan::Hop;
-pub(crate) use plan::{Peer, Plan, Policy, Route};
+pub use super::vxlan::Hop;
+pub use plan::{Peer, Plan, Policy, Route};
 pub(super) use tunnel::ADDRESS as TUNNEL_ADDRESS;
 
 /// The name of the tunnel interface, of the guard table, and of the socket that reserves them.
@@ -39,7 +39,7 @@ pub(super) const SENDER_LIFETIME: Duration = Duration::from_secs(3);
 /// The payload of a probe. It is not a VXLAN header, so the receiver discards it after its firewall has accepted it.
 const PROBE: &[u8] = b"\0vipcast tunnel probe";
 /// How often [`Egress::apply`] must run while the plan has a tunnel, so that the guard does not expire.
-pub(crate) const REFRESH_INTERVAL: Duration = Duration::from_secs(15);
+pub const REFRESH_INTERVAL: Duration = Duration::from_secs(15);
 
 /// What the kernel needs for the nftables rules, as shown in errors.
 const NFTABLES: &str = "to be Linux 5.12 or later, with the modules nf_tables, nft_ct, nft_nat, nft_chain_nat and, for \
@@ -47,7 +47,7 @@ const NFTABLES: &str = "to be Linux 5.12 or later, with the modules nf_tables, n
 
 /// This process's part of the kernel state. All methods block.
 #[derive(Debug)]
-pub(crate) struct Egress {
+pub struct Egress {
     mask: MarkMask,
     /// `None` while the plan is empty.
     table: Option<InstalledTable>,
@@ -75,19 +75,19 @@ struct Forwarding {
 
 /// The result of applying a plan.
 #[derive(Debug, Default)]
-pub(crate) struct Applied {
-    pub(crate) errors: Vec<StepError>,
+pub struct Applied {
+    pub errors: Vec<StepError>,
     /// The number of deleted conntrack entries.
-    pub(crate) flushed: usize,
+    pub flushed: usize,
 }
 
 impl Egress {
-    pub(crate) fn new(mask: MarkMask) -> Self {
+    pub fn new(mask: MarkMask) -> Self {
         Self { mask, table: None, forwarding: None, conntrack_plan: Plan::default() }
     }
 
     /// Makes the kernel state match `plan`. Pods on the owner are translated even if the tunnel fails.
-    pub(crate) fn apply(&mut self, plan: &Plan) -> Applied {
+    pub fn apply(&mut self, plan: &Plan) -> Applied {
         let mut applied = Applied::default();
         if let Err(error) = self.apply_forwarding(plan) {
             applied.errors.push(error);
@@ -112,7 +112,7 @@ impl Egress {
     /// Probes the tunnel, and returns for each node whether its packets have recently passed this node's firewall.
     ///
     /// An owner probes only the nodes whose packets it receives, so its probes confirm both directions.
-    pub(crate) fn probe(&self, peers: &BTreeMap<String, Peer>) -> BTreeMap<String, bool> {
+    pub fn probe(&self, peers: &BTreeMap<String, Peer>) -> BTreeMap<String, bool> {
         let mut results = BTreeMap::new();
         for (node, peer) in peers {
             let result = self.probe_peer(peer);
@@ -125,7 +125,7 @@ impl Egress {
     }
 
     /// Whether the rules that record tunnel packets are installed. Without them, every peer is silent.
-    pub(crate) fn can_probe(&self) -> bool {
+    pub fn can_probe(&self) -> bool {
         self.table.as_ref().is_some_and(|table| table.plan.tunnel_port.is_some())
     }
 
@@ -141,18 +141,18 @@ impl Egress {
     }
 
     /// Tests whether the kernel would accept the rules, without installing any.
-    pub(crate) fn check() -> Result<(), StepError> {
+    pub fn check() -> Result<(), StepError> {
         Firewall::check_egress().map_err(nftables_error)
     }
 
     /// Removes the tunnel and the guard of an earlier process, unless a running process uses them.
-    pub(crate) fn remove_leftovers() -> Result<(), StepError> {
+    pub fn remove_leftovers() -> Result<(), StepError> {
         let Ok(mut forwarding) = Forwarding::claim() else { return Ok(()) };
         forwarding.remove()
     }
 
     /// Removes kube-vip's egress tables, which outlive it. Their names include its `instance` name, if it had one.
-    pub(crate) fn remove_kube_vip_tables(instance: Option<&str>) -> Result<(), StepError> {
+    pub fn remove_kube_vip_tables(instance: Option<&str>) -> Result<(), StepError> {
         let prefix = instance.map_or_else(|| "kube_vip".to_owned(), |instance| format!("kube_vip_{instance}"));
         Firewall::remove_kube_vip_tables(&prefix).map_err(StepError::of("remove kube-vip's nftables tables", NFTABLES))
     }

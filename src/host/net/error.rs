@@ -9,8 +9,8 @@ use std::time::Duration;
 use rtnetlink::packet_core::ErrorMessage;
 
 use super::lan;
-use crate::base::message::Message;
-use crate::wire::arp::Mac;
+use vipcast_base::message::Message;
+use vipcast_wire::arp::Mac;
 
 /// EPERM: a capability is missing. Like the codes below, it is negated, as in a netlink reply.
 const EPERM: i32 = -libc::EPERM;
@@ -65,11 +65,11 @@ pub enum Error {
 
 impl Error {
     /// Whether the kernel has refused to create an object because it exists.
-    pub(crate) fn is_duplicate(&self) -> bool {
+    pub fn is_duplicate(&self) -> bool {
         matches!(self, Self::Kernel { source: rtnetlink::Error::NetlinkError(reply), .. } if reply.raw_code() == EEXIST)
     }
 
-    pub(crate) fn message(&self) -> Message {
+    pub fn message(&self) -> Message {
         match self {
             Self::Socket(error) => Message::plain(format!("open a netlink socket: {error}"))
                 .with_remedy(error.raw_os_error().and_then(descriptor_remedy)),
@@ -145,10 +145,10 @@ pub(super) fn refused(what: &'static str, object: impl ToString, error: &std::io
 
 /// The number of failed requests for addresses and routes. Clones share it.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct FailureCount(Arc<AtomicU64>);
+pub struct FailureCount(Arc<AtomicU64>);
 
 impl FailureCount {
-    pub(crate) fn get(&self) -> u64 {
+    pub fn get(&self) -> u64 {
         self.0.load(Ordering::Relaxed)
     }
 

@@ -28,10 +28,10 @@ use rustix::buffer::spare_capacity;
 use rustix::net::{RecvFlags, recv};
 use socket2::{Domain, Protocol, Socket, Type};
 
-pub(crate) use self::keeper::Keeper;
-pub(crate) use self::port_filter::{FilterTables, Guard};
-pub(crate) use self::ruleset::Ruleset;
-pub(crate) use self::unbound::{LoopLinks, Pings};
+pub use self::keeper::Keeper;
+pub use self::port_filter::{FilterTables, Guard};
+pub use self::ruleset::Ruleset;
+pub use self::unbound::{LoopLinks, Pings};
 use super::step::{StepError, ignore_missing};
 
 /// Runs after DNAT, so that route lookups see the same addresses as `rp_filter` and the reply do.
@@ -75,7 +75,7 @@ impl Firewall {
     ///
     /// # Errors
     /// If the netlink socket cannot be opened.
-    pub fn new() -> io::Result<Self> {
+    pub(crate) fn new() -> io::Result<Self> {
         let protocol = Protocol::from(libc::NETLINK_NETFILTER);
         let socket = Socket::new(Domain::from(libc::AF_NETLINK), Type::RAW, Some(protocol))?;
         // This fails without CAP_NET_ADMIN, which the first update reports.
@@ -85,7 +85,7 @@ impl Firewall {
 
     /// Why the kernel refuses a table with an owner. The version does not tell, because distributions backport them.
     /// `None` if it accepts one, or if this process may not ask. The transaction is never committed.
-    pub(crate) fn find_refusal() -> Option<StepError> {
+    pub fn find_refusal() -> Option<StepError> {
         let result = Self::new().and_then(|firewall| {
             let mut batch = Batch::begin(&firewall.name);
             batch.add_table();

@@ -16,7 +16,7 @@ use rtnetlink::packet_route::rule::{RuleAttribute, RuleMessage};
 
 /// The bits that vipcast may change. The configuration guarantees at least four.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct MarkMask(u32);
+pub struct MarkMask(u32);
 
 /// A value, and the bits in which it is set or compared.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -59,7 +59,7 @@ impl Fwmark {
 }
 
 impl MarkMask {
-    pub(crate) const fn new(bits: u32) -> Self {
+    pub const fn new(bits: u32) -> Self {
         Self(bits)
     }
 

@@ -16,8 +16,8 @@ use socket2::SockRef;
 use super::monitor::{Match, filter_accepting};
 use super::routing::{all_default_routes, links_of, routers_of};
 use super::{Error, Link, Links};
-use crate::base::clock::now;
-use crate::base::time::Instant;
+use vipcast_base::time::Instant;
+use vipcast_runtime::clock::now;
 
 /// A route can also go without a trace, as with its nexthop object. A listing therefore expires after this time.
 const MIN_LIFETIME: Duration = Duration::from_secs(59);
@@ -26,7 +26,7 @@ const LIFETIME_PER_COST: u32 = 1000;
 
 /// The result of [`super::gateways`], for a caller that asks often.
 #[derive(Debug, Default)]
-pub(crate) struct GatewayCache(Option<Listing>);
+pub struct GatewayCache(Option<Listing>);
 
 #[derive(Debug)]
 struct Listing {
@@ -40,7 +40,7 @@ struct Listing {
 }
 
 impl GatewayCache {
-    pub(crate) async fn get(&mut self, links: &Links) -> Result<BTreeSet<IpAddr>, Error> {
+    pub async fn get(&mut self, links: &Links) -> Result<BTreeSet<IpAddr>, Error> {
         let listing = match self.0.take() {
             Some(listing) if listing.is_current(links) => listing,
             Some(_) | None => Listing::read(links).await?,

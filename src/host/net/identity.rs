@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 
-use crate::base::ip_version::IpVersion;
-use crate::base::peer::BGP_PORT;
+use vipcast_base::ip_version::IpVersion;
+use vipcast_base::peer::BGP_PORT;
 
 /// Documentation addresses (RFC 5737, RFC 3849), which only a default route matches. Nothing is sent to them.
 const DEFAULT_ROUTE_TARGETS: [IpAddr; 2] =
@@ -73,7 +73,7 @@ fn hash_to_id(address: Ipv6Addr) -> Ipv4Addr {
 }
 
 /// The source address that the kernel would choose, with its scope and port 0. Sends nothing.
-pub(crate) fn source_towards(target: SocketAddr) -> Option<SocketAddr> {
+pub fn source_towards(target: SocketAddr) -> Option<SocketAddr> {
     let wildcard = IpVersion::of(target.ip()).unspecified();
     let socket = UdpSocket::bind(SocketAddr::new(wildcard, 0)).ok()?;
     // Connecting a UDP socket only looks up the route.

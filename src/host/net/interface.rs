@@ -11,9 +11,9 @@ use rustix::net::netdevice::{index_to_name, name_to_index};
 use super::{Error, dump, netlink};
 
 /// The name of the loopback interface.
-pub(crate) const LOOPBACK_NAME: &str = "lo";
+pub const LOOPBACK_NAME: &str = "lo";
 /// Its index in every network namespace.
-pub(crate) const LOOPBACK: u32 = 1;
+pub const LOOPBACK: u32 = 1;
 
 /// The index and primary name of an interface.
 pub(super) struct Interface {
@@ -36,7 +36,7 @@ pub(super) fn names(interfaces: Vec<Interface>) -> Vec<String> {
 
 /// Resolves an interface altname to the primary name, which socket options, `/proc` and `/sys` need. Any other name is
 /// returned unchanged, so that a missing interface is reported by the operation that uses it.
-pub(crate) fn primary_name(name: &str) -> String {
+pub fn primary_name(name: &str) -> String {
     resolve_name(name).unwrap_or_else(|| name.to_owned())
 }
 

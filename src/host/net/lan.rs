@@ -13,8 +13,8 @@ use tokio::io::unix::AsyncFd;
 use super::bpf::{ACCEPT, DROP, load_u32, skip_if_above, skip_if_below, skip_unless_equal};
 use super::packet_socket::{ARP, arp_socket, link_address, ndp_socket, receive_batch, register};
 use super::{ArpResponder, NdpResponder};
-use crate::wire::arp::{Mac, Operation, Packet};
-use crate::wire::ndp::{self, Message};
+use vipcast_wire::arp::{Mac, Operation, Packet};
+use vipcast_wire::ndp::{self, Message};
 
 /// Packets are truncated to this length, which covers all fields that are used.
 const READ_LENGTH: usize = 64;
@@ -47,7 +47,7 @@ pub struct ObservedClaim {
 
 /// One packet that a node sends about an address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum LanPacket {
+pub enum LanPacket {
     /// A gratuitous ARP request, which RFC 5227 §3 prescribes, or an unsolicited Neighbor Advertisement.
     Announcement(IpAddr),
     /// A gratuitous ARP reply, for devices that accept only this form.
@@ -58,7 +58,7 @@ pub(crate) enum LanPacket {
 /// ARP and NDP sockets on one link. They must be reopened if the link is recreated.
 #[derive(Debug)]
 pub struct Lan {
-    index: u32,
+    pub index: u32,
     mac: Mac,
     arp: AsyncFd<Socket>,
     /// `None` if IPv6 is unavailable on the link.
@@ -70,7 +70,7 @@ impl Lan {
     ///
     /// # Errors
     /// Without CAP_NET_RAW, or when the link has gone.
-    pub(crate) fn on_link(index: u32, mac: Mac) -> io::Result<Self> {
+    pub fn on_link(index: u32, mac: Mac) -> io::Result<Self> {
         // No ARP packet is received until the caller names the addresses that it listens for.
         let arp = arp_socket(index, &sender_filter(&[]))?;
         let ndp = advertisement_socket(index).ok();
@@ -78,36 +78,36 @@ impl Lan {
     }
 
     /// Opens a responder for IPv6 addresses that are not bound on this link.
-    pub(crate) fn ndp_responder(&self) -> io::Result<NdpResponder> {
+    pub fn ndp_responder(&self) -> io::Result<NdpResponder> {
         NdpResponder::open(self.index, self.mac)
     }
 
     /// Opens a responder for IPv4 addresses that are not bound on this link.
-    pub(crate) fn arp_responder(&self) -> io::Result<ArpResponder> {
+    pub fn arp_responder(&self) -> io::Result<ArpResponder> {
         ArpResponder::open(self.index, self.mac)
     }
 
     /// The link's index.
-    pub(crate) const fn index(&self) -> u32 {
+    pub const fn index(&self) -> u32 {
         self.index
     }
 
     /// Whether the sockets belong to the link with this index and MAC address.
     #[must_use]
-    pub(crate) fn is_on_link(&self, index: u32, mac: Mac) -> bool {
+    pub fn is_on_link(&self, index: u32, mac: Mac) -> bool {
         self.index == index && self.mac == mac
     }
 
     /// Retries opening the NDP socket, in case IPv6 has become available.
-    pub(crate) fn reopen_ndp(&mut self) {
+    pub fn reopen_ndp(&mut self) {
         if self.ndp.is_none() {
             self.ndp = advertisement_socket(self.index).ok();
         }
     }
 
     /// Leaves the sockets as they are if IPv6 was unavailable when they were opened.
-    #[cfg(test)]
-    pub(crate) fn close_ndp(&mut self) {
+    #[cfg(any(test, feature = "testing"))]
+    pub fn close_ndp(&mut self) {
         self.ndp = None;
     }
 
@@ -122,7 +122,7 @@ impl Lan {
     }
 
     /// Restricts received ARP packets to the sender addresses from `first` to `last`.
-    pub(crate) fn listen_between(&self, first: Ipv4Addr, last: Ipv4Addr) -> io::Result<()> {
+    pub fn listen_between(&self, first: Ipv4Addr, last: Ipv4Addr) -> io::Result<()> {
         self.arp.get_ref().attach_filter(&sender_range_filter(first, last))
     }
 
@@ -131,7 +131,7 @@ impl Lan {
     ///
     /// # Errors
     /// If a packet cannot be sent.
-    #[cfg(test)]
+    #[cfg(any(test, feature = "testing"))]
     pub fn announce(&self, address: IpAddr) -> io::Result<()> {
         self.send(LanPacket::Announcement(address))?;
         match address {
@@ -141,7 +141,7 @@ impl Lan {
     }
 
     /// Sends one packet with one system call.
-    pub(crate) fn send(&self, packet: LanPacket) -> io::Result<()> {
+    pub fn send(&self, packet: LanPacket) -> io::Result<()> {
         match packet {
             LanPacket::Announcement(IpAddr::V4(v4)) => {
                 self.send_arp(Packet::announcement(Operation::Request, self.mac, v4))
@@ -158,7 +158,7 @@ impl Lan {
     ///
     /// # Errors
     /// If the packet cannot be sent.
-    pub(crate) fn probe(&self, address: IpAddr) -> io::Result<()> {
+    pub fn probe(&self, address: IpAddr) -> io::Result<()> {
         match address {
             IpAddr::V4(v4) => self.send_arp(Packet::probe(self.mac, v4)),
             IpAddr::V6(v6) => self.send_ndp(&ndp::neighbor_solicitation(v6, self.mac), ndp::solicited_node(v6)),
@@ -176,7 +176,7 @@ impl Lan {
     }
 
     /// Collects the hosts that claim each address during `time`.
-    pub(crate) async fn collect_claims(&self, time: Duration) -> BTreeMap<IpAddr, Vec<Mac>> {
+    pub async fn collect_claims(&self, time: Duration) -> BTreeMap<IpAddr, Vec<Mac>> {
         let mut hosts: BTreeMap<IpAddr, Vec<Mac>> = BTreeMap::new();
         let listen = async {
             while let Ok(claims) = self.receive_claims().await {
@@ -197,7 +197,7 @@ impl Lan {
     ///
     /// # Errors
     /// If the link is gone. The sockets must then be reopened.
-    pub(crate) async fn receive_claims(&self) -> io::Result<Vec<ObservedClaim>> {
+    pub async fn receive_claims(&self) -> io::Result<Vec<ObservedClaim>> {
         let claims: Vec<ObservedClaim> = tokio::select! {
             packets = receive_batch(&self.arp, READ_LENGTH) => {
                 packets?.iter().filter_map(|packet| arp_claim(packet)).collect()

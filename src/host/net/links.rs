@@ -27,11 +27,11 @@ use super::interface::{LOOPBACK_NAME, link_name};
 use super::mark::{address_of, has_kube_vip_subnet_form, has_vip_form, is_host, is_never_source, owner_of};
 use super::monitor::ignoring_bound_vips;
 use super::{Error, drive, dump};
-use crate::base::clock::now;
-use crate::base::publish;
-use crate::base::time::LogThrottle;
-use crate::base::vip::KubeVipMasks;
-use crate::wire::arp::Mac;
+use vipcast_base::time::LogThrottle;
+use vipcast_base::vip::KubeVipMasks;
+use vipcast_runtime::clock::now;
+use vipcast_runtime::publish;
+use vipcast_wire::arp::Mac;
 
 /// The interval of full resyncs, in case a notification was lost.
 const RESYNC_INTERVAL: Duration = Duration::from_secs(300);
@@ -56,7 +56,7 @@ pub struct Link {
     pub mac: Option<Mac>,
     altnames: Vec<String>,
     /// Ordered from oldest to newest. Copies of a link share them, because kube-proxy can add thousands.
-    addresses: Arc<Vec<Address>>,
+    pub addresses: Arc<Vec<Address>>,
     /// The bridge or bond that this link is an external port of.
     uplink_of: Option<u32>,
     /// The parent link, if this is a VLAN.
@@ -69,7 +69,7 @@ pub struct Link {
     has_arp: bool,
     is_dummy: bool,
     /// Whether it is IP over InfiniBand, whose hardware addresses have 20 bytes.
-    pub(crate) is_infiniband: bool,
+    pub is_infiniband: bool,
 }
 
 impl Link {
@@ -101,34 +101,34 @@ impl Link {
     }
 
     /// The primary name and all altnames.
-    pub(crate) fn names(&self) -> impl Iterator<Item = &String> {
+    pub fn names(&self) -> impl Iterator<Item = &String> {
         std::iter::once(&self.name).chain(&self.altnames)
     }
 
     /// Whether `name` is the primary name or an altname.
-    pub(crate) fn is_named(&self, name: &str) -> bool {
+    pub fn is_named(&self, name: &str) -> bool {
         self.names().any(|candidate| candidate == name)
     }
 
     /// Whether it exists to hold the Service addresses of IPVS.
-    pub(crate) fn is_for_ipvs(&self) -> bool {
+    pub fn is_for_ipvs(&self) -> bool {
         self.name == IPVS || self.name == KUBE_ROUTER_IPVS
     }
 
     /// Whether it only holds addresses and leads to no other host, as `lo` and a dummy interface do.
-    pub(crate) fn is_local_only(&self) -> bool {
+    pub fn is_local_only(&self) -> bool {
         self.name == LOOPBACK_NAME || self.is_dummy
     }
 
     /// Whether ARP and NDP can be answered on it now. The traffic of a port belongs to its bridge or bond, but a member
     /// of a VRF has its own subnets.
-    pub(crate) fn is_on_a_lan(&self) -> bool {
+    pub fn is_on_a_lan(&self) -> bool {
         let receives_traffic = !self.is_port || self.subnet_addresses().next().is_some();
         self.has_carrier && self.has_arp && self.mac.is_some() && receives_traffic
     }
 
     /// The link that connects it to its LAN: the parent of a macvlan or an ipvlan, and otherwise itself.
-    pub(crate) fn device<'a>(&'a self, links: &'a Links) -> &'a Self {
+    pub fn device<'a>(&'a self, links: &'a Links) -> &'a Self {
         self.stacked_on.and_then(|index| links.get(&index)).unwrap_or(self)
     }
 
@@ -145,7 +145,7 @@ impl Link {
     }
 
     /// Like [`Self::own`], but also without the VIPs that have a subnet's prefix length.
-    pub(crate) fn without_vips(&self, masks: &KubeVipMasks) -> Vec<IpAddr> {
+    pub fn without_vips(&self, masks: &KubeVipMasks) -> Vec<IpAddr> {
         if self.is_for_ipvs() {
             return Vec::new();
         }
@@ -180,7 +180,7 @@ impl Link {
     }
 
     /// The usable, routable addresses that are not host prefixes, in order of preference.
-    pub(crate) fn subnet_addresses(&self) -> impl Iterator<Item = IpNetwork> {
+    pub fn subnet_addresses(&self) -> impl Iterator<Item = IpNetwork> {
         self.addresses().into_iter().filter(|network| {
             let is_host_prefix = *network == IpNetwork::from(network.ip());
             !is_host_prefix && is_routable(&network.ip())
@@ -192,7 +192,7 @@ impl Link {
 pub type Links = BTreeMap<u32, Link>;
 
 /// The index of the link with this primary name or altname.
-pub(crate) fn index_of(links: &Links, name: &str) -> Option<u32> {
+pub fn index_of(links: &Links, name: &str) -> Option<u32> {
     let (index, _) = links.iter().find(|(_, link)| link.is_named(name))?;
     Some(*index)
 }
@@ -219,7 +219,7 @@ pub fn without_carrier(links: &Links, index: u32) -> Option<String> {
 
 /// An address of a link. vipcast's VIPs and other addresses that cannot be a source are not tracked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Address {
+pub struct Address {
     network: IpNetwork,
     rank: Rank,
     /// Whether it looks like another program's VIP: a deprecated host address, as kube-vip binds them.
@@ -245,7 +245,7 @@ enum Rank {
 }
 
 /// Whether an address is neither a loopback nor a link-local address.
-pub(crate) const fn is_routable(ip: &IpAddr) -> bool {
+pub const fn is_routable(ip: &IpAddr) -> bool {
     match ip {
         IpAddr::V4(v4) => !v4.is_loopback() && !v4.is_link_local(),
         IpAddr::V6(v6) => !v6.is_loopback() && !v6.is_unicast_link_local(),
@@ -340,7 +340,7 @@ fn parse_address(message: &AddressMessage) -> Option<Address> {
 
 /// Watches all links.
 #[derive(Debug)]
-pub(crate) struct LinkWatch {
+pub struct LinkWatch {
     subscription: Subscription,
     links: publish::Sender<Links>,
 }
@@ -359,14 +359,14 @@ impl LinkWatch {
     ///
     /// # Errors
     /// If a netlink socket cannot be opened, or if the kernel does not list them.
-    pub(crate) async fn new() -> Result<(Self, publish::Receiver<Links>), Error> {
+    pub async fn new() -> Result<(Self, publish::Receiver<Links>), Error> {
         let (subscription, links) = Subscription::open().await?;
         let (tx, rx) = publish::channel(links);
         Ok((Self { subscription, links: tx }, rx))
     }
 
     /// Publishes changes forever. While listing fails, the last known state is kept.
-    pub(crate) async fn run(mut self) {
+    pub async fn run(mut self) {
         let mut log_throttle = LogThrottle::default();
         let mut resync_in = RESYNC_INTERVAL;
         loop {

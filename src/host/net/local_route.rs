@@ -12,7 +12,7 @@ use super::mark::PROTOCOL;
 use super::netlink::kernel_family;
 use super::routes::{destination, host_route};
 use super::{Error, dump};
-use crate::base::ip_version::IpVersion;
+use vipcast_base::ip_version::IpVersion;
 
 /// The lifetime of an IPv6 route in seconds. The announcer refreshes the route whenever it verifies its VIPs, and this
 /// covers two such intervals. The route may outlive the lease, because the kernel answers no Neighbor Solicitation for

@@ -11,8 +11,8 @@ use rtnetlink::packet_route::address::{
 
 use super::identity::is_global;
 use super::owner::Owner;
-use crate::base::ip_version::IpVersion;
-use crate::base::time::FOREVER;
+use vipcast_base::ip_version::IpVersion;
+use vipcast_base::time::FOREVER;
 
 /// The protocol number that marks vipcast's addresses, routes and policy rules; `ip -d address` shows `proto 0x76`.
 /// Kernels before 5.18 ignore IFA_PROTO, so only configured VIPs are removed there.

@@ -32,8 +32,8 @@ use super::links::kind_of;
 use super::mark::{PROTOCOL, address_of};
 use super::netlink::skip_message;
 use super::packet_socket::register;
-use crate::base::clock::{now, sleep_until};
-use crate::base::time::{Instant, LogThrottle};
+use vipcast_base::time::{Instant, LogThrottle};
+use vipcast_runtime::clock::{now, sleep_until};
 
 /// Network managers remove objects one by one. This delay lets one restoration cover them all.
 const SETTLE_DELAY: Duration = Duration::from_millis(20);
@@ -62,7 +62,7 @@ const NFT_HEADER_LENGTH: usize = 4;
 
 /// Watches the state of one [`Subject`]. The default watches nothing.
 #[derive(Debug, Default)]
-pub(crate) struct Monitor {
+pub struct Monitor {
     subject: Option<Subject>,
     listeners: Vec<Listener>,
     /// When to report a change that has been received.
@@ -74,7 +74,7 @@ pub(crate) struct Monitor {
 impl Monitor {
     /// Subscribes to the notifications. A failure is only logged, because callers also verify their state periodically.
     /// Must be called inside a tokio runtime.
-    pub(crate) fn open(subject: Subject) -> Self {
+    pub fn open(subject: Subject) -> Self {
         let mut monitor = Self { subject: Some(subject), ..Self::default() };
         for subscription in subject.subscriptions() {
             match Listener::open(subscription) {
@@ -86,14 +86,14 @@ impl Monitor {
     }
 
     /// Changes the subject, unless it is the current one.
-    pub(crate) fn watch(&mut self, subject: Option<Subject>) {
+    pub fn watch(&mut self, subject: Option<Subject>) {
         if subject != self.subject {
             *self = subject.map(Self::open).unwrap_or_default();
         }
     }
 
     /// Waits until the state has to be restored. Cancel-safe.
-    pub(crate) async fn changed(&mut self) {
+    pub async fn changed(&mut self) {
         let report_at = match self.report_at {
             Some(report_at) => report_at,
             None => {
@@ -236,7 +236,7 @@ impl RateLimit {
 
 /// The kernel state of one feature.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Subject {
+pub enum Subject {
     /// The return path's policy rules and routes, and the default routes that provide its gateways.
     ReturnPath,
     /// The tunnel with its address, routes and policy rules, and the guard table.

@@ -13,8 +13,8 @@ use tokio::io::unix::AsyncFd;
 
 use super::bpf::{ACCEPT, DROP, load_u8, skip_unless_equal};
 use super::packet_socket::{IPV6, receive_batch, responder_socket};
-use crate::wire::arp::Mac;
-use crate::wire::ndp;
+use vipcast_wire::arp::Mac;
+use vipcast_wire::ndp;
 
 /// Memberships count against `net.core.optmem_max`, which defaults to 20 KiB per socket before Linux 6.9.
 const GROUPS_PER_SOCKET: usize = 128;
@@ -35,7 +35,7 @@ const SOLICITATIONS: [SockFilter; 6] = [
 
 /// Answers Neighbor Solicitations on one link.
 #[derive(Debug)]
-pub(crate) struct NdpResponder {
+pub struct NdpResponder {
     index: u32,
     mac: Mac,
     socket: AsyncFd<Socket>,
@@ -67,7 +67,7 @@ impl NdpResponder {
     }
 
     /// Receives the solicitations for one more target. A failure leaves the other targets unaffected.
-    pub(crate) fn join(&mut self, target: Ipv6Addr) -> io::Result<()> {
+    pub fn join(&mut self, target: Ipv6Addr) -> io::Result<()> {
         let group = ndp::solicited_node(target);
         if let Some(targets) = self.memberships.iter_mut().find_map(|memberships| memberships.groups.get_mut(&group)) {
             *targets += 1;
@@ -88,7 +88,7 @@ impl NdpResponder {
     }
 
     /// Undoes [`Self::join`].
-    pub(crate) fn leave(&mut self, target: Ipv6Addr) -> io::Result<()> {
+    pub fn leave(&mut self, target: Ipv6Addr) -> io::Result<()> {
         let group = ndp::solicited_node(target);
         for memberships in &mut self.memberships {
             let Some(targets) = memberships.groups.get_mut(&group) else { continue };
@@ -102,7 +102,7 @@ impl NdpResponder {
     }
 
     /// Answers for the targets that are still owned, until the socket fails. Cancel-safe.
-    pub(crate) async fn serve(&self, is_owned: impl Fn(Ipv6Addr) -> bool) -> io::Error {
+    pub async fn serve(&self, is_owned: impl Fn(Ipv6Addr) -> bool) -> io::Error {
         loop {
             let frames = match receive_batch(&self.socket, READ_LENGTH).await {
                 Ok(frames) => frames,
@@ -123,7 +123,7 @@ impl NdpResponder {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::host::net::packet_socket::register;
+    use crate::net::packet_socket::register;
 
     #[tokio::test]
     async fn failed_join_keeps_existing_groups() {

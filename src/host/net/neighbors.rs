@@ -16,22 +16,22 @@ use rtnetlink::sys::protocols::NETLINK_ROUTE;
 
 use super::netlink::Socket;
 use super::routing::route_lookup;
-use crate::base::clock::now;
+use vipcast_runtime::clock::now;
 
 /// How often the state of a probed entry is read.
 const POLL_INTERVAL: Duration = Duration::from_millis(4);
 
 /// A neighbor on a link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct NextHop {
+pub struct NextHop {
     /// The index of the interface.
-    pub(crate) link: u32,
-    pub(crate) address: IpAddr,
+    pub link: u32,
+    pub address: IpAddr,
 }
 
 impl NextHop {
     /// The neighbor that receives packets for `destination`. `None` without a route to another host.
-    pub(crate) fn towards(destination: IpAddr) -> Option<Self> {
+    pub fn towards(destination: IpAddr) -> Option<Self> {
         let request = RouteNetlinkMessage::GetRoute(route_lookup(destination));
         let mut socket = Socket::open(NETLINK_ROUTE).ok()?;
         let route: RouteMessage = socket.get(request).ok()??;
@@ -117,11 +117,7 @@ impl NextHop {
 
 /// Sends one probe to each neighbor, and returns whether it answered in time. Those that cannot be probed are left out.
 /// Unless `is_urgent`, a probe that the kernel is still repeating is not restarted.
-pub(crate) fn probe(
-    neighbors: BTreeSet<NextHop>,
-    timeout: Duration,
-    is_urgent: bool,
-) -> io::Result<BTreeMap<NextHop, bool>> {
+pub fn probe(neighbors: BTreeSet<NextHop>, timeout: Duration, is_urgent: bool) -> io::Result<BTreeMap<NextHop, bool>> {
     let mut socket = Socket::open(NETLINK_ROUTE)?;
     let mut answers: BTreeMap<NextHop, bool> = BTreeMap::new();
     for neighbor in neighbors {

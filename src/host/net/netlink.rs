@@ -14,7 +14,7 @@ use rtnetlink::packet_route::AddressFamily;
 use socket2::SockRef;
 
 use super::error::{Error, refused};
-use crate::base::ip_version::IpVersion;
+use vipcast_base::ip_version::IpVersion;
 
 /// The kernel sends dumps in datagrams of up to 32 KiB, unless a single message is larger.
 const BUFFER_SIZE: usize = 1 << 16;

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use crate::base::time::Instant;
+use vipcast_base::time::Instant;
 
 /// How far a sender may run ahead of the rate. It lets a few VIPs be announced at once, and saves wakeups.
 const MAX_BURST: Duration = Duration::from_millis(10);
@@ -15,7 +15,7 @@ const MAX_BURST: Duration = Duration::from_millis(10);
 /// The packet budgets of all interfaces. Clones share them, so that announcements and conflict probes count together.
 /// The rate is unlimited until it is set.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Pacer(Arc<Mutex<Budgets>>);
+pub struct Pacer(Arc<Mutex<Budgets>>);
 
 #[derive(Debug, Default)]
 struct Budgets {
@@ -27,7 +27,7 @@ struct Budgets {
 
 impl Pacer {
     /// Sets the packets per second and interface.
-    pub(crate) fn set_rate(&self, rate: u32) {
+    pub fn set_rate(&self, rate: u32) {
         self.budgets().per_packet = Duration::from_secs(1) / rate.max(1);
     }
 
@@ -39,7 +39,7 @@ impl Pacer {
     }
 
     /// How long a sender must wait, or `None` if it may send now. After the wait there is room for half a burst.
-    pub(crate) fn delay(&self, index: u32, now: Instant) -> Option<Duration> {
+    pub fn delay(&self, index: u32, now: Instant) -> Option<Duration> {
         let ahead = self.budgets().busy_until.get(&index)?.saturating_since(now);
         if ahead < MAX_BURST {
             return None;
@@ -48,7 +48,7 @@ impl Pacer {
     }
 
     /// Counts packets that are sent now, or after the current [`Self::delay`].
-    pub(crate) fn charge(&self, index: u32, packets: u32, now: Instant) {
+    pub fn charge(&self, index: u32, packets: u32, now: Instant) {
         let mut budgets = self.budgets();
         let cost = budgets.per_packet * packets;
         budgets.busy_until.retain(|_, busy_until| now < *busy_until);

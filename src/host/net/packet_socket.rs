@@ -7,8 +7,8 @@ use socket2::{Domain, Protocol, SockAddr, SockAddrStorage, SockFilter, Socket, T
 use tokio::io::unix::AsyncFd;
 
 use super::bpf::{ACCEPT, DROP, load_u8, load_u32, skip_if_above, skip_unless_equal};
-use crate::wire::arp::Mac;
-use crate::wire::ndp;
+use vipcast_wire::arp::Mac;
+use vipcast_wire::ndp;
 
 /// ETH_P_ARP.
 pub(super) const ARP: u16 = 0x0806;

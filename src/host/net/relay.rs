@@ -20,7 +20,7 @@ use std::time::Duration;
 use ipnetwork::IpNetwork;
 use rtnetlink::sys::protocols::NETLINK_ROUTE;
 
-pub(crate) use self::packets::{Connection, Probe, prompt};
+pub use self::packets::{Connection, Probe, prompt};
 pub(super) use self::packets::{echo_request, probe_source};
 pub(super) use self::routes::{Oversize, gateway};
 use super::netlink::Socket;
@@ -29,7 +29,7 @@ use super::vxlan::{Device, Hop, REQUIRES};
 use super::{Firewall, conntrack};
 
 /// The name of the tunnel interface, of the tables that stay after an exit, and of the socket that reserves them.
-pub(crate) const NAME: &str = "vipcast-relay";
+pub const NAME: &str = "vipcast-relay";
 const DEVICE: Device = Device { name: NAME, address: Ipv4Addr::new(127, 118, 0, 3) };
 /// The interface takes any packet. Each route has its own MTU.
 const MTU: u16 = 65_000;
@@ -41,45 +41,45 @@ const NFTABLES: &str = "to be Linux 5.12 or later, with the modules nf_tables, n
 
 /// The desired state on this node, by the addresses and ports of Services.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Plan {
+pub struct Plan {
     /// Where the unknown segments of clients go first.
-    pub(crate) starts: BTreeMap<Start, BTreeSet<SocketAddr>>,
+    pub starts: BTreeMap<Start, BTreeSet<SocketAddr>>,
     /// The destinations that admit only the clients of some networks, which are of their family.
-    pub(crate) clients: BTreeMap<BTreeSet<IpNetwork>, BTreeSet<SocketAddr>>,
+    pub clients: BTreeMap<BTreeSet<IpNetwork>, BTreeSet<SocketAddr>>,
     /// What may come out of the tunnel.
-    pub(crate) received: BTreeSet<SocketAddr>,
+    pub received: BTreeSet<SocketAddr>,
     /// Where the unknown segments from the tunnel go next.
-    pub(crate) onward: BTreeMap<Hop, BTreeSet<SocketAddr>>,
+    pub onward: BTreeMap<Hop, BTreeSet<SocketAddr>>,
     /// The nodes that are probed, which include all that segments go to.
-    pub(crate) peers: BTreeSet<Hop>,
+    pub peers: BTreeSet<Hop>,
     /// The addresses that may send into the tunnel.
-    pub(crate) nodes: BTreeSet<IpAddr>,
+    pub nodes: BTreeSet<IpAddr>,
 }
 
 /// The beginning of a segment's way.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Start {
-    pub(crate) hop: Hop,
+pub struct Start {
+    pub hop: Hop,
     /// How many nodes the segment may visit. The TTL counts them.
-    pub(crate) visits: u8,
+    pub visits: u8,
 }
 
 /// The kernel state, which only one process on a host can have. All methods block.
 #[derive(Debug)]
-pub(crate) struct Relay {
+pub struct Relay {
     port: u16,
     firewall: Firewall,
     /// The last plan that was applied.
     applied: Option<Plan>,
     /// How long the tunnel stays open after this value is dropped. With `None`, it is removed.
-    pub(crate) retention: Option<Duration>,
+    pub retention: Option<Duration>,
     /// An abstract Unix socket, which disappears with the process.
     _claim: UnixDatagram,
 }
 
 impl Relay {
     /// Takes over what an earlier process has left. `port` is the tunnel's.
-    pub(crate) fn claim(port: u16) -> Result<Self, StepError> {
+    pub fn claim(port: u16) -> Result<Self, StepError> {
         let claim = unix::SocketAddr::from_abstract_name(NAME).and_then(|name| UnixDatagram::bind_addr(&name));
         let step = format!("reserve the interface {NAME}, which only one vipcast on a node can use");
         let claim = claim.map_err(StepError::of(step, "Unix sockets"))?;
@@ -93,14 +93,14 @@ impl Relay {
     }
 
     /// Removes what an earlier process has left, unless a running one uses it.
-    pub(crate) fn remove_leftovers() {
+    pub fn remove_leftovers() {
         if Socket::open(NETLINK_ROUTE).is_ok_and(|mut socket| DEVICE.index(&mut socket).is_ok()) {
             drop(Self::claim(0));
         }
     }
 
     /// Tests whether the kernel has what the relay needs, without changing anything.
-    pub(crate) fn check() -> Result<(), StepError> {
+    pub fn check() -> Result<(), StepError> {
         Firewall::new().and_then(|firewall| firewall.check_relay()).map_err(nftables_error)?;
         let support = Socket::open(NETLINK_ROUTE).and_then(|mut socket| Device::check(&mut socket));
         support.map_err(StepError::of(format!("create the interface {NAME}"), REQUIRES))?;
@@ -108,7 +108,7 @@ impl Relay {
     }
 
     /// Makes the kernel state match `plan`, and restores what another program has removed.
-    pub(crate) fn apply(&mut self, plan: &Plan) -> Result<(), StepError> {
+    pub fn apply(&mut self, plan: &Plan) -> Result<(), StepError> {
         packets::check().map_err(StepError::of("open a raw socket, which needs CAP_NET_RAW", "IPv4"))?;
         let tunnel_error = || StepError::of(format!("set up the interface {NAME} on UDP port {}", self.port), REQUIRES);
         let mut socket = Socket::open(NETLINK_ROUTE).map_err(tunnel_error())?;
@@ -124,12 +124,12 @@ impl Relay {
     }
 
     /// The connections whose segments this node has recently passed on.
-    pub(crate) fn connections(&self) -> Result<Vec<Connection>, StepError> {
+    pub fn connections(&self) -> Result<Vec<Connection>, StepError> {
         self.firewall.relayed_connections().map_err(StepError::of("list the forwarded connections", NFTABLES))
     }
 
     /// Removes all state.
-    pub(crate) fn discard(mut self) {
+    pub fn discard(mut self) {
         self.retention = None;
     }
 

@@ -23,7 +23,7 @@ use std::net::IpAddr;
 
 use rtnetlink::sys::protocols::NETLINK_ROUTE;
 
-pub(crate) use self::gateways::{DefaultRoute, default_routes};
+pub use self::gateways::{DefaultRoute, default_routes};
 use self::pass::SyncPass;
 use self::routes::synchronize_routes;
 use self::rules::synchronize_rules;
@@ -32,14 +32,14 @@ pub(super) use self::slot::Slot;
 use self::valid_mark::synchronize_valid_mark;
 use super::netlink::Socket;
 use super::{Firewall, MarkMask, StepError};
-use crate::base::ip_version::IpVersion;
+use vipcast_base::ip_version::IpVersion;
 
 /// What the kernel needs for the nftables rules, as shown in errors.
 const NFTABLES: &str = "to be Linux 5.12 or later, with the modules nf_tables, nft_ct and nft_fib_inet";
 
 /// This process's part of the kernel state. All methods block.
 #[derive(Debug)]
-pub(crate) struct ReturnPath {
+pub struct ReturnPath {
     mask: MarkMask,
     /// The slot of each network, by interface index.
     claims: BTreeMap<u32, Claim>,
@@ -50,13 +50,13 @@ pub(crate) struct ReturnPath {
 }
 
 impl ReturnPath {
-    pub(crate) const fn new(mask: MarkMask) -> Self {
+    pub const fn new(mask: MarkMask) -> Self {
         Self { mask, claims: BTreeMap::new(), marking: None, changed_interfaces: BTreeSet::new() }
     }
 
     /// Makes the kernel state match `networks`, and removes what exited processes have left. An error on one network
     /// does not affect the others.
-    pub(crate) fn apply(&mut self, networks: &[Network], vips: &BTreeSet<IpAddr>) -> Vec<StepError> {
+    pub fn apply(&mut self, networks: &[Network], vips: &BTreeSet<IpAddr>) -> Vec<StepError> {
         let mut errors = Vec::new();
         let slots = self.claim_slots(networks, &mut errors);
         if let Err(error) = self.apply_routing(&slots, &mut errors) {
@@ -128,11 +128,11 @@ impl ReturnPath {
 
 /// An interface whose replies need policy routing.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Network {
-    pub(crate) index: u32,
-    pub(crate) name: String,
+pub struct Network {
+    pub index: u32,
+    pub name: String,
     /// The next hop for each IP version that has one. A point-to-point link needs no address.
-    pub(crate) gateways: BTreeMap<IpVersion, Option<IpAddr>>,
+    pub gateways: BTreeMap<IpVersion, Option<IpAddr>>,
 }
 
 /// The nftables table and what it was built from.

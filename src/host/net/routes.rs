@@ -14,7 +14,7 @@ use super::error::ESRCH;
 use super::mark::host_prefix_length;
 use super::netlink::kernel_family;
 use super::{Error, dump};
-use crate::base::ip_version::IpVersion;
+use vipcast_base::ip_version::IpVersion;
 
 /// A kernel routing table and the attributes of vipcast's routes in it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -59,7 +59,7 @@ impl Table {
 
     /// Like [`Self::add`], but calls `is_owned` just before each request, and skips the address if that is false.
     /// Returns the addresses that the kernel has rejected, each with its error.
-    pub(crate) async fn add_each(
+    pub async fn add_each(
         &self,
         host: &Addresses,
         addresses: &[IpAddr],

@@ -16,7 +16,7 @@ use super::address::open_handle;
 use super::mark::{address_of, host_prefix_length};
 use super::netlink::kernel_family;
 use super::{Error, dump};
-use crate::base::ip_version::IpVersion;
+use vipcast_base::ip_version::IpVersion;
 
 pub(super) const DEFAULT_ROUTE_PREFIX_LENGTH: u8 = 0;
 
@@ -25,7 +25,7 @@ const UNROUTED_V4: [Ipv4Addr; 2] = [Ipv4Addr::new(240, 0, 0, 1), Ipv4Addr::new(2
 const UNROUTED_V6: [Ipv6Addr; 2] =
     [Ipv6Addr::new(0x4000, 0, 0, 0, 0, 0, 0, 1), Ipv6Addr::new(0x3fff, 0, 0, 0, 0, 0, 0, 1)];
 /// One destination per family whose next hop is the default gateway.
-pub(crate) const BEYOND_THE_GATEWAY: [IpAddr; 2] = [IpAddr::V4(UNROUTED_V4[0]), IpAddr::V6(UNROUTED_V6[0])];
+pub const BEYOND_THE_GATEWAY: [IpAddr; 2] = [IpAddr::V4(UNROUTED_V4[0]), IpAddr::V6(UNROUTED_V6[0])];
 
 /// The interfaces of the default routes.
 #[derive(Clone, Copy, Debug)]
@@ -45,7 +45,7 @@ impl Uplinks {
 }
 
 /// The interfaces of all next hops of both default routes. There are none if the kernel cannot be asked.
-pub(crate) async fn uplinks() -> BTreeSet<u32> {
+pub async fn uplinks() -> BTreeSet<u32> {
     let mut indexes = BTreeSet::new();
     let Ok(handle) = open_handle() else { return indexes };
     for destinations in [UNROUTED_V4.map(IpAddr::V4), UNROUTED_V6.map(IpAddr::V6)] {
@@ -56,7 +56,7 @@ pub(crate) async fn uplinks() -> BTreeSet<u32> {
 }
 
 /// The interfaces of all next hops of the routes to `destinations`.
-pub(crate) async fn links_towards(destinations: &[IpAddr]) -> BTreeSet<u32> {
+pub async fn links_towards(destinations: &[IpAddr]) -> BTreeSet<u32> {
     let mut indexes = BTreeSet::new();
     let Ok(handle) = open_handle() else { return indexes };
     for destination in destinations {

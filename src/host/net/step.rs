@@ -1,12 +1,12 @@
 //! The error of a step that configures an optional kernel feature.
 
-use crate::base::message::Message;
 use std::io;
+use vipcast_base::message::Message;
 
 /// A failed step. The text follows "failed to ".
 #[derive(Debug, thiserror::Error)]
 #[error("{}", self.message())]
-pub(crate) struct StepError {
+pub struct StepError {
     /// What was attempted.
     step: String,
     /// The kernel features that the step depends on.
@@ -25,7 +25,7 @@ impl StepError {
         Self::of(step, "CONFIG_IP_MULTIPLE_TABLES and CONFIG_IPV6_MULTIPLE_TABLES")
     }
 
-    pub(crate) fn message(&self) -> Message {
+    pub fn message(&self) -> Message {
         let remedy = match self.source.raw_os_error() {
             Some(libc::EPERM) => Some("grant CAP_NET_ADMIN".to_owned()),
             Some(libc::EOPNOTSUPP | libc::EAFNOSUPPORT | libc::EPROTONOSUPPORT | libc::ENOENT) => {

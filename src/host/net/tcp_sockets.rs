@@ -28,25 +28,25 @@ const REMOTE_PORT_OFFSET: u32 = 22;
 
 /// A TCP socket. IPv4-mapped addresses are given as IPv4.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct TcpSocket {
-    pub(crate) local: SocketAddr,
-    pub(crate) remote: SocketAddr,
+pub struct TcpSocket {
+    pub local: SocketAddr,
+    pub remote: SocketAddr,
     /// The index of the interface that the socket is bound to, or 0.
-    pub(crate) interface: u32,
-    pub(crate) state: TcpState,
+    pub interface: u32,
+    pub state: TcpState,
     /// 0 if no process has the socket open.
-    pub(crate) inode: u32,
+    pub inode: u32,
     /// The cgroup of the process that created the socket (Linux 5.8).
-    pub(crate) cgroup: Option<u64>,
+    pub cgroup: Option<u64>,
     /// The size of its send buffer. [`ClosedSockets`] does not report this.
-    pub(crate) send_buffer: Option<u32>,
+    pub send_buffer: Option<u32>,
     /// Whether any payload was sent. Only [`ClosedSockets`] reports this; a listed socket has `false`.
-    pub(crate) has_sent_data: bool,
+    pub has_sent_data: bool,
 }
 
 /// The state of a [`TcpSocket`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum TcpState {
+pub enum TcpState {
     Connecting,
     Established,
     /// Listening, closing or closed.
@@ -55,7 +55,7 @@ pub(crate) enum TcpState {
 
 /// Which sockets to list. The kernel applies the filter.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Selector {
+pub enum Selector {
     ListeningOn(u16),
     /// The connections with this local port.
     LocalPort(u16),
@@ -69,7 +69,7 @@ pub(super) fn connection_states() -> StateFlags {
 }
 
 /// Lists sockets of both families. Blocks while the kernel walks its socket table.
-pub(crate) fn list(selector: Selector) -> io::Result<Vec<TcpSocket>> {
+pub fn list(selector: Selector) -> io::Result<Vec<TcpSocket>> {
     // A port of zero matches any.
     let (states, source_port, destination_port) = match selector {
         Selector::ListeningOn(port) => (StateFlags::LISTEN, port, 0),
@@ -88,11 +88,11 @@ pub(crate) fn list(selector: Selector) -> io::Result<Vec<TcpSocket>> {
 }
 
 /// A subscription to closed connections. While it exists, the kernel does extra work for each socket that it frees.
-pub(crate) struct ClosedSockets(TokioSocket);
+pub struct ClosedSockets(TokioSocket);
 
 impl ClosedSockets {
     /// Subscribes to the connections with this remote port. Must be called inside a tokio runtime.
-    pub(crate) fn to_port(port: u16) -> io::Result<Self> {
+    pub fn to_port(port: u16) -> io::Result<Self> {
         let mut subscription = TokioSocket::new(NETLINK_SOCK_DIAG)?;
         let socket = subscription.socket_mut();
         SockRef::from(&*socket).attach_filter(&[
@@ -108,7 +108,7 @@ impl ClosedSockets {
     }
 
     /// Waits for the next closed connection.
-    pub(crate) async fn next(&self) -> io::Result<TcpSocket> {
+    pub async fn next(&self) -> io::Result<TcpSocket> {
         loop {
             let (datagram, _) = self.0.recv_from_full().await?;
             let message = NetlinkBuffer::new_checked(datagram.as_slice());

@@ -18,17 +18,17 @@ const REQUIRES: &str = "the module 8021q";
 
 /// A VLAN on a local interface.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Vlan {
+pub struct Vlan {
     /// The index of the interface.
-    pub(crate) parent: u32,
-    pub(crate) tag: u16,
+    pub parent: u32,
+    pub tag: u16,
 }
 
 /// Creates the `desired` interfaces that do not exist, and removes the others that have the mark of `instance`. Returns
 /// each error with the name of its interface, which is empty if the interfaces could not be listed. Blocks.
 ///
 /// The mark is the interface group, which unlike an alias is set by the request that creates the interface.
-pub(crate) fn synchronize(instance: u64, desired: &BTreeMap<String, Vlan>) -> Vec<(String, StepError)> {
+pub fn synchronize(instance: u64, desired: &BTreeMap<String, Vlan>) -> Vec<(String, StepError)> {
     let mark = mark_of(instance);
     let (mut socket, existing) = match list_links(&mark) {
         Ok(listed) => listed,

@@ -23,7 +23,7 @@ use super::interface::{link_lookup, set_ipv4_option};
 use super::mark::PROTOCOL;
 use super::netlink::{Socket, kernel_family};
 use super::step::ignore_missing;
-use crate::base::ip_version::IpVersion;
+use vipcast_base::ip_version::IpVersion;
 
 /// What the kernel needs for a tunnel, as shown in errors.
 pub(super) const REQUIRES: &str = "CONFIG_LWTUNNEL and the modules vxlan, sch_ingress and cls_bpf";
@@ -40,17 +40,14 @@ const CHECKSUM: u16 = 1;
 
 /// The outer addresses of tunnelled packets, of one family.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Hop {
-    pub(crate) from: IpAddr,
-    pub(crate) to: IpAddr,
+pub struct Hop {
+    pub from: IpAddr,
+    pub to: IpAddr,
 }
 
 impl Hop {
     /// The first of the `destinations` for which there is a source of the same family.
-    pub(crate) fn between<'a>(
-        sources: impl Iterator<Item = &'a IpAddr> + Clone,
-        destinations: &[IpAddr],
-    ) -> Option<Self> {
+    pub fn between<'a>(sources: impl Iterator<Item = &'a IpAddr> + Clone, destinations: &[IpAddr]) -> Option<Self> {
         destinations.iter().find_map(|&to| {
             let &from = sources.clone().find(|from| from.is_ipv4() == to.is_ipv4())?;
             Some(Self { from, to })

@@ -6,10 +6,10 @@ use std::net::SocketAddr;
 
 use socket2::{MaybeUninitSlice, MsgHdrMut, SockAddr, Socket};
 
-use crate::base::ip_version::IpVersion;
+use vipcast_base::ip_version::IpVersion;
 
 /// The number of leading octets kept from each datagram.
-pub const MAX_LENGTH: usize = 64;
+pub(crate) const MAX_LENGTH: usize = 64;
 
 /// The size of the control message buffer. The expected message holds one int.
 const CONTROL_LENGTH: usize = 64;
@@ -17,7 +17,7 @@ const CONTROL_LENGTH: usize = 64;
 /// A received datagram.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Datagram {
-    bytes: [u8; MAX_LENGTH],
+    pub bytes: [u8; MAX_LENGTH],
     /// How much of `bytes` is valid.
     length: usize,
     /// The source address.

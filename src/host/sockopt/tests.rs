@@ -4,7 +4,7 @@ use std::net::{TcpListener, TcpStream};
 use secrecy::SecretString;
 
 use super::*;
-use crate::host::namespace::{ip, isolate};
+use crate::namespace::{ip, isolate};
 
 fn loopback() -> (TcpStream, TcpStream) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -40,9 +40,9 @@ fn the_send_queue_is_empty_when_the_peer_has_everything() {
     (&ours).write_all(&[7; 100]).unwrap();
     peer.read_exact(&mut [0; 100]).unwrap();
     // The peer's kernel may delay the acknowledgement.
-    let deadline = crate::base::clock::now() + std::time::Duration::from_secs(10);
+    let deadline = vipcast_runtime::clock::now() + std::time::Duration::from_secs(10);
     while unacknowledged(&ours).unwrap() > 0 {
-        assert!(crate::base::clock::now() < deadline, "never acknowledged");
+        assert!(vipcast_runtime::clock::now() < deadline, "never acknowledged");
         std::thread::yield_now();
     }
 }

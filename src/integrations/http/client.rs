@@ -22,7 +22,7 @@ use super::response::Response;
 use super::tls::{self, Identity, Trust};
 use super::url::{self, BaseUrl};
 use super::{RequestError, SetupError};
-use crate::base::publish;
+use vipcast_runtime::publish;
 
 const USER_AGENT_VALUE: &str = concat!("vipcast/", env!("CARGO_PKG_VERSION"));
 
@@ -55,12 +55,12 @@ impl ClientOptions {
 
 /// A client for one server. Clones share their connections.
 #[derive(Clone)]
-pub(crate) struct Client(Arc<Transport>);
+pub struct Client(Arc<Transport>);
 
 impl Client {
     /// An anonymous client for `SCHEME://HOST[:PORT]` that trusts the CAs in the file `ca`, or else the system's.
     /// Blocks for HTTPS.
-    pub(crate) fn for_origin(origin: &str, ca: Option<&Path>) -> Result<Self, SetupError> {
+    pub fn for_origin(origin: &str, ca: Option<&Path>) -> Result<Self, SetupError> {
         let url = BaseUrl::server(origin, "http")?;
         let trust = match ca {
             // Plain HTTP must work without any CA file.
@@ -114,7 +114,7 @@ impl Client {
     }
 
     /// Sends a request whose URI is a path, and reads the body up to about `limit` bytes.
-    pub(crate) async fn send(&self, request: Request<Vec<u8>>, limit: usize) -> Result<Response, RequestError> {
+    pub async fn send(&self, request: Request<Vec<u8>>, limit: usize) -> Result<Response, RequestError> {
         let response = self.stream(request.map(Bytes::from)).await.map_err(RequestError::Send)?;
         Response::read(response, limit).await
     }

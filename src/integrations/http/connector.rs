@@ -22,11 +22,11 @@ use tower::{BoxError, Service, ServiceExt as _};
 use super::tls::{self, TlsError};
 use super::url::{BaseUrl, Login};
 use super::{ClientOptions, Usage, auth, keepalive};
-use crate::base::publish;
-use crate::protocols::dns;
+use vipcast_protocols::dns;
+use vipcast_runtime::publish;
 
 /// The current VIPs. No API call or health check goes to a VIP, because it would reach the leader's node.
-pub(crate) type Vips = publish::Receiver<Vec<IpAddr>>;
+pub type Vips = publish::Receiver<Vec<IpAddr>>;
 
 /// Shared among the addresses of a name, so that an unreachable one does not block the others.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);

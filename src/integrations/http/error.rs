@@ -1,9 +1,9 @@
 //! The errors of the HTTP client.
 
-use crate::base::findings::AuthFailure;
 use std::error::Error;
 use std::sync::Arc;
 use std::{fmt, io};
+use vipcast_base::findings::AuthFailure;
 
 use hyper_util::client::legacy;
 use tower::BoxError;
@@ -20,7 +20,7 @@ const CLIENT_LAYERS: [(&str, &str); 3] =
 
 /// Why a client could not be created.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum SetupError {
+pub enum SetupError {
     #[error(transparent)]
     Url(#[from] UrlError),
     #[error(transparent)]
@@ -57,7 +57,7 @@ pub(crate) fn is_connect_error(error: &(dyn Error + 'static)) -> bool {
 
 /// Why a request got no complete response.
 #[derive(Debug)]
-pub(crate) enum RequestError {
+pub enum RequestError {
     /// No response arrived.
     Send(BoxError),
     /// The connection failed within the response body.
@@ -66,19 +66,19 @@ pub(crate) enum RequestError {
 
 impl RequestError {
     /// The message with all causes. Unlike `Display`, it tells whether the failure was in opening the connection.
-    pub(crate) fn details(&self) -> String {
+    pub fn details(&self) -> String {
         match self {
             Self::Send(error) => error_chain(&**error),
             Self::Body(error) => format!("failed to read the response: {}", error_chain(error)),
         }
     }
 
-    pub(crate) fn auth_failure(&self) -> Option<AuthFailure> {
+    pub fn auth_failure(&self) -> Option<AuthFailure> {
         tls_failure(&self.details())
     }
 
     /// Whether nothing listens at the server's port.
-    pub(crate) fn is_connection_refused(&self) -> bool {
+    pub fn is_connection_refused(&self) -> bool {
         self.io_errors().any(|error| error.kind() == io::ErrorKind::ConnectionRefused)
     }
 
@@ -134,7 +134,7 @@ pub(crate) fn is_certificate_error(text: &str) -> bool {
 
 /// What the error of a connection shows about the certificates. It takes the text because HTTP/2 keeps nothing else of
 /// rustls's error.
-pub(crate) fn tls_failure(text: &str) -> Option<AuthFailure> {
+pub fn tls_failure(text: &str) -> Option<AuthFailure> {
     let has_any = |parts: &[&str]| parts.iter().any(|part| text.contains(part));
     // The certificate is from a CA with another name, or from one with another key.
     if has_any(&["UnknownIssuer", "BadSignature"]) {

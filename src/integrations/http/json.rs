@@ -11,15 +11,15 @@ use secrecy::{ExposeSecret as _, SecretString};
 use super::tls::{self, Trust};
 use super::url::BaseUrl;
 use super::{Client, ClientOptions, RequestError, auth, is_certificate_error, response};
-use crate::base::clock::{now, timeout_at};
-use crate::base::message::Message;
+use vipcast_base::message::Message;
+use vipcast_runtime::clock::{now, timeout_at};
 
 /// The largest response body that is read.
 const MAX_BODY_BYTES: usize = 8 * 1024 * 1024;
 
 /// Why a request got no response.
 #[derive(Clone, Debug, thiserror::Error, PartialEq, Eq)]
-pub enum JsonError {
+pub(crate) enum JsonError {
     /// The server's certificate has an unknown issuer or the wrong name.
     #[error("{0}")]
     Certificate(Message),
@@ -44,29 +44,29 @@ impl JsonError {
 
 /// A request.
 #[derive(Clone, Copy, Debug)]
-pub struct JsonRequest<'a> {
+pub(crate) struct JsonRequest<'a> {
     /// The HTTP method.
-    pub method: &'a str,
+    pub(crate) method: &'a str,
     /// The path and query, relative to the base URL.
-    pub path: &'a str,
+    pub(crate) path: &'a str,
     /// A JSON document.
-    pub body: Option<&'a str>,
+    pub(crate) body: Option<&'a str>,
 }
 
 /// A response.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct JsonResponse {
+pub(crate) struct JsonResponse {
     /// The status.
-    pub status: u16,
+    pub(crate) status: u16,
     /// The delay in the `Retry-After` header, or else in `X-RateLimit-Reset`.
-    pub retry_after: Option<Duration>,
+    pub(crate) retry_after: Option<Duration>,
     /// The body.
-    pub body: Vec<u8>,
+    pub(crate) body: Vec<u8>,
 }
 
 /// A client for one API, which keeps its connections.
 #[derive(Clone)]
-pub struct JsonClient {
+pub(crate) struct JsonClient {
     client: Client,
     /// The name of the header that carries `token`.
     header: HeaderName,
@@ -85,7 +85,7 @@ impl JsonClient {
     ///
     /// # Errors
     /// If the URL, token or CA file is invalid. No request is sent.
-    pub async fn new(
+    pub(crate) async fn new(
         base: &str,
         ca: Option<PathBuf>,
         header: &'static str,

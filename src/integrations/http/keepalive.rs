@@ -17,7 +17,7 @@ pub(super) const PROBES: u32 = 3;
 pub(super) const TIMEOUT: Duration = INTERVAL.saturating_mul(PROBES + 1);
 
 /// Enables keepalive on an open connection.
-pub(crate) fn enable(stream: &TcpStream) -> io::Result<()> {
+pub fn enable(stream: &TcpStream) -> io::Result<()> {
     let keepalive = TcpKeepalive::new().with_time(INTERVAL).with_interval(INTERVAL).with_retries(PROBES);
     SockRef::from(stream).set_tcp_keepalive(&keepalive)
 }

@@ -9,19 +9,19 @@ use hyper::body::Incoming;
 use jiff::fmt::rfc2822::DateTimeParser;
 
 use super::RequestError;
-use crate::base::clock;
+use vipcast_runtime::clock;
 
 /// The size limit of a body that only explains a status.
 pub(crate) const MAX_TEXT_BYTES: usize = 16 * 1024;
 
 /// A response whose body has been read.
 #[derive(Debug)]
-pub(crate) struct Response {
-    pub(crate) status: StatusCode,
+pub struct Response {
+    pub status: StatusCode,
     pub(crate) headers: HeaderMap,
-    pub(crate) body: Vec<u8>,
+    pub body: Vec<u8>,
     /// Whether the body was longer than the limit, and is incomplete.
-    pub(crate) is_truncated: bool,
+    pub is_truncated: bool,
 }
 
 impl Response {

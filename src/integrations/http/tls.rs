@@ -13,24 +13,23 @@ use std::sync::Arc;
 
 use tokio_rustls::rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use tokio_rustls::rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
-use tokio_rustls::rustls::crypto;
 use tokio_rustls::rustls::pki_types::pem::PemObject as _;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use tokio_rustls::rustls::server::ParsedCertificate;
 use tokio_rustls::rustls::sign::{CertifiedKey, SingleCertAndKey};
-use tokio_rustls::rustls::{ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
+use tokio_rustls::rustls::{ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme, crypto};
 use x509_cert::Certificate;
 use x509_cert::der::{Decode as _, Encode as _};
 
 use self::provider::PROVIDER;
-use crate::base::files;
+use vipcast_runtime::files;
 
 /// Size limit of a certificate or key file. A distribution's whole CA bundle is about 250 kB.
 const MAX_PEM_BYTES: u64 = 4 << 20;
 
 /// Which server certificates a client accepts.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(crate) enum Trust {
+pub enum Trust {
     /// The system's CAs, or the built-in Mozilla CAs if it has none, as in the container image.
     System,
     /// Only these CAs.
@@ -41,18 +40,18 @@ pub(crate) enum Trust {
 
 impl Trust {
     /// The CAs in a PEM file. Blocks.
-    pub(crate) fn from_file(path: &Path) -> Result<Self, TlsError> {
+    pub fn from_file(path: &Path) -> Result<Self, TlsError> {
         read_cas(path).map(Self::Cas)
     }
 }
 
 /// A client certificate chain and its private key.
 #[derive(Clone, Debug)]
-pub(crate) struct Identity(Arc<CertifiedKey>);
+pub struct Identity(Arc<CertifiedKey>);
 
 impl Identity {
     /// Reads two PEM files. Blocks.
-    pub(crate) fn from_files(certificate: &Path, key: &Path) -> Result<Self, TlsError> {
+    pub fn from_files(certificate: &Path, key: &Path) -> Result<Self, TlsError> {
         Self::from_pem(&read_pem(certificate)?, &read_pem(key)?).map_err(|reason| TlsError::Identity {
             certificate: certificate.to_owned(),
             key: key.to_owned(),
@@ -90,7 +89,7 @@ impl PartialEq for Identity {
 }
 
 /// Builds a client configuration without ALPN. Blocks if it reads the system's CAs.
-pub(crate) fn client_config(trust: &Trust, identity: Option<&Identity>) -> Result<ClientConfig, TlsError> {
+pub fn client_config(trust: &Trust, identity: Option<&Identity>) -> Result<ClientConfig, TlsError> {
     anonymous_config(trust, Vec::new()).map(|config| with_identity(config, identity))
 }
 
@@ -147,7 +146,7 @@ pub(crate) fn validity_period(certificate: &CertificateDer<'_>) -> Option<(u64, 
 
 /// Why a certificate or key cannot be used. The message starts with the path, if there is one.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum TlsError {
+pub enum TlsError {
     #[error("{}: no such file; check the path and that it is mounted into the pod", .0.display())]
     Missing(PathBuf),
     #[error("{}: is a directory; kubelet creates one if a hostPath volume without a type does not exist", .0.display())]
@@ -164,7 +163,7 @@ pub(crate) enum TlsError {
 
 /// What is wrong with the content of a certificate or key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum PemError {
+pub enum PemError {
     #[error("no certificate found; expected PEM")]
     NoCa,
     #[error("the client certificate is not a PEM-encoded X.509 certificate")]

@@ -7,7 +7,7 @@ use http::Uri;
 use secrecy::SecretString;
 use tokio_rustls::rustls::pki_types::ServerName;
 
-use crate::base::message::Message;
+use vipcast_base::message::Message;
 
 const HTTP_PORT: u16 = 80;
 const HTTPS_PORT: u16 = 443;
@@ -17,14 +17,14 @@ const DEFAULT_SOCKS_PORT: &str = ":1080";
 /// An invalid URL or server name. Credentials in it are redacted.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("{}", self.message())]
-pub(crate) enum UrlError {
+pub enum UrlError {
     Server(String),
     Proxy(String),
     ServerName(String),
 }
 
 impl UrlError {
-    pub(crate) fn message(&self) -> Message {
+    pub fn message(&self) -> Message {
         match self {
             Self::Server(url) => Message::new(format!("{url:?} is not a valid URL"), "expected https://HOST:PORT"),
             Self::Proxy(url) => {
@@ -37,7 +37,7 @@ impl UrlError {
 
 /// A URL that has a scheme, a host and a valid port. It is displayed without credentials, query or trailing slash.
 #[derive(Clone, Debug)]
-pub(crate) struct BaseUrl {
+pub struct BaseUrl {
     uri: Uri,
     /// The credentials that the URL contained.
     pub(crate) login: Option<Login>,
@@ -144,7 +144,7 @@ fn starts_with_ipv6(literal: &str) -> bool {
 }
 
 /// Decodes the user name or the password of a URL.
-pub(crate) fn percent_decode(text: &str) -> String {
+pub fn percent_decode(text: &str) -> String {
     percent_encoding::percent_decode_str(text).decode_utf8_lossy().into_owned()
 }
 

@@ -22,11 +22,11 @@ use tower::BoxError;
 use self::plugin::{PluginCredentials, PluginError, exec_credentials, has_plugin, provider_credentials};
 use super::credentials;
 use super::kubeconfig::{CurrentContext, KubeconfigError, User, pem};
-use crate::base::time::Instant;
-use crate::base::{clock, files};
-use crate::integrations::http::auth::{Authenticator, InvalidHeader, Secrets, basic, bearer, sensitive_header};
-use crate::integrations::http::tls::{Identity, PemError};
-use crate::integrations::http::url::BaseUrl;
+use crate::http::auth::{Authenticator, InvalidHeader, Secrets, basic, bearer, sensitive_header};
+use crate::http::tls::{Identity, PemError};
+use crate::http::url::BaseUrl;
+use vipcast_base::time::Instant;
+use vipcast_runtime::{clock, files};
 
 /// Size limit of a token file. The API server accepts no larger request header.
 const MAX_TOKEN_BYTES: u64 = 1 << 20;

@@ -2,14 +2,13 @@
 
 use http::StatusCode;
 
-use super::health_check::ProbeError;
-use super::health_check::{origin, send};
-use crate::integrations::http::tls::Trust;
-use crate::integrations::http::{Client, ClientOptions, Vips};
+use super::health_check::{ProbeError, origin, send};
+use crate::http::tls::Trust;
+use crate::http::{Client, ClientOptions, Vips};
 
 /// A backend probe that reuses its connection.
 #[derive(Clone)]
-pub(crate) struct BackendProber {
+pub struct BackendProber {
     client: Client,
     url: String,
 }
@@ -22,14 +21,14 @@ impl std::fmt::Debug for BackendProber {
 
 impl BackendProber {
     /// Creates a probe for `url`, whose host name never resolves to one of `vips`.
-    pub(crate) fn new(url: &str, vips: Vips) -> Result<Self, ProbeError> {
+    pub fn new(url: &str, vips: Vips) -> Result<Self, ProbeError> {
         let options = ClientOptions::new(origin(url)?, Trust::Insecure);
         let client = Client::avoiding(options, vips).map_err(|error| ProbeError::Fault(error.to_string().into()))?;
         Ok(Self { client, url: url.to_owned() })
     }
 
     /// Requests `path` and returns the status.
-    pub(crate) async fn status(&self, path: &str) -> Result<StatusCode, ProbeError> {
+    pub async fn status(&self, path: &str) -> Result<StatusCode, ProbeError> {
         let response = send(&self.client, &format!("{}{path}", self.url)).await?;
         Ok(response.status)
     }

@@ -16,9 +16,9 @@ use super::policy::Connection;
 use super::startup::{self, Operation, Phase, READYZ, Rejections};
 use super::throttle;
 use super::watch_probe::{WatchProbes, WatchedConnection};
-use crate::base::{clock, publish};
-use crate::integrations::http::response::read_text;
-use crate::integrations::http::{Client, ClientOptions, SetupError, StreamGuard, Usage, Vips};
+use crate::http::response::read_text;
+use crate::http::{Client, ClientOptions, SetupError, StreamGuard, Usage, Vips};
+use vipcast_runtime::{clock, publish};
 
 /// The start of the path of every request for Leases.
 const LEASE_API: &str = "/apis/coordination.k8s.io/";

@@ -6,24 +6,24 @@ use tokio::sync::mpsc;
 
 use super::events::{self, Notice};
 use super::{EndpointSettings, EndpointUpdater, Endpoints, Vips};
-use crate::base::tasks::Tasks;
-use crate::settings::Config;
+use vipcast_runtime::tasks::Tasks;
+use vipcast_settings::Config;
 
 /// The timeout of API calls if there is no Kubernetes Lease.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Shared handles for the Kubernetes API.
 #[derive(Clone, Debug)]
-pub(crate) struct Kubernetes {
+pub struct Kubernetes {
     /// The API servers.
-    pub(crate) api: Endpoints,
+    pub api: Endpoints,
     /// The queue of Events to write.
-    pub(crate) notices: mpsc::Sender<Notice>,
+    pub notices: mpsc::Sender<Notice>,
 }
 
 impl Kubernetes {
     /// Starts API server discovery and the Event writer. Returns `None` if the configuration needs no Kubernetes API.
-    pub(crate) fn connect(tasks: &mut Tasks, config: &Config, vips: Vips) -> Option<Self> {
+    pub fn connect(tasks: &mut Tasks, config: &Config, vips: Vips) -> Option<Self> {
         if !config.needs_kubernetes() {
             return None;
         }

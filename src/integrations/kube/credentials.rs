@@ -12,18 +12,18 @@ use kube::config::InClusterError;
 
 use super::auth::{self, UserAuthenticator};
 use super::kubeconfig::{self, Cluster, CurrentContext, KubeconfigError, Text, User};
-use crate::base::files;
-use crate::base::sandbox::{Restriction, Sandbox};
-use crate::integrations::http::ClientOptions;
-use crate::integrations::http::tls::{self, Identity, Trust};
-use crate::integrations::http::url::{self, BaseUrl};
+use crate::http::ClientOptions;
+use crate::http::tls::{self, Identity, Trust};
+use crate::http::url::{self, BaseUrl};
+use vipcast_runtime::files;
+use vipcast_runtime::sandbox::{Restriction, Sandbox};
 
 /// The default kubeconfig.
 pub(super) const KUBEADM_KUBECONFIG: &str = "/etc/kubernetes/admin.conf";
 /// The kubeconfig that bypasses RBAC, which kubeadm 1.29 and later writes next to `admin.conf`.
 const SUPER_ADMIN: &str = "super-admin.conf";
 /// The kubeconfigs of k3s and RKE2, tried if the default does not exist.
-pub(crate) const RANCHER_KUBECONFIGS: [&str; 2] = ["/etc/rancher/k3s/k3s.yaml", "/etc/rancher/rke2/rke2.yaml"];
+pub const RANCHER_KUBECONFIGS: [&str; 2] = ["/etc/rancher/k3s/k3s.yaml", "/etc/rancher/rke2/rke2.yaml"];
 /// Tried next, relative to the home directory, as in kube-vip.
 const HOME_KUBECONFIG: &str = ".kube/config";
 /// Where the kubelet mounts a pod's service account.
@@ -32,13 +32,13 @@ const HTTPS_PORT: &str = "443";
 
 /// How to reach and authenticate to the cluster.
 #[derive(Clone, Debug)]
-pub(super) struct Credentials {
+pub(crate) struct Credentials {
     /// The kubeconfig's server, with its TLS settings, proxy and authentication.
-    pub options: ClientOptions,
+    pub(crate) options: ClientOptions,
     /// The default namespace of API clients.
-    pub namespace: String,
+    pub(crate) namespace: String,
     /// Changes when the kubeconfig or a certificate does.
-    pub fingerprint: u64,
+    pub(crate) fingerprint: u64,
 }
 
 /// Why no credentials could be loaded. Callers retry, because kubeadm or kubelet may not have written the file yet.
@@ -92,20 +92,20 @@ impl CredentialsError {
 /// A kubeconfig or service account that has been read but not validated.
 pub(super) struct Source {
     /// Where the credentials were found, which may differ from the configured path.
-    pub path: PathBuf,
-    pub context: CurrentContext,
+    pub(crate) path: PathBuf,
+    pub(crate) context: CurrentContext,
     /// The bytes of the kubeconfig, for the fingerprint. Empty for a service account.
     content: String,
 }
 
 impl Source {
     /// A context that no single file selects, so it is never read again.
-    pub fn fixed(context: CurrentContext) -> Self {
+    pub(crate) fn fixed(context: CurrentContext) -> Self {
         Self { path: PathBuf::new(), context, content: String::new() }
     }
 
     /// Validates the cluster's settings, and builds the client options. Blocks.
-    pub fn credentials(&self) -> Result<Credentials, KubeconfigError> {
+    pub(crate) fn credentials(&self) -> Result<Credentials, KubeconfigError> {
         let CurrentContext { cluster, user, namespace, .. } = &self.context;
         let invalid = |field, reason| KubeconfigError::Url { field, reason };
         let trust = load_trust(cluster)?;

@@ -18,33 +18,33 @@ use super::route::Route;
 use super::servers::Servers;
 use super::staleness::Staleness;
 use super::startup::READYZ;
-use crate::base::publish;
-use crate::integrations::http::{BaseUrl, Vips};
-use crate::settings::Config;
-pub use updater::EndpointUpdater;
+use crate::http::{BaseUrl, Vips};
+pub(crate) use updater::EndpointUpdater;
 use updater::UpdateError;
+use vipcast_runtime::publish;
+use vipcast_settings::Config;
 
 /// Settings for API server discovery.
 #[derive(Clone, Debug)]
-pub(crate) struct EndpointSettings {
+pub struct EndpointSettings {
     /// The kubeconfig file. If it does not exist, the service account is used.
-    pub(crate) kubeconfig: PathBuf,
+    pub kubeconfig: PathBuf,
     /// The port of the local API server.
-    pub(crate) api_port: u16,
+    pub api_port: u16,
     /// The configured API server, which is tried before the kubeconfig's.
-    pub(crate) kubernetes_addr: Option<BaseUrl>,
+    pub kubernetes_addr: Option<BaseUrl>,
     /// The current VIPs, which are never used as endpoints.
-    pub(crate) vips: Vips,
+    pub vips: Vips,
     /// The timeout of discovery calls.
-    pub(crate) call_limit: Duration,
+    pub call_limit: Duration,
     /// The namespace of the Lease. Until the kubeconfig may write Leases there, a `super-admin.conf` next to it is
     /// used. `None` disables this fallback.
-    pub(crate) leases_in: Option<String>,
+    pub leases_in: Option<String>,
 }
 
 impl EndpointSettings {
     /// The configured settings, without the fallback to `super-admin.conf`.
-    pub(crate) fn new(config: &Config, vips: Vips, call_limit: Duration) -> Self {
+    pub fn new(config: &Config, vips: Vips, call_limit: Duration) -> Self {
         Self {
             kubeconfig: config.kubeconfig.clone(),
             api_port: config.api_port,
@@ -78,7 +78,7 @@ impl std::fmt::Debug for Endpoint {
 #[derive(Clone, Debug)]
 pub struct Endpoints {
     /// The API servers in order of preference.
-    list: publish::Receiver<Vec<Endpoint>>,
+    pub list: publish::Receiver<Vec<Endpoint>>,
     /// The address of this node's API server.
     local: publish::Receiver<Option<SocketAddr>>,
     kubernetes_addr: Option<BaseUrl>,
@@ -87,7 +87,7 @@ pub struct Endpoints {
     /// Lets a route warn the watches of all other routes about an etcd restore.
     staleness: Staleness,
     /// What all routes know about the servers.
-    servers: Servers,
+    pub servers: Servers,
 }
 
 /// Requests a refresh from the [`EndpointUpdater`].
@@ -109,7 +109,7 @@ impl Endpoint {
 }
 
 /// The initial endpoint list, without discovery.
-pub(crate) async fn initial_endpoints(settings: EndpointSettings) -> Result<Vec<Endpoint>, UpdateError> {
+pub async fn initial_endpoints(settings: EndpointSettings) -> Result<Vec<Endpoint>, UpdateError> {
     let (endpoints, mut updater) = EndpointUpdater::new(settings);
     updater.publish().await?;
     Ok(endpoints.list())
@@ -184,11 +184,11 @@ impl Endpoints {
     }
 
     /// Creates a route for requests that can wait. `purpose` appears in its log lines.
-    pub(crate) fn background_route(&self, purpose: &'static str) -> Route {
+    pub fn background_route(&self, purpose: &'static str) -> Route {
         self.route_in_class(purpose, Class::Background)
     }
 
-    pub(crate) fn route_in_class(&self, purpose: &'static str, class: Class) -> Route {
+    pub fn route_in_class(&self, purpose: &'static str, class: Class) -> Route {
         Route::new(purpose, class, self.servers.clone(), self.trigger.clone(), self.staleness.clone())
     }
 }

@@ -15,9 +15,9 @@ use tokio::sync::mpsc;
 
 use super::rbac::{self, EVENT_CREATE, Permission, Rule};
 use super::{Endpoints, Route};
-use crate::base::call::CallError;
-use crate::base::clock::{now, sleep_until};
-use crate::base::time::Instant;
+use vipcast_base::call::CallError;
+use vipcast_base::time::Instant;
+use vipcast_runtime::clock::{now, sleep_until};
 
 /// The source component of the Events.
 const COMPONENT: &str = "vipcast";
@@ -138,13 +138,7 @@ impl Subject {
     }
 
     /// A namespaced object of any kind.
-    pub(crate) fn namespaced(
-        api_version: &'static str,
-        kind: &'static str,
-        namespace: &str,
-        name: &str,
-        uid: &str,
-    ) -> Self {
+    pub fn namespaced(api_version: &'static str, kind: &'static str, namespace: &str, name: &str, uid: &str) -> Self {
         Self { kind, api_version, namespace: Some(namespace.to_owned()), name: name.to_owned(), uid: uid.to_owned() }
     }
 
@@ -161,7 +155,7 @@ impl Subject {
 }
 
 /// Returns the Event queue and the task that drains it. `node` is the local node name.
-pub fn writer(api: Endpoints, node: String) -> (mpsc::Sender<Notice>, impl Future<Output = ()> + Send) {
+pub(crate) fn writer(api: Endpoints, node: String) -> (mpsc::Sender<Notice>, impl Future<Output = ()> + Send) {
     let (notices, queue) = mpsc::channel(QUEUE_DEPTH);
     (notices, write_events(api, node, queue))
 }
@@ -316,8 +310,8 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::base::publish;
-    use crate::integrations::kube::mock::{Etcd, REVIEWS, ServerMode};
+    use crate::kube::mock::{Etcd, REVIEWS, ServerMode};
+    use vipcast_runtime::publish;
 
     /// The Event writer's cache, with a server at which the account may create Events in some namespaces.
     struct Account {
@@ -329,7 +323,7 @@ mod tests {
     impl Account {
         /// An empty name stands for all namespaces.
         async fn allowed_in(namespaces: &[String]) -> Self {
-            let etcd = Etcd::new();
+            let etcd = Etcd::empty();
             etcd.put(json!({"metadata": {"name": REVIEWS}, "allowed": namespaces}));
             let api = Endpoints::fixed(vec![etcd.serve(publish::constant(ServerMode::Serves)).await]);
             Self { etcd, route: api.background_route("Events"), permissions: Permissions::default() }

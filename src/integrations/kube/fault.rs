@@ -6,10 +6,10 @@ use kube::core::Status;
 
 use super::startup::NOT_READY_REASON;
 use super::{rbac, throttle};
-use crate::base::call::{CallError, Fault, Rejection, ServerFailure};
-use crate::base::findings::AuthFailure;
-use crate::base::message::Message;
-use crate::integrations::http::{error_chain, is_certificate_error, is_connect_error, tls_failure};
+use crate::http::{error_chain, is_certificate_error, is_connect_error, tls_failure};
+use vipcast_base::call::{CallError, Fault, Rejection, ServerFailure};
+use vipcast_base::findings::AuthFailure;
+use vipcast_base::message::Message;
 
 fn failure_of(status: &Status, text: String) -> ServerFailure {
     let is_about_account = matches!(status.code, 401 | 403);
@@ -25,7 +25,7 @@ fn failure_of(status: &Status, text: String) -> ServerFailure {
 }
 
 /// Classifies an error of the Kubernetes client.
-pub(crate) fn call_error(error: kube::Error) -> CallError {
+pub fn call_error(error: kube::Error) -> CallError {
     if let kube::Error::Api(status) = &error {
         return status_error(status);
     }

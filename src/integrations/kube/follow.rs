@@ -34,14 +34,14 @@ use kube::Client;
 use kube::api::{Api, Resource};
 
 use super::route::Route;
-use crate::base::publish;
 use restore::{Cache, Replay};
 use retries::Retries;
 use stream::Watch;
+use vipcast_runtime::publish;
 
-pub(crate) use fallback::{Fallback, Source, Updates};
+pub use fallback::{Fallback, Source, Updates};
 pub(super) use list::is_denial;
-pub(crate) use list::{ListError, list_all};
+pub use list::{ListError, list_all};
 pub use scope::{Selector, WatchScope, WatchUpdate};
 
 /// Default idle timeout of a watch. The API server sends a bookmark every minute.
@@ -106,7 +106,7 @@ impl<K> Debug for Stage<K> {
 
 impl<K> Watcher<K> {
     /// Watches the resource that `api` returns for a namespace.
-    pub(crate) fn with_api(
+    pub fn with_api(
         route: Route,
         scope: WatchScope,
         timeout: Duration,
@@ -176,13 +176,13 @@ where
 
     /// Converts the watch into a stream that also yields failed lists, before they are retried. A denied list is
     /// logged with `impact`, if given.
-    pub(crate) fn into_updates(self, impact: Option<&'static str>) -> Updates<WatchUpdate<K>> {
+    pub fn into_updates(self, impact: Option<&'static str>) -> Updates<WatchUpdate<K>> {
         self.into_converted(impact, identity)
     }
 
     /// Like [`Self::into_updates`], but applies `convert` to each object as its page or event arrives. A large list
     /// then needs only as much memory as the consumer's model.
-    pub(crate) fn into_converted<T: Send + 'static>(
+    pub fn into_converted<T: Send + 'static>(
         mut self,
         impact: Option<&'static str>,
         convert: impl Fn(K) -> T + Send + Sync + 'static,

@@ -17,14 +17,14 @@ use tokio::task::JoinHandle;
 use super::credentials::{self, CredentialsError};
 use super::local::{self, SERVER_NAME};
 use super::startup;
-use crate::base::clock;
-use crate::base::findings::AuthFailure;
-use crate::base::message::Message;
-use crate::base::time::Instant;
-use crate::integrations::http::response::{MAX_TEXT_BYTES, Response};
-use crate::integrations::http::tls::{TlsError, Trust};
-use crate::integrations::http::url::{BaseUrl, UrlError, server_name};
-use crate::integrations::http::{Client, ClientOptions, RequestError, Vips, is_certificate_error};
+use crate::http::response::{MAX_TEXT_BYTES, Response};
+use crate::http::tls::{TlsError, Trust};
+use crate::http::url::{BaseUrl, UrlError, server_name};
+use crate::http::{Client, ClientOptions, RequestError, Vips, is_certificate_error};
+use vipcast_base::findings::AuthFailure;
+use vipcast_base::message::Message;
+use vipcast_base::time::Instant;
+use vipcast_runtime::clock;
 
 /// How often the files are reloaded while checks succeed.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(60);
@@ -34,7 +34,7 @@ const MAX_REPORTED_CHECKS: usize = 3;
 
 /// An HTTP health check that reuses its connection.
 #[derive(Debug)]
-pub(crate) struct HttpProber {
+pub struct HttpProber {
     target: ProbeTarget,
     /// `None` before the first check, and after the server has rejected it.
     session: Option<Session>,
@@ -48,12 +48,12 @@ pub(crate) struct HttpProber {
 
 impl HttpProber {
     /// Creates the check without any I/O.
-    pub(crate) fn new(target: ProbeTarget) -> Self {
+    pub fn new(target: ProbeTarget) -> Self {
         Self { target, session: None, loading: None, reload_at: clock::now(), refused_at: None }
     }
 
     /// Runs one check, which passes if the status is 200. Cancel-safe.
-    pub(crate) async fn check(&mut self) -> Result<(), ProbeError> {
+    pub async fn check(&mut self) -> Result<(), ProbeError> {
         let result = self.try_check().await;
         if result.is_err() {
             // A renewed certificate may be the cause, so the next check reads the files again.
@@ -142,20 +142,20 @@ impl HttpProber {
 
 /// The URL to check and how to verify its server.
 #[derive(Clone, Debug)]
-pub(crate) struct ProbeTarget {
+pub struct ProbeTarget {
     /// The URL, http or https; never one of `vips`.
-    pub(crate) url: String,
+    pub url: String,
     /// The name that the certificate must carry, and that is sent (SNI); `None`: the host of the URL.
-    pub(crate) server_name: Option<String>,
+    pub server_name: Option<String>,
     /// The CA file for the server's certificate.
-    pub(crate) ca: Option<PathBuf>,
+    pub ca: Option<PathBuf>,
     /// The kubeconfig (or else the service account). It supplies the CA if `ca` is unset, and credentials after a 401
     /// or 403. `None`: use the system's CAs and send no credentials.
-    pub(crate) kubeconfig: Option<PathBuf>,
+    pub kubeconfig: Option<PathBuf>,
     /// The current VIPs, which are never checked.
-    pub(crate) vips: Vips,
+    pub vips: Vips,
     /// The configured API server, which replaces loopback if it is on this node.
-    pub(crate) kubernetes_addr: Option<BaseUrl>,
+    pub kubernetes_addr: Option<BaseUrl>,
 }
 
 /// Why a health check failed.

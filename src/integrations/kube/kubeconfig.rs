@@ -13,8 +13,8 @@ use serde::Deserialize;
 use serde_json::Value;
 use serde_saphyr::{Budget, DuplicateKeyPolicy, Options};
 
-use crate::integrations::http::tls::{self, PemError, TlsError};
-use crate::integrations::http::url::UrlError;
+use crate::http::tls::{self, PemError, TlsError};
+use crate::http::url::UrlError;
 
 /// Size limit of a kubeconfig, both as a file and with its YAML aliases expanded.
 pub(super) const MAX_BYTES: u32 = 4 << 20;
@@ -24,7 +24,7 @@ const BASE64: GeneralPurpose =
 
 /// What is wrong with a kubeconfig. No message quotes a secret.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum KubeconfigError {
+pub enum KubeconfigError {
     #[error("the file is neither UTF-8 nor UTF-16")]
     Encoding,
     #[error("invalid YAML or wrong field type{}; check the file with `kubectl config view`", at_line(*.line))]
@@ -54,7 +54,7 @@ fn at_line(line: Option<u64>) -> String {
 /// A string field. As in Go, absent, null and empty all mean unset. It may be secret, so `Debug` hides it.
 #[derive(Clone, Default, Deserialize, PartialEq, Eq)]
 #[serde(from = "Option<String>")]
-pub(super) struct Text(pub String);
+pub(super) struct Text(pub(crate) String);
 
 impl From<Option<String>> for Text {
     fn from(text: Option<String>) -> Self {
@@ -64,7 +64,7 @@ impl From<Option<String>> for Text {
 
 impl Text {
     /// The value, or `None` if the field is unset.
-    pub fn get(&self) -> Option<&str> {
+    pub(crate) fn get(&self) -> Option<&str> {
         if self.0.is_empty() { None } else { Some(&self.0) }
     }
 
@@ -118,18 +118,18 @@ struct Context {
 #[derive(Clone, Debug, Default, Deserialize, PartialEq)]
 #[serde(default, rename_all = "kebab-case")]
 pub(super) struct Cluster {
-    pub server: Text,
-    pub tls_server_name: Text,
-    pub insecure_skip_tls_verify: Option<bool>,
-    pub certificate_authority: Text,
-    pub certificate_authority_data: Text,
-    pub proxy_url: Text,
-    pub extensions: Option<Vec<Value>>,
+    pub(crate) server: Text,
+    pub(crate) tls_server_name: Text,
+    pub(crate) insecure_skip_tls_verify: Option<bool>,
+    pub(crate) certificate_authority: Text,
+    pub(crate) certificate_authority_data: Text,
+    pub(crate) proxy_url: Text,
+    pub(crate) extensions: Option<Vec<Value>>,
 }
 
 impl Cluster {
     /// The CA bundle in PEM. Blocks.
-    pub fn ca(&self) -> Result<Option<Vec<u8>>, KubeconfigError> {
+    pub(crate) fn ca(&self) -> Result<Option<Vec<u8>>, KubeconfigError> {
         pem("certificate-authority", &self.certificate_authority_data, &self.certificate_authority)
     }
 }
@@ -138,59 +138,59 @@ impl Cluster {
 #[derive(Clone, Debug, Default, Deserialize, PartialEq)]
 #[serde(default, rename_all = "kebab-case")]
 pub(super) struct User {
-    pub client_certificate: Text,
-    pub client_certificate_data: Text,
-    pub client_key: Text,
-    pub client_key_data: Text,
-    pub token: Text,
+    pub(crate) client_certificate: Text,
+    pub(crate) client_certificate_data: Text,
+    pub(crate) client_key: Text,
+    pub(crate) client_key_data: Text,
+    pub(crate) token: Text,
     #[serde(rename = "tokenFile")]
-    pub token_file: Text,
-    pub username: Text,
-    pub password: Text,
+    pub(crate) token_file: Text,
+    pub(crate) username: Text,
+    pub(crate) password: Text,
     #[serde(rename = "as")]
-    pub as_user: Text,
-    pub as_uid: Text,
-    pub as_groups: Option<Vec<String>>,
-    pub as_user_extra: Option<BTreeMap<String, Option<Vec<String>>>>,
-    pub auth_provider: Option<AuthProvider>,
-    pub exec: Option<Exec>,
+    pub(crate) as_user: Text,
+    pub(crate) as_uid: Text,
+    pub(crate) as_groups: Option<Vec<String>>,
+    pub(crate) as_user_extra: Option<BTreeMap<String, Option<Vec<String>>>>,
+    pub(crate) auth_provider: Option<AuthProvider>,
+    pub(crate) exec: Option<Exec>,
 }
 
 /// A legacy authentication provider, such as `oidc` or `gcp`.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq)]
 #[serde(default)]
 pub(super) struct AuthProvider {
-    pub name: Text,
-    pub config: Option<BTreeMap<String, Text>>,
+    pub(crate) name: Text,
+    pub(crate) config: Option<BTreeMap<String, Text>>,
 }
 
 /// A credential plugin, which is a program that prints a token or a certificate.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq)]
 #[serde(default, rename_all = "camelCase")]
 pub(super) struct Exec {
-    pub api_version: Text,
-    pub command: Text,
-    pub args: Option<Vec<Text>>,
-    pub env: Option<Vec<EnvVar>>,
-    pub provide_cluster_info: Option<bool>,
-    pub interactive_mode: Text,
+    pub(crate) api_version: Text,
+    pub(crate) command: Text,
+    pub(crate) args: Option<Vec<Text>>,
+    pub(crate) env: Option<Vec<EnvVar>>,
+    pub(crate) provide_cluster_info: Option<bool>,
+    pub(crate) interactive_mode: Text,
 }
 
 #[derive(Clone, Debug, Default, Deserialize, PartialEq)]
 #[serde(default)]
 pub(super) struct EnvVar {
-    pub name: Text,
-    pub value: Text,
+    pub(crate) name: Text,
+    pub(crate) value: Text,
 }
 
 /// What the current context selects, with file paths resolved.
 #[derive(Clone, Debug, Default)]
 pub(super) struct CurrentContext {
-    pub cluster: Cluster,
-    pub user: User,
-    pub namespace: Text,
+    pub(crate) cluster: Cluster,
+    pub(crate) user: User,
+    pub(crate) namespace: Text,
     /// Not part of the kubeconfig. A command sets it for the user's credential plugin.
-    pub console: Console,
+    pub(crate) console: Console,
 }
 
 /// Whether a credential plugin can ask a person for input.
@@ -206,13 +206,13 @@ pub(super) enum Console {
 }
 
 /// A parsed kubeconfig.
-pub(super) struct File<'a> {
+pub(crate) struct File<'a> {
     path: &'a Path,
     documents: Vec<Document>,
 }
 
 impl<'a> File<'a> {
-    pub fn parse(text: &str, path: &'a Path) -> Result<Self, KubeconfigError> {
+    pub(crate) fn parse(text: &str, path: &'a Path) -> Result<Self, KubeconfigError> {
         Ok(Self { path, documents: parse_documents(text)? })
     }
 }

@@ -6,11 +6,11 @@ use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use crate::host::net::source_towards;
-use crate::integrations::http::Vips;
-use crate::integrations::http::url::{BaseUrl, UrlError};
-use crate::protocols::dns;
-use crate::settings::Config;
+use crate::http::Vips;
+use crate::http::url::{BaseUrl, UrlError};
+use vipcast_host::net::source_towards;
+use vipcast_protocols::dns;
+use vipcast_settings::Config;
 
 /// A name in every API server certificate. kubeadm's certificate does not include 127.0.0.1.
 pub(super) const SERVER_NAME: &str = "kubernetes";
@@ -22,7 +22,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 const DISCARD_PORT: u16 = 9;
 
 /// Parses a value of `kubernetes_addr`. An empty one means that it is not set.
-pub(crate) fn parse_kubernetes_addr(value: &str) -> Result<Option<BaseUrl>, UrlError> {
+pub fn parse_kubernetes_addr(value: &str) -> Result<Option<BaseUrl>, UrlError> {
     if value.is_empty() {
         return Ok(None);
     }
@@ -30,20 +30,20 @@ pub(crate) fn parse_kubernetes_addr(value: &str) -> Result<Option<BaseUrl>, UrlE
 }
 
 /// The configured `kubernetes_addr`. An invalid value has been reported as a warning, and counts as not set.
-pub(crate) fn kubernetes_addr(config: &Config) -> Option<BaseUrl> {
+pub fn kubernetes_addr(config: &Config) -> Option<BaseUrl> {
     parse_kubernetes_addr(&config.kubernetes_addr).ok().flatten()
 }
 
 /// A server and the addresses of its host; none if the lookup failed.
 #[derive(Clone, Debug)]
 pub(super) struct Resolved {
-    pub url: BaseUrl,
-    pub addresses: Vec<IpAddr>,
+    pub(crate) url: BaseUrl,
+    pub(crate) addresses: Vec<IpAddr>,
 }
 
 impl Resolved {
     /// Resolves the host of `url`. A failure or a timeout yields no addresses.
-    pub async fn lookup(url: &BaseUrl) -> Self {
+    pub(crate) async fn lookup(url: &BaseUrl) -> Self {
         // In its own task, a slow lookup still fills the resolver's cache for the next attempt.
         let host = url.host().to_owned();
         let lookup = tokio::spawn(async move { dns::lookup(&host).await });
@@ -75,7 +75,7 @@ pub(super) fn address(port: u16, kubernetes_addr: Option<&Resolved>, vips: &Vips
 }
 
 /// Like [`address`], but looks up `kubernetes_addr` first.
-pub(crate) async fn api_address(port: u16, kubernetes_addr: Option<&BaseUrl>, vips: &Vips) -> SocketAddr {
+pub async fn api_address(port: u16, kubernetes_addr: Option<&BaseUrl>, vips: &Vips) -> SocketAddr {
     address(port, resolve(kubernetes_addr).await.as_ref(), vips)
 }
 
@@ -90,7 +90,7 @@ pub(super) async fn is_listening(address: SocketAddr) -> bool {
 }
 
 /// Whether `url` is an HTTPS URL for `port` on loopback.
-pub(crate) fn is_loopback_api(url: &str, port: u16) -> bool {
+pub fn is_loopback_api(url: &str, port: u16) -> bool {
     let Ok(url) = BaseUrl::server(url, "https") else { return false };
     let is_loopback = url.host().parse().is_ok_and(|address: IpAddr| address.is_loopback());
     let is_localhost = url.host().eq_ignore_ascii_case("localhost");

@@ -3,6 +3,8 @@
 //! A test creates one [`Etcd`], starts one or more servers on it, and switches each one's [`ServerMode`] to inject a
 //! fault. It reads and writes the Leases directly to act as another node.
 
+#![expect(clippy::indexing_slicing, clippy::unwrap_used, reason = "a panic fails the test")]
+
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
@@ -12,7 +14,7 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 
 use super::Endpoint;
-use crate::base::publish;
+use vipcast_runtime::publish;
 
 const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-system/leases";
 /// The name of the control-plane Lease, which most tests use.
@@ -34,15 +36,15 @@ struct Store {
 
 /// What the servers of one cluster share.
 #[derive(Clone, Debug)]
-pub(crate) struct Etcd {
+pub struct Etcd {
     state: Arc<publish::Sender<Store>>,
     /// The method and path of each request that a server has received.
-    requests: Arc<Mutex<Vec<String>>>,
+    pub requests: Arc<Mutex<Vec<String>>>,
 }
 
 /// How a server behaves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum ServerMode {
+pub enum ServerMode {
     /// Responds normally.
     Serves,
     /// Reads requests, but never responds.
@@ -52,18 +54,18 @@ pub(crate) enum ServerMode {
 }
 
 impl Etcd {
-    pub(crate) fn new() -> Self {
+    pub fn empty() -> Self {
         let state = Store { revision: 1, objects: BTreeMap::new(), deleted: Vec::new() };
         Self { state: Arc::new(publish::channel(state).0), requests: Arc::default() }
     }
 
     /// The same store, with a new request log.
-    pub(crate) fn with_new_request_log(&self) -> Self {
+    pub fn with_new_request_log(&self) -> Self {
         Self { state: self.state.clone(), requests: Arc::default() }
     }
 
     /// The stored [`LEASE`], if it exists.
-    pub(crate) fn object(&self) -> Option<Value> {
+    pub fn object(&self) -> Option<Value> {
         self.named(LEASE)
     }
 
@@ -73,14 +75,14 @@ impl Etcd {
     }
 
     /// Waits until the Lease `name` exists and `matches`, and returns it.
-    pub(crate) async fn until(&self, name: &str, mut matches: impl FnMut(&Value) -> bool) -> Value {
+    pub async fn until(&self, name: &str, mut matches: impl FnMut(&Value) -> bool) -> Value {
         let mut states = self.state.subscribe();
         let state = states.wait_for(|state| state.objects.get(name).is_some_and(&mut matches)).await.unwrap();
         state.objects[name].clone()
     }
 
     /// Stores an object without a version check, and returns it with its new `resourceVersion`.
-    pub(crate) fn put(&self, mut object: Value) -> Value {
+    pub fn put(&self, mut object: Value) -> Value {
         self.state.update(|state| {
             state.revision += 1;
             object["metadata"]["resourceVersion"] = json!(state.revision.to_string());
@@ -90,12 +92,12 @@ impl Etcd {
     }
 
     /// Deletes [`LEASE`].
-    pub(crate) fn delete(&self) {
+    pub fn delete(&self) {
         self.delete_named(LEASE);
     }
 
     /// Deletes a Lease, and keeps a copy for the `DELETED` event of watches.
-    pub(crate) fn delete_named(&self, name: &str) {
+    pub fn delete_named(&self, name: &str) {
         self.state.update(|state| {
             state.revision += 1;
             if let Some(mut object) = state.objects.remove(name) {
@@ -106,12 +108,12 @@ impl Etcd {
     }
 
     /// The requests so far, method and path.
-    pub(crate) fn requests(&self) -> Vec<String> {
+    pub fn requests(&self) -> Vec<String> {
         self.requests.lock().unwrap().clone()
     }
 
     /// Starts a server on this etcd.
-    pub(crate) async fn serve(&self, mode: publish::Receiver<ServerMode>) -> Endpoint {
+    pub async fn serve(&self, mode: publish::Receiver<ServerMode>) -> Endpoint {
         let listener = TcpListener::bind(("127.0.0.1", 0)).await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
         let etcd = self.clone();

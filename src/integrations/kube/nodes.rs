@@ -18,28 +18,28 @@ use serde::Deserialize;
 use super::Endpoints;
 use super::follow::{Fallback, ListError, Selector, Source, Updates, WatchUpdate, Watcher};
 use super::partial::{metadata, resource};
-use crate::base::inventory::{HOSTNAME_LABEL, Inventory, NodeInfo};
-use crate::base::message::Message;
-use crate::base::publish;
+use vipcast_base::inventory::{HOSTNAME_LABEL, Inventory, NodeInfo};
+use vipcast_base::message::Message;
+use vipcast_runtime::publish;
 
 /// Time after which an unresponsive API server is given up.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// The impact of a denied list of all Nodes.
-pub(crate) const WITHOUT_ADDRESSES: &str = "Service addresses are not checked against the addresses of other nodes";
+pub const WITHOUT_ADDRESSES: &str = "Service addresses are not checked against the addresses of other nodes";
 
 /// A handle for subscribing to the watch.
 #[derive(Clone, Debug)]
-pub(crate) struct NodeWatch {
+pub struct NodeWatch {
     /// Tells the task which Nodes to watch. The other fields receive its results.
     subscribers: publish::Sender<Subscribers>,
-    local: publish::Receiver<Lookup>,
-    addresses: publish::Receiver<NodeAddresses>,
-    inventory: publish::Receiver<Option<Arc<Inventory>>>,
+    pub local: publish::Receiver<Lookup>,
+    pub addresses: publish::Receiver<NodeAddresses>,
+    pub inventory: publish::Receiver<Option<Arc<Inventory>>>,
 }
 
 impl NodeWatch {
     /// Returns the handle and the task that runs the watch. `name` is the configured name of the local node.
-    pub(crate) fn new(name: String) -> (Self, impl Future<Output = ()> + Send) {
+    pub fn new(name: String) -> (Self, impl Future<Output = ()> + Send) {
         let (subscribers, subscribers_rx) = publish::channel(Subscribers::default());
         let task = WatchTask::new(name);
         let handle = Self {
@@ -52,19 +52,19 @@ impl NodeWatch {
     }
 
     /// Subscribes to the local Node.
-    pub(crate) fn local(&self, api: &Endpoints) -> publish::Receiver<Lookup> {
+    pub fn local(&self, api: &Endpoints) -> publish::Receiver<Lookup> {
         self.add_subscriber(api, Interest::LocalNode);
         self.local.clone()
     }
 
     /// Subscribes to the addresses of all nodes.
-    pub(crate) fn addresses(&self, api: &Endpoints) -> publish::Receiver<NodeAddresses> {
+    pub fn addresses(&self, api: &Endpoints) -> publish::Receiver<NodeAddresses> {
         self.add_subscriber(api, Interest::AllNodes);
         self.addresses.clone()
     }
 
     /// Subscribes to the labels and conditions of all nodes. They are `None` until the first list.
-    pub(crate) fn inventory(&self, api: &Endpoints) -> publish::Receiver<Option<Arc<Inventory>>> {
+    pub fn inventory(&self, api: &Endpoints) -> publish::Receiver<Option<Arc<Inventory>>> {
         self.add_subscriber(api, Interest::AllNodes);
         self.inventory.clone()
     }
@@ -86,20 +86,20 @@ impl NodeWatch {
 
 /// The IP addresses of all nodes by name, InternalIPs first. `None` until the first list; empty if the account cannot
 /// list Nodes.
-pub(crate) type NodeAddresses = Option<BTreeMap<String, Vec<IpAddr>>>;
+pub type NodeAddresses = Option<BTreeMap<String, Vec<IpAddr>>>;
 
 /// The Node that vipcast runs on.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct LocalNode {
+pub struct LocalNode {
     pub(crate) name: String,
-    pub(crate) labels: BTreeMap<String, String>,
+    pub labels: BTreeMap<String, String>,
     pub(crate) annotations: BTreeMap<String, String>,
-    pub(crate) is_cordoned: bool,
+    pub is_cordoned: bool,
 }
 
 /// The result of looking for the local Node.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Lookup {
+pub enum Lookup {
     /// No API server has replied yet, for this reason.
     Pending(Message),
     /// The last known state, which is kept during an API outage.
@@ -395,7 +395,7 @@ impl LocalNodeFinder {
 
 /// The fields of a Node that vipcast reads.
 #[derive(Clone, Debug, Deserialize)]
-pub(crate) struct Node {
+pub struct Node {
     #[serde(deserialize_with = "metadata")]
     metadata: ObjectMeta,
     spec: Option<NodeSpec>,
@@ -427,7 +427,7 @@ resource!(Node, ClusterResourceScope, "Node", "", "nodes");
 impl Node {
     /// Its IP addresses, without the hostnames in the same list. InternalIPs come first, because other nodes may
     /// have no route to an ExternalIP.
-    pub(crate) fn addresses(&self) -> Vec<IpAddr> {
+    pub fn addresses(&self) -> Vec<IpAddr> {
         let all = self.status.iter().flat_map(|status| status.addresses.iter().flatten());
         let (internal, others): (Vec<_>, Vec<_>) = all.partition(|entry| entry.type_ == "InternalIP");
         internal.into_iter().chain(others).filter_map(|entry| entry.address.parse().ok()).collect()
@@ -444,7 +444,7 @@ impl Node {
         self.spec.as_ref().and_then(|spec| spec.unschedulable).unwrap_or_default()
     }
 
-    pub(crate) fn info(&self) -> NodeInfo {
+    pub fn info(&self) -> NodeInfo {
         let is_network_unavailable = self.condition("NetworkUnavailable") == Some(true);
         // A Node that does not report the condition counts as ready.
         let is_ready = self.condition("Ready") != Some(false) && !is_network_unavailable;

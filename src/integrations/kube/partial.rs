@@ -10,7 +10,7 @@ use serde::{Deserialize, Deserializer};
 const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 
 /// Deserializes `ObjectMeta` without `managedFields` and [`LAST_APPLIED`].
-pub(crate) fn metadata<'de, D: Deserializer<'de>>(deserializer: D) -> Result<ObjectMeta, D::Error> {
+pub fn metadata<'de, D: Deserializer<'de>>(deserializer: D) -> Result<ObjectMeta, D::Error> {
     #[derive(Deserialize)]
     #[serde(rename_all = "camelCase")]
     struct Meta {
@@ -44,6 +44,7 @@ pub(crate) fn metadata<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Obj
 }
 
 /// Implements `kube::Resource` for a `v1` type that has a `metadata` field.
+#[macro_export]
 macro_rules! resource {
     ($type:ident, $scope:ident, $kind:literal, $group:literal, $plural:literal) => {
         impl kube::Resource for $type {
@@ -77,4 +78,4 @@ macro_rules! resource {
     };
 }
 
-pub(crate) use resource;
+pub use resource;

@@ -8,10 +8,11 @@ mod caller;
 mod retry;
 mod table;
 
-pub(crate) use call::{Call, Connection, Operation, Step};
-pub(crate) use caller::{Caller, Class};
-pub(crate) use retry::Retry;
-pub(crate) use table::{Effect, PROBE_TIMEOUT, Readiness, SILENCE_CHECK_INTERVAL, SLOTS, Table};
+pub(crate) use call::Connection;
+pub use call::{Call, Operation, Step};
+pub use caller::{Caller, Class};
+pub use retry::Retry;
+pub use table::{Effect, PROBE_TIMEOUT, Readiness, SILENCE_CHECK_INTERVAL, SLOTS, Table};
 
 #[cfg(test)]
 mod tests;

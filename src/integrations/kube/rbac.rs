@@ -10,7 +10,7 @@ use kube::client::Body;
 
 use super::call_error;
 use super::startup::{self, Phase, READYZ};
-use crate::base::call::CallError;
+use vipcast_base::call::CallError;
 
 /// A verb on a resource.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,10 +45,11 @@ impl Permission {
 }
 
 /// The permission to renew a Lease.
-pub const LEASE_WRITE: Permission = Permission { group: "coordination.k8s.io", resource: "leases", verb: "update" };
+pub(crate) const LEASE_WRITE: Permission =
+    Permission { group: "coordination.k8s.io", resource: "leases", verb: "update" };
 
 /// The permission to create Events.
-pub const EVENT_CREATE: Permission = Permission { group: "", resource: "events", verb: "create" };
+pub(crate) const EVENT_CREATE: Permission = Permission { group: "", resource: "events", verb: "create" };
 
 /// Whether the account of `client` has the permission, in one namespace or in all.
 ///
@@ -88,14 +89,14 @@ async fn submit(client: &Client, access_review: &SelfSubjectAccessReview) -> kub
 
 /// An RBAC rule. It is displayed as an instruction, with YAML that can be pasted under `rules:`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Rule<'a> {
-    pub(crate) group: &'a str,
-    pub(crate) resource: &'a str,
-    pub(crate) verbs: &'a [&'a str],
+pub struct Rule<'a> {
+    pub group: &'a str,
+    pub resource: &'a str,
+    pub verbs: &'a [&'a str],
     /// `None` for a cluster-wide rule.
-    pub(crate) namespace: Option<&'a str>,
+    pub namespace: Option<&'a str>,
     /// Restricts the rule to one object.
-    pub(crate) name: Option<&'a str>,
+    pub name: Option<&'a str>,
 }
 
 impl fmt::Display for Rule<'_> {

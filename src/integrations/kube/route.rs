@@ -16,10 +16,10 @@ use super::endpoints::RefreshTrigger;
 use super::policy::{Call, Caller, Class, Connection, Operation, Retry, Step, Table};
 use super::servers::{Servers, log_failover};
 use super::staleness::Staleness;
-use crate::base::call::{CallError, Fault, Rejection};
-use crate::base::clock::now;
-use crate::base::publish;
-use crate::base::time::{Instant, LogThrottle};
+use vipcast_base::call::{CallError, Fault, Rejection};
+use vipcast_base::time::{Instant, LogThrottle};
+use vipcast_runtime::clock::now;
+use vipcast_runtime::publish;
 
 /// Reads the object that a call writes.
 pub(crate) type ReadBack<'a> = &'a (dyn Fn(Client) -> BoxFuture<'static, kube::Result<()>> + Sync);
@@ -69,13 +69,13 @@ impl Route {
     /// Marks the route as renewing a lease, with the renew deadline as the timeout of its calls. For one deadline after
     /// its last answer it shortens `Retry-After`, because waiting in full would withdraw the VIP.
     #[must_use]
-    pub(crate) fn for_lease_renewal(self) -> Self {
+    pub fn for_lease_renewal(self) -> Self {
         Self { caller: Caller::renewing(), ..self }
     }
 
     /// Counts the waits for a server and for a slot towards the timeout, for a task whose right to write expires.
     #[must_use]
-    pub(crate) fn with_strict_timeout(self) -> Self {
+    pub fn with_strict_timeout(self) -> Self {
         Self { has_strict_timeout: true, ..self }
     }
 
@@ -94,7 +94,7 @@ impl Route {
     }
 
     /// Like [`Self::call`], for a write that etcd may drop during an election. `read` must be a consistent read.
-    pub(crate) async fn write<T, F>(
+    pub async fn write<T, F>(
         &mut self,
         limit: Duration,
         request: impl Fn(Client) -> F,
@@ -109,7 +109,7 @@ impl Route {
     }
 
     /// When the task should try again after a failure. Each use lengthens the delay.
-    pub(crate) fn back_off(&mut self) -> Instant {
+    pub fn back_off(&mut self) -> Instant {
         self.retry.after_failure(now())
     }
 
@@ -286,7 +286,7 @@ impl Route {
     }
 
     /// Reports that a `resourceVersion` went back, which restarts all watches.
-    pub(crate) fn report_restore(&self) {
+    pub fn report_restore(&self) {
         self.staleness.report_restore();
     }
 
@@ -307,7 +307,7 @@ impl Route {
     }
 
     /// Fails over to the next endpoint and logs `reason`.
-    pub fn leave(&mut self, reason: &str) {
+    pub(crate) fn leave(&mut self, reason: &str) {
         let Some(server) = self.avoid_last_server() else { return };
         self.trigger.fire();
         self.log_failure(&server, Fault::Other, reason);

@@ -10,15 +10,15 @@ use tokio::time::timeout;
 use super::Endpoint;
 use super::policy::{Effect, PROBE_TIMEOUT, Readiness, SILENCE_CHECK_INTERVAL, SLOTS, Table};
 use super::startup::READYZ;
-use crate::base::clock::now;
-use crate::base::publish;
+use vipcast_runtime::clock::now;
+use vipcast_runtime::publish;
 
 /// The `purpose` of log lines that concern the requests of all tasks.
 const ALL_REQUESTS: &str = "all requests";
 
 /// A handle on the servers of one endpoint list.
 #[derive(Clone, Debug)]
-pub(super) struct Servers {
+pub struct Servers {
     list: publish::Receiver<Vec<Endpoint>>,
     table: publish::Sender<Table>,
     slots: Arc<Semaphore>,
@@ -117,7 +117,7 @@ pub(super) fn log_failover(purpose: &str, endpoint: &str, next: &str, reason: &s
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::integrations::kube::policy::{Call, Caller, Class, Operation};
+    use crate::kube::policy::{Call, Caller, Class, Operation};
 
     /// The useful ones among `names`, after the first has answered.
     fn useful_after_answer(names: &[&str]) -> Vec<String> {

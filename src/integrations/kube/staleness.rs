@@ -4,9 +4,9 @@
 
 use std::time::Duration;
 
-use crate::base::clock::now;
-use crate::base::publish;
-use crate::base::time::Instant;
+use vipcast_base::time::Instant;
+use vipcast_runtime::clock::now;
+use vipcast_runtime::publish;
 
 /// How long a report of a restore or of a stale cache applies. A Lease watcher tests its cache again within this time.
 const REPORT_LIFETIME: Duration = Duration::from_secs(5);

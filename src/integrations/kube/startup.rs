@@ -8,7 +8,7 @@ use std::time::Duration;
 use http::{Method, Request, StatusCode};
 use kube::core::Status;
 
-use crate::base::time::Instant;
+use vipcast_base::time::Instant;
 
 /// The path that shows whether a server has started.
 pub(super) const READYZ: &str = "/readyz";

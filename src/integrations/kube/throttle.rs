@@ -7,7 +7,7 @@ use hyper::body::Incoming;
 use kube::core::Status;
 use tower::BoxError;
 
-use crate::integrations::http::response::{read_text, retry_after};
+use crate::http::response::{read_text, retry_after};
 
 /// The longest delay that is honoured, so that one bad header cannot disable a server until the next restart.
 const MAX_DELAY: Duration = Duration::from_secs(300);

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use super::auth;
 use super::credentials::{self, CredentialsError};
-use crate::base::clock;
-use crate::integrations::http::tls;
-use crate::integrations::http::url::BaseUrl;
+use crate::http::tls;
+use crate::http::url::BaseUrl;
+use vipcast_runtime::clock;
 
 /// A certificate's validity by this host's clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,17 +50,17 @@ pub fn validity(path: &Path) -> Result<Option<Validity>, CredentialsError> {
 }
 
 /// Where credentials were found.
-pub(crate) struct Location {
+pub struct Location {
     /// The kubeconfig or the service account, which may replace a configured file that does not exist.
-    pub(crate) path: PathBuf,
+    pub path: PathBuf,
     /// The name or address of its server.
-    pub(crate) host: Option<String>,
+    pub host: Option<String>,
     /// The port of its server.
-    pub(crate) port: Option<u16>,
+    pub port: Option<u16>,
 }
 
 /// Finds the credentials that apply if the kubeconfig is configured as `path`. Blocks.
-pub(crate) fn locate(path: &Path) -> Option<Location> {
+pub fn locate(path: &Path) -> Option<Location> {
     let source = credentials::find(path).ok()?;
     let url = source.credentials().ok().map(|credentials| credentials.options.url);
     let host = url.as_ref().map(|url| url.host().to_owned());

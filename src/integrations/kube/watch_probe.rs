@@ -15,9 +15,9 @@ use tower::BoxError;
 
 use super::servers::log_failover;
 use super::startup::READYZ;
-use crate::base::publish;
-use crate::integrations::http::response::read_text;
-use crate::integrations::http::{Client, ConnectionFull, ConnectionId};
+use crate::http::response::read_text;
+use crate::http::{Client, ConnectionFull, ConnectionId};
+use vipcast_runtime::publish;
 
 /// With the pause and the timeouts of all three probes, the watches move within a minute.
 const INTERVAL: Duration = Duration::from_secs(40);

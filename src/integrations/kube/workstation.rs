@@ -9,13 +9,13 @@ use tower::BoxError;
 
 use super::credentials::{self, Source};
 use super::kubeconfig::{self, Console, CurrentContext, File, KubeconfigError, Text};
-use crate::base::files;
-use crate::integrations::http::url::{BaseUrl, UrlError};
-use crate::integrations::http::{Client, SetupError};
+use crate::http::url::{BaseUrl, UrlError};
+use crate::http::{Client, SetupError};
+use vipcast_runtime::files;
 
 /// Why no client could be created.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum ConnectError {
+pub enum ConnectError {
     /// None of these comma-separated paths exists.
     #[error("kubeconfig {0} does not exist; set --kubeconfig or KUBECONFIG")]
     Missing(String),
@@ -37,19 +37,19 @@ pub(crate) enum ConnectError {
 
 /// kubectl's options for choosing a cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Selection {
+pub struct Selection {
     /// The kubeconfigs to merge. If there is none, `~/.kube/config` is used, or else the daemon's default credentials.
-    pub(crate) files: Vec<PathBuf>,
+    pub files: Vec<PathBuf>,
     /// Replaces the `current-context` of the kubeconfigs.
-    pub(crate) context: Option<String>,
+    pub context: Option<String>,
     /// Replaces the cluster's server.
-    pub(crate) server: Option<String>,
+    pub server: Option<String>,
 }
 
 impl Selection {
     /// A client and its server's URL. Runs a credential plugin, so that it can prompt before any timeout starts.
     /// Blocks.
-    pub(crate) async fn connect(&self) -> Result<(Client, String), ConnectError> {
+    pub async fn connect(&self) -> Result<(Client, String), ConnectError> {
         let mut context = self.load_context()?;
         context.console = if io::stdin().is_terminal() { Console::Terminal } else { Console::Redirected };
         if let Some(server) = &self.server {
@@ -109,7 +109,7 @@ fn read_existing(paths: &[PathBuf]) -> Result<Vec<File<'_>>, ConnectError> {
 /// A proxy variable is not a URL.
 #[derive(Debug, thiserror::Error)]
 #[error("{name} {reason}")]
-pub(crate) struct InvalidProxy {
+pub struct InvalidProxy {
     name: &'static str,
     reason: UrlError,
 }

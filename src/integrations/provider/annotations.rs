@@ -13,7 +13,7 @@ use base64::alphabet::STANDARD;
 use base64::engine::{GeneralPurpose, GeneralPurposeConfig};
 use secrecy::SecretString;
 
-use crate::settings::{FilePassword, Provided, ProvidedPeer, asn, before_colon, listed};
+use vipcast_settings::{FilePassword, Provided, ProvidedPeer, asn, before_colon, listed};
 
 /// Maximum number of peers, which bounds the work done on each Node update.
 const MAX_PEERS: usize = 256;
@@ -38,7 +38,7 @@ const FIELDS: [&str; 6] = [NODE_ASN, SRC_IP, PEER_ASN, PEER_IP, BGP_PASS, MULTI_
 ///
 /// # Errors
 /// One message for each missing or invalid annotation. Messages contain no passwords.
-pub fn read(prefix: &str, node: &str, annotations: &BTreeMap<String, String>) -> Result<Provided, Vec<String>> {
+pub(crate) fn read(prefix: &str, node: &str, annotations: &BTreeMap<String, String>) -> Result<Provided, Vec<String>> {
     let fields = collect_fields(prefix, annotations);
     let count = count_peers(&fields);
     if count > MAX_PEERS {

@@ -5,10 +5,10 @@ use std::net::IpAddr;
 use futures::future::join_all;
 
 use super::publisher::Publisher;
-use crate::base::clock::{now, sleep_until};
-use crate::base::ip_version::IpVersion;
-use crate::protocols::dhcp::DhcpClient;
-use crate::settings::NamesConfig;
+use vipcast_base::ip_version::IpVersion;
+use vipcast_protocols::dhcp::DhcpClient;
+use vipcast_runtime::clock::{now, sleep_until};
+use vipcast_settings::NamesConfig;
 
 /// Maintains one lease per name and address family on `interface`. Never returns.
 pub(super) async fn run(config: NamesConfig, interface: Option<String>, publisher: Publisher) {

@@ -5,11 +5,11 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use super::publisher::Publisher;
-use crate::base::clock::now;
-use crate::base::message::Message;
-use crate::base::time::Instant;
-use crate::protocols::dns;
-use crate::settings::{DnsMode, NamesConfig, is_valid_vip};
+use vipcast_base::message::Message;
+use vipcast_base::time::Instant;
+use vipcast_protocols::dns;
+use vipcast_runtime::clock::now;
+use vipcast_settings::{DnsMode, NamesConfig, is_valid_vip};
 
 /// How long a previous address is served beside the new one, for clients that have cached it.
 const GRACE_PERIOD: Duration = Duration::from_secs(60);

@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use super::annotations;
 use super::publisher::{Publisher, Reported};
-use crate::base::message::Message;
-use crate::base::publish;
-use crate::integrations::kube::nodes::{Lookup, NodeWatch};
-use crate::integrations::kube::{EndpointSettings, EndpointUpdater, Endpoints};
-use crate::settings::{Config, ProviderConfig};
+use crate::kube::nodes::{Lookup, NodeWatch};
+use crate::kube::{EndpointSettings, EndpointUpdater, Endpoints};
+use vipcast_base::message::Message;
+use vipcast_runtime::publish;
+use vipcast_settings::{Config, ProviderConfig};
 
 /// Timeout of one API request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use crate::base::message::Message;
-use crate::base::publish;
-use crate::settings::{Provided, RuntimeInputs};
+use vipcast_base::message::Message;
+use vipcast_runtime::publish;
+use vipcast_settings::{Provided, RuntimeInputs};
 
 /// The output of the providers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -12,12 +12,12 @@ pub struct Reported {
     /// The last valid settings from each provider.
     pub learned: RuntimeInputs,
     /// The current errors by provider.
-    errors: BTreeMap<String, Vec<Message>>,
+    pub errors: BTreeMap<String, Vec<Message>>,
 }
 
 impl Reported {
     /// The current errors.
-    pub(crate) fn errors(&self) -> Vec<Message> {
+    pub fn errors(&self) -> Vec<Message> {
         self.errors.values().flatten().cloned().collect()
     }
 

@@ -1,16 +1,16 @@
 //! `--drainOnCordon`: drains the node while it is cordoned in Kubernetes.
 
-use crate::base::clock::now;
-use crate::base::publish;
-use crate::base::tasks::Tasks;
-use crate::base::time::LogThrottle;
-use crate::integrations::kube::context::Kubernetes;
-use crate::integrations::kube::nodes::{Lookup, NodeWatch};
-use crate::ownership::drain::{DrainState, set_cordoned};
-use crate::settings::Config;
+use crate::drain::{DrainState, set_cordoned};
+use vipcast_base::time::LogThrottle;
+use vipcast_integrations::kube::context::Kubernetes;
+use vipcast_integrations::kube::nodes::{Lookup, NodeWatch};
+use vipcast_runtime::clock::now;
+use vipcast_runtime::publish;
+use vipcast_runtime::tasks::Tasks;
+use vipcast_settings::Config;
 
 /// Subscribes to the local Node if the feature is enabled.
-pub(crate) fn watch(
+pub fn watch(
     tasks: &mut Tasks,
     config: &Config,
     kubernetes: Option<&Kubernetes>,

@@ -9,7 +9,7 @@ const EXTENSION: &str = "drained";
 
 /// Why the marker of a persistent drain could not be changed. The text completes "failed to ".
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum MarkerError {
+pub enum MarkerError {
     #[error("create the drain marker {}: {}; nothing was changed", .0.display(), .1)]
     Create(PathBuf, io::Error),
     #[error("remove {}: {}; nothing was changed", .0.display(), .1)]

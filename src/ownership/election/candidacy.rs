@@ -1,6 +1,6 @@
 //! Publishes this node's health in its candidate Lease and watches the other nodes' Leases.
 //!
-//! [`super::candidates`] explains candidate Leases. The writer and the watcher open their own sessions on the lease
+//! [`vipcast_ownership_core::election::candidates`] explains candidate Leases. The writer and the watcher open their own sessions on the lease
 //! store, so they never block the election or wait for it.
 
 mod annotations;
@@ -19,23 +19,27 @@ use kube::api::ObjectMeta;
 use self::annotations::{
     HEARTBEAT, IMPAIRMENT, PEERING, PRIORITY, SETTINGS, StoredPriority, WITHDRAWN, decode_for, encode_for,
 };
-use super::agreement::{Comparison, SharedSettings};
-use super::candidates::{self, CandidateRecord, GONE_AFTER, HEALTH, LEASE, PAGE, REASON, SESSIONS};
-use super::directory::{CandidateReport, Directory, Rivals, WithdrawnTerms};
 use super::lease::moment;
-use super::own_candidate::{self, PERIOD_JITTER};
-use super::record::{INSTANCE, MicroTime, Version};
-use super::state::Elections;
+use super::names;
 use super::store::{LeaseStore, SharedStore};
-use super::{Candidate, Leadership, OtherCandidates, OtherNode, names};
-use crate::base::call::{CallError, Rejection};
-use crate::base::clock::{self, Timer};
-use crate::base::publish;
-use crate::base::vip::{Condition, ObjectName, Peering};
-use crate::integrations::kube::{Selector, WatchScope, WatchUpdate};
-use crate::ownership::liveness::{Client, Contact, Liveness};
-use crate::ownership::placement::planner::SMALL_CLUSTER;
-use crate::settings::{LeaseConfig, Priority};
+use crate::liveness::{Client, Liveness};
+use vipcast_base::call::{CallError, Rejection};
+use vipcast_base::vip::{Condition, ObjectName, Peering};
+use vipcast_integrations::kube::{Selector, WatchScope, WatchUpdate};
+use vipcast_ownership_core::election::agreement::{Comparison, SharedSettings};
+use vipcast_ownership_core::election::candidates::{
+    self, CandidateRecord, GONE_AFTER, HEALTH, LEASE, PAGE, REASON, SESSIONS,
+};
+use vipcast_ownership_core::election::directory::{CandidateReport, Directory, Rivals, WithdrawnTerms};
+use vipcast_ownership_core::election::own_candidate::{self, PERIOD_JITTER};
+use vipcast_ownership_core::election::record::{INSTANCE, MicroTime, Version};
+use vipcast_ownership_core::election::state::Elections;
+use vipcast_ownership_core::election::{Candidate, Leadership, OtherCandidates, OtherNode};
+use vipcast_ownership_core::liveness::Contact;
+use vipcast_ownership_core::placement::planner::SMALL_CLUSTER;
+use vipcast_runtime::clock::{self, Timer};
+use vipcast_runtime::publish;
+use vipcast_settings::{LeaseConfig, Priority};
 
 /// A follower in a large cluster counts the candidates again after this time for each of them. The cost of the lists
 /// per second thus does not depend on their number.

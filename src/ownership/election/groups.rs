@@ -16,74 +16,75 @@ use std::collections::BTreeMap;
 
 use futures::future::OptionFuture;
 
-use crate::base::observed::AnnouncerState;
-use crate::base::publish;
-use crate::base::tasks::Tasks;
-use crate::base::time::Instant;
-use crate::base::vip::{Facts, Grant, Nodes};
-use crate::ownership::claims;
-use crate::ownership::election::agreement::{Comparison, Comparisons};
-use crate::ownership::election::policy::{LeaseKind, Policy};
-pub(crate) use crate::ownership::election::state::{ElectionState, Elections};
-use crate::ownership::election::store::SharedStore;
-use crate::ownership::election::{OtherNode, Releaser};
-use crate::ownership::health::monitor::Conditions;
-use crate::ownership::liveness::Liveness;
-use crate::ownership::paxos::survey::Survey;
-use crate::protocols::bgp::{PeerKey, PeerStatus};
-use crate::settings::{Config, Election, LeaseConfig, ServicesConfig};
-pub(crate) use group::Leases;
+use crate::claims;
+use crate::election::Releaser;
+use crate::election::store::SharedStore;
+use crate::health::monitor::Conditions;
+use crate::liveness::Liveness;
+pub use group::Leases;
 use group::{ALL_NODES, Group, Purpose};
 use node::{NodeContext, Outputs};
+use vipcast_base::observed::AnnouncerState;
+use vipcast_base::time::Instant;
+use vipcast_base::vip::{Facts, Grant, Nodes};
+use vipcast_ownership_core::election::OtherNode;
+use vipcast_ownership_core::election::agreement::{Comparison, Comparisons};
+use vipcast_ownership_core::election::policy::{LeaseKind, Policy};
+pub use vipcast_ownership_core::election::state::{ElectionState, Elections};
+use vipcast_ownership_core::paxos::survey::Survey;
+use vipcast_protocols::bgp::{PeerKey, PeerStatus};
+use vipcast_runtime::publish;
+use vipcast_runtime::tasks::Tasks;
+use vipcast_settings::{Config, Election, LeaseConfig, ServicesConfig};
 
 /// The node's state that the elections read.
-pub(crate) struct Subscriptions {
+pub struct Subscriptions {
     /// The running configuration.
-    pub(crate) config: publish::Receiver<Config>,
-    pub(crate) announcer: publish::Receiver<AnnouncerState>,
+    pub config: publish::Receiver<Config>,
+    pub announcer: publish::Receiver<AnnouncerState>,
     /// Whether this node's routers have just the routes that it currently advertises.
-    pub(crate) is_synced: publish::Receiver<bool>,
+    pub is_synced: publish::Receiver<bool>,
     /// The state of each BGP session. A route wakes nobody.
-    pub(crate) sessions: publish::Receiver<BTreeMap<PeerKey, PeerStatus>>,
+    pub sessions: publish::Receiver<BTreeMap<PeerKey, PeerStatus>>,
     /// Whether the node is drained.
-    pub(crate) drained: publish::Receiver<bool>,
-    pub(crate) liveness: Liveness,
+    pub drained: publish::Receiver<bool>,
+    pub liveness: Liveness,
     /// What the local member has found out about the others. `None` with another lease store.
-    pub(crate) survey: Option<publish::Receiver<Survey>>,
+    pub survey: Option<publish::Receiver<Survey>>,
 }
 
 /// The daemon's handle on all elections. Without an election, this node's health decides what it advertises.
-pub(crate) struct ElectionsHandle {
+pub struct ElectionsHandle {
     /// The state of every election, for the status and for Service placement.
-    pub(crate) elections: publish::Receiver<Elections>,
+    pub elections: publish::Receiver<Elections>,
     /// The health that the other candidates report, for the status.
-    pub(crate) other_nodes: publish::Receiver<Vec<OtherNode>>,
-    pub(crate) settings: CandidateSettings,
+    pub other_nodes: publish::Receiver<Vec<OtherNode>>,
+    pub settings: CandidateSettings,
     /// The connection between the elections for Services and Service placement.
-    pub(crate) services: ServiceElections,
+    pub services: ServiceElections,
     /// Ends the control plane's elections. `None` if there are none.
     control_plane: Option<Releaser>,
 }
 
 /// The settings that the candidates of each group publish.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct CandidateSettings {
+pub struct CandidateSettings {
     control_plane: publish::Sender<Comparison>,
     services: publish::Sender<Comparison>,
 }
 
 impl CandidateSettings {
-    pub(crate) fn get(&self) -> Comparisons {
+    pub fn get(&self) -> Comparisons {
         Comparisons { control_plane: self.control_plane.get(), services: self.services.get() }
     }
 }
 
 /// What Service placement shares with the elections for Services.
-pub(crate) struct ServiceElections {
+pub struct ServiceElections {
     /// This process's instance ID.
-    pub(crate) instance: String,
+    pub instance: String,
     /// Whether to watch the other candidates. In a large cluster only the holder does.
-    pub(crate) observes: publish::Sender<bool>,
+    pub observes: publish::Sender<bool>,
     /// Ends these elections. `None` if there are none, or if their leases are left to expire.
     releaser: Option<Releaser>,
 }
@@ -91,7 +92,7 @@ pub(crate) struct ServiceElections {
 impl ElectionsHandle {
     /// Starts the elections of the control plane and of Services, as far as they are configured. `leases` are those
     /// that Services currently require. The resulting grants go to `facts`. Without a `store`, no election runs.
-    pub(crate) fn start(
+    pub fn start(
         tasks: &mut Tasks,
         config: &Config,
         facts: &publish::Sender<Facts>,
@@ -138,7 +139,7 @@ impl ElectionsHandle {
 
     /// Stops campaigning and hands held leases over, those for Services only after `addresses_moved`.
     /// Leases without a successor are still renewed.
-    pub(crate) async fn hand_over(&mut self, addresses_moved: impl Future) {
+    pub async fn hand_over(&mut self, addresses_moved: impl Future) {
         let services = async {
             addresses_moved.await;
             if let Some(releaser) = &mut self.services.releaser {
@@ -150,12 +151,12 @@ impl ElectionsHandle {
     }
 
     /// Leaves the leases for Services to expire instead of releasing them.
-    pub(crate) fn keep_services(&mut self) {
+    pub fn keep_services(&mut self) {
         self.services.releaser = None;
     }
 
     /// Releases the remaining leases, waiting until `deadline` at most.
-    pub(crate) async fn release(&mut self, deadline: Instant) {
+    pub async fn release(&mut self, deadline: Instant) {
         let control_plane = OptionFuture::from(self.control_plane.take().map(|releaser| releaser.release(deadline)));
         let services = OptionFuture::from(self.services.releaser.take().map(|releaser| releaser.release(deadline)));
         tokio::join!(control_plane, services);

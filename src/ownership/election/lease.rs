@@ -15,23 +15,23 @@ use std::io;
 
 use futures::StreamExt as _;
 
-use crate::base::clock::{self, Timer};
-use crate::base::time::Instant;
-use crate::base::vip::Grant;
-use crate::integrations::kube::Endpoints;
-use crate::ownership::election::directory::Confirmation;
-use crate::ownership::election::elector::{Action, Event, Input, Moment};
-use crate::ownership::election::participant::{Observation, Participant};
-use crate::ownership::election::policy::Policy;
-use crate::ownership::election::record::MicroTime;
-use crate::ownership::election::response::Response;
-use crate::ownership::election::state::ElectionState;
-use crate::ownership::election::store::{RENEWALS, SharedStore};
-use crate::ownership::liveness::{Client, Incident};
-use crate::settings::LeaseConfig;
+use crate::election::store::{RENEWALS, SharedStore};
+use crate::liveness::{Client, Incident};
 pub(crate) use inputs::{ElectionInputs, FailoverInputs, Withdrawal};
 use requests::Requests;
 pub(crate) use shutdown::{Releaser, ShutdownCommand, ShutdownListener};
+use vipcast_base::time::Instant;
+use vipcast_base::vip::Grant;
+use vipcast_integrations::kube::Endpoints;
+use vipcast_ownership_core::election::directory::Confirmation;
+use vipcast_ownership_core::election::elector::{Action, Event, Input, Moment};
+use vipcast_ownership_core::election::participant::{Observation, Participant};
+use vipcast_ownership_core::election::policy::Policy;
+use vipcast_ownership_core::election::record::MicroTime;
+use vipcast_ownership_core::election::response::Response;
+use vipcast_ownership_core::election::state::ElectionState;
+use vipcast_runtime::clock::{self, Timer};
+use vipcast_settings::LeaseConfig;
 
 /// The outcome of an election so far. Its parts belong to one instant, so no reader pairs a new holder with an old
 /// role.
@@ -283,7 +283,7 @@ impl LeaseElection {
 }
 
 /// The current monotonic and wall-clock time.
-pub(crate) fn moment() -> Moment {
+pub fn moment() -> Moment {
     let wall = clock::wall();
     Moment { now: clock::now(), wall: MicroTime(i64::try_from(wall.as_micros()).unwrap_or(i64::MAX)) }
 }

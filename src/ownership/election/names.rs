@@ -2,7 +2,7 @@
 
 use ring::digest::{SHA256, digest};
 
-use crate::settings::is_dns_subdomain;
+use vipcast_settings::is_dns_subdomain;
 
 /// The length limit of a label value and of a DNS label.
 const MAX_LABEL_LENGTH: usize = 63;
@@ -10,7 +10,7 @@ const MAX_LABEL_LENGTH: usize = 63;
 const DIGEST_BYTES: usize = 8;
 
 /// The name of a candidate's Lease: `<lease>.<node>` if the API server accepts that.
-pub(crate) fn candidate_lease(lease: &str, node: &str) -> String {
+pub fn candidate_lease(lease: &str, node: &str) -> String {
     let name = format!("{lease}.{node}");
     if is_dns_subdomain(&name) { name } else { with_digest(&name) }
 }

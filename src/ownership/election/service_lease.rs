@@ -1,13 +1,13 @@
-//! Adapts the inputs of an election to a per-Service lease, by the rules in [`super::spread`].
+//! Adapts the inputs of an election to a per-Service lease, by the rules in [`vipcast_ownership_core::election::spread`].
 
 use std::collections::BTreeSet;
 
 use tokio::task::JoinSet;
 
-use crate::base::publish;
-use crate::base::vip::{Condition, ObjectName};
-use crate::ownership::election::OtherCandidates;
-use crate::ownership::election::spread::LeaseSpread;
+use vipcast_base::vip::{Condition, ObjectName};
+use vipcast_ownership_core::election::OtherCandidates;
+use vipcast_ownership_core::election::spread::LeaseSpread;
+use vipcast_runtime::publish;
 
 /// The inputs that decide this node's eligibility and rank for a per-Service lease.
 pub(crate) struct ServiceLease {

@@ -3,12 +3,12 @@
 //! Every store keeps Kubernetes Lease objects and offers compare-and-swap on their `resourceVersion`, so elections,
 //! handovers and fencing work the same way on all three.
 
-pub(crate) mod etcd;
+pub mod etcd;
 mod failover;
-pub(crate) mod kubernetes;
-pub(crate) mod members;
+pub mod kubernetes;
+pub mod members;
 mod open;
-pub(crate) mod owned;
+pub mod owned;
 mod selector;
 
 use std::fmt::Debug;
@@ -19,26 +19,26 @@ use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use k8s_openapi::api::coordination::v1::Lease;
 
-use crate::base::call::{CallError, Rejection};
-use crate::base::publish;
-use crate::base::vip::ObjectName;
-use crate::integrations::kube::{Endpoints, WatchScope, WatchUpdate};
-pub(crate) use open::{OpenError, open};
+pub use open::{OpenError, open};
 use selector::is_selected;
+use vipcast_base::call::{CallError, Rejection};
+use vipcast_base::vip::ObjectName;
+use vipcast_integrations::kube::{Endpoints, WatchScope, WatchUpdate};
+use vipcast_runtime::publish;
 
 /// The purpose of the session that acquires and renews a lease. The Kubernetes store retries its requests sooner.
-pub(crate) const RENEWALS: &str = "lease";
+pub const RENEWALS: &str = "lease";
 /// The purpose that the log shows for requests to a store itself, rather than to one of its sessions.
 const DEFAULT_PURPOSE: &str = RENEWALS;
 
 /// The configured store. Each task opens its own [`LeaseStore::session`] on it.
-pub(crate) type SharedStore = Arc<dyn LeaseStore>;
+pub type SharedStore = Arc<dyn LeaseStore>;
 
 /// A request in flight.
 pub(crate) type Call<'a, T> = BoxFuture<'a, Result<T, CallError>>;
 
 /// Reads, writes and watches Leases. `timeout` bounds one request, including endpoint failover.
-pub(crate) trait LeaseStore: Debug + Send + Sync {
+pub trait LeaseStore: Debug + Send + Sync {
     /// Opens a handle for one task. `purpose` identifies it in the log.
     fn session(&self, purpose: &'static str) -> Box<dyn LeaseStore>;
 

@@ -9,27 +9,28 @@ use rand::seq::SliceRandom as _;
 use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
 
-use super::{CheckResult, HealthCheck, SHARED_SILENCE_LIMIT, Timeout};
-use crate::integrations::command;
-use crate::integrations::failure::Failure;
-use crate::integrations::kube::local::{self, is_loopback_api};
-use crate::integrations::kube::{Endpoint, Endpoints, HttpProber, ProbeError, ProbeTarget, Vips};
-use crate::protocols::dns;
-use crate::settings::hooks::{Placeholder, Program};
-use crate::settings::{Config, HealthConfig, HealthTarget, split_host_port};
+use super::HealthCheck;
+use vipcast_integrations::command;
+use vipcast_integrations::failure::Failure;
+use vipcast_integrations::kube::local::{self, is_loopback_api};
+use vipcast_integrations::kube::{Endpoint, Endpoints, HttpProber, ProbeError, ProbeTarget, Vips};
+use vipcast_ownership_core::health::{CheckResult, SHARED_SILENCE_LIMIT, Timeout};
+use vipcast_protocols::dns;
+use vipcast_settings::hooks::{Placeholder, Program};
+use vipcast_settings::{Config, HealthConfig, HealthTarget, split_host_port};
 
 /// How many other API servers a late check is compared with. One of them may be down.
 const COMPARED_SERVERS: usize = 2;
 
 /// The configured health check. The caller applies the timeout by dropping the future of [`HealthCheck::run`].
-pub(crate) enum Checker {
+pub enum Checker {
     Http(Box<HttpProber>),
     Tcp(TcpCheck),
     Command(CommandCheck),
 }
 
 impl Checker {
-    pub(crate) fn new(check: &HealthConfig, config: &Config, vips: Vips) -> Self {
+    pub fn new(check: &HealthConfig, config: &Config, vips: Vips) -> Self {
         match &check.target {
             HealthTarget::Own { .. } | HealthTarget::Url(_) => {
                 Self::Http(Box::new(HttpProber::new(probe_target(check, config, vips))))
@@ -118,7 +119,7 @@ impl HealthCheck for HttpProber {
 }
 
 /// Opens a connection, and closes it without sending anything.
-pub(crate) struct TcpCheck {
+pub struct TcpCheck {
     /// `HOST:PORT`.
     address: String,
     vips: Vips,
@@ -165,7 +166,7 @@ fn reject_self_connection(stream: &TcpStream) -> io::Result<()> {
 }
 
 /// Runs a command, which passes with exit status 0.
-pub(crate) struct CommandCheck {
+pub struct CommandCheck {
     program: Program,
     node: String,
     /// Has one permit. A command that blocks on a dead disk survives SIGKILL, and its copies must not pile up.
@@ -201,7 +202,7 @@ mod tests {
     use tokio::net::{TcpListener, TcpSocket};
 
     use super::*;
-    use crate::base::publish;
+    use vipcast_runtime::publish;
 
     const LOOPBACK: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 

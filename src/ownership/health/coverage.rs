@@ -9,18 +9,18 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ipnetwork::IpNetwork;
 
-use super::Coverage;
-use crate::base::keyed::Map;
-use crate::base::observed::AnnouncerState;
-use crate::base::time::Instant;
-use crate::base::vip::{Claim, Facts, Grant, Interface, Nodes, Owner, Vip};
-use crate::protocols::bgp::adj_out::Unsendable;
-use crate::protocols::bgp::{Advertised, PeerKey, PeerStatus};
-use crate::wire::bgp::Family;
+use vipcast_base::keyed::Map;
+use vipcast_base::observed::AnnouncerState;
+use vipcast_base::time::Instant;
+use vipcast_base::vip::{Claim, Facts, Grant, Interface, Nodes, Owner, Vip};
+use vipcast_ownership_core::health::Coverage;
+use vipcast_protocols::bgp::adj_out::Unsendable;
+use vipcast_protocols::bgp::{Advertised, PeerKey, PeerStatus};
+use vipcast_wire::bgp::Family;
 
 /// Follows the VIPs of one kind of owner that this node should advertise.
 #[derive(Clone)]
-pub(crate) struct CoverageTracker {
+pub struct CoverageTracker {
     /// Selects the claims: those of the control plane, or those of Services.
     selects_owner: fn(&Owner) -> bool,
 
@@ -56,7 +56,7 @@ struct SessionRoutes {
 }
 
 impl CoverageTracker {
-    pub(crate) fn new(selects_owner: fn(&Owner) -> bool) -> Self {
+    pub fn new(selects_owner: fn(&Owner) -> bool) -> Self {
         Self {
             selects_owner,
             facts: Facts::default(),
@@ -73,7 +73,7 @@ impl CoverageTracker {
     }
 
     /// Applies the current inputs, and returns how many addresses were evaluated.
-    pub(crate) fn update(
+    pub fn update(
         &mut self,
         now: Instant,
         facts: &Facts,
@@ -99,7 +99,7 @@ impl CoverageTracker {
     }
 
     /// How many of its VIPs the node serves. `None` while binding is in progress.
-    pub(crate) fn coverage(&self) -> Option<Coverage> {
+    pub fn coverage(&self) -> Option<Coverage> {
         let first_error = self.errors.values().next().cloned();
         match first_error {
             Some(error) if self.served.is_empty() => Some(Coverage::Failed(error)),

@@ -6,45 +6,49 @@
 use std::collections::BTreeMap;
 
 use super::checker::{Checker, other_server_ready};
-pub(crate) use super::coverage::CoverageTracker;
+pub use super::coverage::CoverageTracker;
 use super::path::PathTracker;
+use super::probe;
 use super::vip_port::{VipCheck, VipPort};
-use super::{CheckPolicy, ConditionTracker, Coverage, Failure, Health, Observation, TimedGate, Timeout, probe};
-use crate::base::clock::{Timer, now};
-use crate::base::observed::AnnouncerState;
-use crate::base::provider::{ProviderStatus, ProviderStatuses};
-use crate::base::publish;
-use crate::base::tasks::Tasks;
-use crate::base::time::Instant;
-use crate::base::vip::{Condition, Facts, HealthCause, Interface, NodeHealth, Owner};
-use crate::host::net::Links;
-use crate::integrations::kube::context::Kubernetes;
-use crate::integrations::kube::{Endpoints, Vips};
-use crate::ownership::liveness::{Evidence, Liveness};
-use crate::protocols::bgp::{PeerKey, PeerStatus};
-use crate::settings::{Config, HealthTarget, ServicesConfig};
+use crate::liveness::Liveness;
+use vipcast_base::observed::AnnouncerState;
+use vipcast_base::provider::{ProviderStatus, ProviderStatuses};
+use vipcast_base::time::Instant;
+use vipcast_base::vip::{Condition, Facts, HealthCause, Interface, NodeHealth, Owner};
+use vipcast_host::net::Links;
+use vipcast_integrations::kube::context::Kubernetes;
+use vipcast_integrations::kube::{Endpoints, Vips};
+use vipcast_ownership_core::health::{
+    CheckPolicy, ConditionTracker, Coverage, Failure, Health, Observation, TimedGate, Timeout,
+};
+use vipcast_ownership_core::liveness::Evidence;
+use vipcast_protocols::bgp::{PeerKey, PeerStatus};
+use vipcast_runtime::clock::{Timer, now};
+use vipcast_runtime::publish;
+use vipcast_runtime::tasks::Tasks;
+use vipcast_settings::{Config, HealthTarget, ServicesConfig};
 
 type PeerStatuses = BTreeMap<PeerKey, PeerStatus>;
 
 /// The node's state from which the conditions are derived.
 #[derive(Clone)]
-pub(crate) struct Subscriptions {
+pub struct Subscriptions {
     /// The addresses that the node is asked to serve.
-    pub(crate) facts: publish::Receiver<Facts>,
+    pub facts: publish::Receiver<Facts>,
     /// The addresses that it has bound and announced.
-    pub(crate) announcer: publish::Receiver<AnnouncerState>,
+    pub announcer: publish::Receiver<AnnouncerState>,
     /// Whether the provider of Elastic IPs lets it serve.
-    pub(crate) provider: publish::Receiver<ProviderStatuses>,
-    pub(crate) links: publish::Receiver<Links>,
-    pub(crate) peers: publish::Receiver<PeerStatuses>,
+    pub provider: publish::Receiver<ProviderStatuses>,
+    pub links: publish::Receiver<Links>,
+    pub peers: publish::Receiver<PeerStatuses>,
     /// Like `peers`, but a route wakes nobody.
-    pub(crate) sessions: publish::Receiver<PeerStatuses>,
+    pub sessions: publish::Receiver<PeerStatuses>,
     /// The virtual IPs of the control plane.
-    pub(crate) vips: Vips,
+    pub vips: Vips,
     /// Whether the node is drained.
-    pub(crate) drained: publish::Receiver<bool>,
+    pub drained: publish::Receiver<bool>,
     /// The failure detector, which knows whether the data path is dead.
-    pub(crate) liveness: Liveness,
+    pub liveness: Liveness,
 }
 
 /// How the health check has last failed.
@@ -75,18 +79,18 @@ struct MonitorScope {
 }
 
 /// This node's conditions for the control plane and for Services.
-pub(crate) struct Conditions {
-    pub(crate) for_control_plane: publish::Receiver<Condition>,
-    pub(crate) for_services: publish::Receiver<Condition>,
+pub struct Conditions {
+    pub for_control_plane: publish::Receiver<Condition>,
+    pub for_services: publish::Receiver<Condition>,
     /// The one of the two that `status` shows.
-    pub(crate) shown: publish::Receiver<Condition>,
+    pub shown: publish::Receiver<Condition>,
     /// The state of the API server health check.
-    pub(crate) health: publish::Receiver<Health>,
+    pub health: publish::Receiver<Health>,
 }
 
 /// Starts the health check and the monitors. `interface` carries the VIPs, and `services_listed` completes once the
 /// initial list of Services has arrived.
-pub(crate) fn watch(
+pub fn watch(
     tasks: &mut Tasks,
     config: &Config,
     kubernetes: Option<&Kubernetes>,

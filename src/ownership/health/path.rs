@@ -6,9 +6,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
-use super::{PathState, Sessions};
-use crate::host::net::{Links, index_of, without_carrier};
-use crate::protocols::bgp::{PeerKey, PeerStatus};
+use vipcast_host::net::{Links, index_of, without_carrier};
+use vipcast_ownership_core::health::{PathState, Sessions};
+use vipcast_protocols::bgp::{PeerKey, PeerStatus};
 
 /// The scope ID of an IPv6 address that is not link-local.
 const NO_SCOPE: u32 = 0;
@@ -150,9 +150,9 @@ mod tests {
     use ipnetwork::IpNetwork;
 
     use super::*;
-    use crate::base::peer::BGP_PORT;
-    use crate::host::net::Link;
-    use crate::protocols::bgp::PeerHost;
+    use vipcast_base::peer::BGP_PORT;
+    use vipcast_host::net::Link;
+    use vipcast_protocols::bgp::PeerHost;
 
     // Each peer is reached from a subnet with its number.
     const ETH0_PEER: u8 = 1;

@@ -6,12 +6,12 @@ use std::future::Future;
 use std::io;
 use std::pin::pin;
 
-use super::{CheckPolicy, CheckResult, Health, HealthState, TimedGate, Timeout};
-use crate::base::clock::{Timer, now};
-use crate::base::time::{Instant, LogThrottle};
+use vipcast_base::time::{Instant, LogThrottle};
+use vipcast_ownership_core::health::{CheckPolicy, CheckResult, Health, HealthState, TimedGate, Timeout};
+use vipcast_runtime::clock::{Timer, now};
 
 /// A health check.
-pub(crate) trait HealthCheck: Send + 'static {
+pub trait HealthCheck: Send + 'static {
     /// Runs the check once.
     fn run(&mut self) -> impl Future<Output = CheckResult> + Send;
 }
@@ -24,7 +24,7 @@ pub(crate) trait HealthCheck: Send + 'static {
 ///
 /// # Errors
 /// If a timer cannot be created.
-pub(crate) async fn probe<Answer: Future<Output = ()>>(
+pub async fn probe<Answer: Future<Output = ()>>(
     policy: CheckPolicy,
     timeout: Timeout,
     mut check: impl HealthCheck,
@@ -183,8 +183,8 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::base::publish;
-    use crate::ownership::health::HealthState;
+    use vipcast_ownership_core::health::HealthState;
+    use vipcast_runtime::publish;
 
     const TIMEOUT: Duration = Duration::from_millis(10);
 

@@ -6,13 +6,13 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
+use super::HealthCheck;
 use super::checker::is_local_api;
-use super::{CheckResult, HealthCheck};
-use crate::host::listen::has_listener;
-use crate::integrations::http::BaseUrl;
-use crate::integrations::kube::Vips;
-use crate::integrations::kube::local;
-use crate::settings::{BalancerConfig, Config, split_host_port};
+use vipcast_host::listen::has_listener;
+use vipcast_integrations::http::BaseUrl;
+use vipcast_integrations::kube::{Vips, local};
+use vipcast_ownership_core::health::CheckResult;
+use vipcast_settings::{BalancerConfig, Config, split_host_port};
 
 /// Limits the cost of a check on a node with thousands of VIPs.
 const MAX_CHECKED_VIPS: usize = 16;
@@ -20,7 +20,7 @@ const LOOPBACK_ADDRESSES: [IpAddr; 2] = [IpAddr::V4(Ipv4Addr::LOCALHOST), IpAddr
 
 /// Whether this node accepts connections to the VIPs at the API port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Reachability {
+pub enum Reachability {
     Reachable,
     /// Nothing listens at this address, but the operator may forward it, which vipcast cannot see.
     NeedsForwarding(SocketAddr),
@@ -30,7 +30,7 @@ pub(crate) enum Reachability {
 
 /// The VIPs and the port at which clients expect the local API server.
 #[derive(Debug)]
-pub(crate) struct VipPort {
+pub struct VipPort {
     port: u16,
     /// The configured address of the API server, which may answer the health check in place of loopback.
     kubernetes_addr: Option<BaseUrl>,
@@ -40,7 +40,7 @@ pub(crate) struct VipPort {
 impl VipPort {
     /// Returns `None` if the health check has another target than the local API server, or if vipcast's load balancer
     /// serves the clients.
-    pub(crate) fn new(config: &Config, vips: Vips) -> Option<Self> {
+    pub fn new(config: &Config, vips: Vips) -> Option<Self> {
         let port = config.api_port;
         let checks_local_api = is_local_api(&config.health.as_ref()?.target, port);
         let has_balancer = config.balancers.iter().any(|balancer| serves_api(balancer, port));
@@ -52,7 +52,7 @@ impl VipPort {
 
     /// Tests the API port at the VIPs. Call it after the health check has passed, so that the server is known to be
     /// running.
-    pub(crate) async fn reachability(&self) -> Reachability {
+    pub async fn reachability(&self) -> Reachability {
         if let Some(first_vip) = self.refused_address().await {
             return Reachability::LoopbackOnly(first_vip);
         }
@@ -90,7 +90,7 @@ impl VipPort {
 }
 
 /// The reason why a node with [`Reachability::LoopbackOnly`] is unhealthy.
-pub(crate) fn loopback_only(vip: SocketAddr) -> String {
+pub fn loopback_only(vip: SocketAddr) -> String {
     format!(
         "port {} accepts connections on loopback but not at {vip}, as with a worker's API proxy; if this node should \
          serve the VIP, add --enableLoadBalancer, or set --controlPlaneHealthCheckAddress to the proxy that serves it",

@@ -16,15 +16,13 @@
 
 use k8s_openapi::api::coordination::v1::Lease;
 
-use crate::base::vip::ObjectName;
-use crate::ownership::election::record::{RESUMED, TERM};
-use crate::ownership::election::store::conflict;
-use crate::ownership::election::store::etcd::client::{Client, EtcdError};
-use crate::ownership::election::store::etcd::proto::{
-    Compare, KeyValue, RangeRequest, RequestOp, TxnRequest, TxnResponse,
-};
-use crate::ownership::election::store::etcd::{compare_and_swap, stored_lease};
-use crate::settings::LeaseConfig;
+use crate::election::store::conflict;
+use crate::election::store::etcd::client::{Client, EtcdError};
+use crate::election::store::etcd::proto::{Compare, KeyValue, RangeRequest, RequestOp, TxnRequest, TxnResponse};
+use crate::election::store::etcd::{compare_and_swap, stored_lease};
+use vipcast_base::vip::ObjectName;
+use vipcast_ownership_core::election::record::{RESUMED, TERM};
+use vipcast_settings::LeaseConfig;
 
 /// Marks the placeholder for a leading kube-vip. A claim inherits the annotations of the record that it replaces.
 const LEADER_ANNOTATION: &str = "vipcast.io/kube-vip-leader";
@@ -206,8 +204,8 @@ fn placeholder(claim: &Lease, leader: Option<String>) -> Lease {
 
 #[cfg(test)]
 mod tests {
-    use crate::ownership::election::store::etcd::proto::{RangeResponse, ResponseHeader, ResponseOp};
-    use crate::ownership::kube_vip::etcd_interlock::*;
+    use crate::election::store::etcd::proto::{RangeResponse, ResponseHeader, ResponseOp};
+    use crate::kube_vip::etcd_interlock::*;
 
     /// The etcd revision at which the directories are read.
     const READ_REVISION: i64 = 20;

@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 use ring::{hkdf, hmac};
 use x25519_dalek::{PublicKey, StaticSecret};
 
-use super::contact::Key;
-use super::message::Message;
+use vipcast_ownership_core::liveness::contact::Key;
+use vipcast_ownership_core::liveness::message::Message;
 
 /// Identifies the protocol and its version.
 const MAGIC: &[u8; 4] = b"vhb1";
@@ -87,8 +87,8 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::base::time::Instant;
-    use crate::ownership::liveness::message::Body;
+    use vipcast_base::time::Instant;
+    use vipcast_ownership_core::liveness::message::Body;
 
     fn message() -> Message {
         let body = Body::Acknowledgement { is_replaced: false };

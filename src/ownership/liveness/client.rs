@@ -6,30 +6,30 @@
 
 use std::collections::BTreeMap;
 
-use super::evidence::{Evidence, Interest};
-use super::guard::Protection;
 use super::incident::Incident;
-use crate::base::clock;
-use crate::base::publish::{Receiver, Sender, channel};
-use crate::base::time::Until;
+use vipcast_base::time::Until;
+use vipcast_ownership_core::liveness::evidence::{Evidence, Interest};
+use vipcast_ownership_core::liveness::guard::Protection;
+use vipcast_runtime::clock;
+use vipcast_runtime::publish::{Receiver, Sender, channel};
 
 /// The interest of each client, by its ID.
 pub(super) type Interests = BTreeMap<u64, Interest>;
 
 /// The state of all leases that this node holds.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Summary {
-    pub(crate) leases: BTreeMap<String, Protection>,
+pub struct Summary {
+    pub leases: BTreeMap<String, Protection>,
     /// How often each incident has occurred, and for which lease it last did.
-    pub(crate) incidents: BTreeMap<Incident, (u64, String)>,
+    pub incidents: BTreeMap<Incident, (u64, String)>,
 }
 
 /// The handle on this process's detector.
 #[derive(Clone, Debug)]
-pub(crate) struct Liveness {
+pub struct Liveness {
     interests: Sender<Interests>,
-    pub(crate) evidence: Receiver<Evidence>,
-    summary: Sender<Summary>,
+    pub evidence: Receiver<Evidence>,
+    pub summary: Sender<Summary>,
     /// Until when some lease was fenced, that is, unusable for lack of acknowledged heartbeats. `Forever` while one is.
     fenced: Sender<Option<Until>>,
 }
@@ -59,7 +59,7 @@ impl Liveness {
         (liveness, DetectorEnds { interests: interests_rx, evidence: evidence_tx })
     }
 
-    pub(crate) fn summary(&self) -> Receiver<Summary> {
+    pub fn summary(&self) -> Receiver<Summary> {
         self.summary.subscribe()
     }
 
@@ -69,7 +69,7 @@ impl Liveness {
     }
 
     /// Waits until no leader depends on this process's acknowledgements alone.
-    pub(crate) async fn released(&mut self) {
+    pub async fn released(&mut self) {
         let _ = self.evidence.wait_for(|evidence| !evidence.is_sole_successor).await;
     }
 

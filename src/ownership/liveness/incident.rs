@@ -2,7 +2,7 @@
 
 /// Something that the status counts and that becomes a Kubernetes Event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Incident {
+pub enum Incident {
     /// This node has taken over before the silent owner's lease expired.
     EarlyTakeover,
     /// This node has stopped using a lease, because no successor acknowledges its heartbeats.
@@ -14,10 +14,10 @@ pub(crate) enum Incident {
 }
 
 impl Incident {
-    pub(crate) const ALL: [Self; 4] = [Self::EarlyTakeover, Self::SelfFenced, Self::Holdover, Self::OutageTakeover];
+    pub const ALL: [Self; 4] = [Self::EarlyTakeover, Self::SelfFenced, Self::Holdover, Self::OutageTakeover];
 
     /// The name in the status, in metrics and in the log.
-    pub(crate) const fn name(self) -> &'static str {
+    pub const fn name(self) -> &'static str {
         match self {
             Self::EarlyTakeover => "early_takeover",
             Self::SelfFenced => "self_fenced",
@@ -26,7 +26,7 @@ impl Incident {
         }
     }
 
-    pub(crate) const fn describe(self) -> &'static str {
+    pub const fn describe(self) -> &'static str {
         match self {
             Self::EarlyTakeover => "the owner stopped sending heartbeats; taking over before its lease expires",
             Self::SelfFenced => "no successor acknowledges heartbeats; the lease is not used until it is renewed",

@@ -6,9 +6,9 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use super::detector::{Probe, ProbeResult, Reachability};
 use super::path::DataPath;
-use crate::host::net::neighbors::{self, NextHop};
+use vipcast_host::net::neighbors::{self, NextHop};
+use vipcast_ownership_core::liveness::detector::{Probe, ProbeResult, Reachability};
 
 /// Probes the next hops towards the hosts and the witnesses. It blocks for up to the timeout of the probe.
 pub(super) fn run_probe(probe: &Probe, path: &DataPath) -> ProbeResult {

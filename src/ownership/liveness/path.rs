@@ -18,18 +18,18 @@ use std::time::Duration;
 
 use ipnetwork::IpNetwork;
 
-use super::announce_mode::AnnounceMode;
 use super::client::Liveness;
-use super::contact::MAX_ADDRESSES;
-use super::evidence::Unreachable;
-use super::family;
-use super::rack::Rack;
-use crate::base::ip_version::IpVersion;
-use crate::base::publish::{Receiver, Sender};
-use crate::host::net::{BEYOND_THE_GATEWAY, Identity, Link, Links, is_routable};
-use crate::ownership::peering::is_on_this_host;
-use crate::protocols::bgp::{PeerKey, PeerStatus};
-use crate::settings::Config;
+use crate::peering::is_on_this_host;
+use vipcast_base::ip_version::IpVersion;
+use vipcast_host::net::{BEYOND_THE_GATEWAY, Identity, Link, Links, is_routable};
+use vipcast_ownership_core::liveness::announce_mode::AnnounceMode;
+use vipcast_ownership_core::liveness::contact::MAX_ADDRESSES;
+use vipcast_ownership_core::liveness::evidence::Unreachable;
+use vipcast_ownership_core::liveness::family;
+use vipcast_ownership_core::liveness::rack::Rack;
+use vipcast_protocols::bgp::{PeerKey, PeerStatus};
+use vipcast_runtime::publish::{Receiver, Sender};
+use vipcast_settings::Config;
 
 /// How often a node without an address looks for one, or one in the other family considers a change. Changes of the
 /// default route cause no event.
@@ -325,12 +325,12 @@ mod tests {
     use ipnetwork::IpNetwork;
 
     use super::*;
-    use crate::base::peer::BGP_PORT;
-    use crate::base::publish::constant;
-    use crate::base::time::Instant;
-    use crate::host::net::Link;
-    use crate::protocols::bgp::PeerStatus;
-    use crate::protocols::bgp::fsm::StateName;
+    use vipcast_base::peer::BGP_PORT;
+    use vipcast_base::time::Instant;
+    use vipcast_host::net::Link;
+    use vipcast_protocols::bgp::PeerStatus;
+    use vipcast_protocols::bgp::fsm::StateName;
+    use vipcast_runtime::publish::constant;
 
     const INTERFACE: &str = "eth0";
     const INTERFACE_INDEX: u32 = 2;

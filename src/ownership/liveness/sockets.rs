@@ -11,9 +11,9 @@ use std::task::Poll;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
-use super::contact::Key;
-use super::detector::Paths;
-use crate::settings::Config;
+use vipcast_ownership_core::liveness::contact::Key;
+use vipcast_ownership_core::liveness::detector::Paths;
+use vipcast_settings::Config;
 
 /// DSCP CS6, network control.
 const TRAFFIC_CLASS: u32 = 0xc0;

@@ -2,19 +2,19 @@
 
 use std::time::Duration;
 
-use super::announce_mode::AnnounceMode;
 use super::client::Liveness;
 use super::path::{PathFinder, PeerStatuses};
 use super::thread::{self, Channels, HeartbeatSettings};
-use crate::base::publish::{Receiver, Sender};
-use crate::base::tasks::Tasks;
-use crate::base::time::Until;
-use crate::host::net::Links;
-use crate::settings::Config;
+use vipcast_base::time::Until;
+use vipcast_host::net::Links;
+use vipcast_ownership_core::liveness::announce_mode::AnnounceMode;
+use vipcast_runtime::publish::{Receiver, Sender};
+use vipcast_runtime::tasks::Tasks;
+use vipcast_settings::Config;
 
 /// Starts the failure detector, unless it is off or nothing is elected. `interface` carries the VIPs. `fenced` receives
 /// the time until which this node has had to stop using a lease, because no successor acknowledged its heartbeats.
-pub(crate) fn start(
+pub fn start(
     tasks: &mut Tasks,
     config: &Config,
     interface: &str,

@@ -14,17 +14,17 @@ use tokio::task::JoinHandle;
 
 use super::auth::Keyring;
 use super::client::Interests;
-use super::contact::Contact;
-use super::detector::{Actions, Detector, Paths, ProbeResult, Request, UplinkProbe};
-use super::evidence::{Evidence, Interest, Unreachable};
 use super::neighbor_probe::run_probe;
 use super::path::DataPath;
 use super::sockets::{BindError, Pair, Sockets};
 use super::uplink_probe::is_any_reachable;
-use crate::base::clock::{Timer, now};
-use crate::base::publish::{Receiver, Sender};
-use crate::base::time::Instant;
-use crate::host::sockopt::scheduling::set_realtime_priority;
+use vipcast_base::time::Instant;
+use vipcast_host::sockopt::scheduling::set_realtime_priority;
+use vipcast_ownership_core::liveness::contact::Contact;
+use vipcast_ownership_core::liveness::detector::{Actions, Detector, Paths, ProbeResult, Request, UplinkProbe};
+use vipcast_ownership_core::liveness::evidence::{Evidence, Interest, Unreachable};
+use vipcast_runtime::clock::{Timer, now};
+use vipcast_runtime::publish::{Receiver, Sender};
 
 /// The maximum number of packets read between timer checks.
 const MAX_READ_BATCH: usize = 256;

@@ -7,7 +7,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_util::bytes::Bytes;
 use tokio_util::codec::{Framed, LengthDelimitedCodec};
 
-use crate::base::clock::wall;
+use vipcast_runtime::clock::wall;
 
 /// The size limit of a message. A Lease is a few kilobytes.
 const MAX_MESSAGE_BYTES: usize = 1024 * 1024;

@@ -13,13 +13,13 @@ use tokio::time::timeout;
 use tokio_rustls::rustls::pki_types::ServerName;
 
 use super::connection::{Connection, encode, framed, wall_micros};
-use super::message::{MemberRequest, MemberResponse, REQUEST_TIMEOUT};
 use super::secret::MemberTls;
-use super::survey::Outcome;
-use crate::base::clock::now;
-use crate::base::time::LogThrottle;
-use crate::protocols::dns::Directory;
-use crate::settings::MemberConfig;
+use vipcast_base::time::LogThrottle;
+use vipcast_ownership_core::paxos::message::{MemberRequest, MemberResponse, REQUEST_TIMEOUT};
+use vipcast_ownership_core::paxos::survey::Outcome;
+use vipcast_protocols::dns::Directory;
+use vipcast_runtime::clock::now;
+use vipcast_settings::MemberConfig;
 
 /// The size of the connection pool for each member, which accepts twice as many. Further requests wait, because a TLS
 /// handshake for each would slow a busy member down even more.
@@ -28,7 +28,7 @@ const MAX_CONNECTIONS: usize = 8;
 const ADDRESSES_PER_REQUEST: u32 = 3;
 
 /// Larger skew is logged. It affects the election only beyond
-/// [`crate::ownership::paxos::replica::MAX_CLOCK_LEAD_MICROS`], when the member's ballots are ignored.
+/// [`vipcast_ownership_core::paxos::replica::MAX_CLOCK_LEAD_MICROS`], when the member's ballots are ignored.
 const CLOCK_SKEW_WARNING: Duration = Duration::from_secs(5);
 
 /// The connections to one other member.

@@ -13,19 +13,22 @@ use tokio::time::{sleep, timeout};
 
 use super::connection::wall_micros;
 use super::link::Link;
-use super::message::{MemberRequest, MemberResponse};
-use super::proposal::{Action, HostInputs, Proposal, ProposalError, ProposalResult, Retries, quorum};
-use super::replica::{Effect, Replica, Write};
 use super::secret::MemberTls;
-use super::startup::{Startup, Verdict};
-use super::survey::{Round, Survey};
-use super::voting::Greeting;
-use super::{Ballot, Operation, Versioned, server};
-use crate::base::clock::{now, sleep_until};
-use crate::base::publish;
-use crate::base::time::Instant;
-use crate::protocols::dns::Directory;
-use crate::settings::{MemberConfig, MembersConfig};
+use super::server;
+use vipcast_base::time::Instant;
+use vipcast_ownership_core::paxos::message::{MemberRequest, MemberResponse};
+use vipcast_ownership_core::paxos::proposal::{
+    Action, HostInputs, Proposal, ProposalError, ProposalResult, Retries, quorum,
+};
+use vipcast_ownership_core::paxos::replica::{Effect, Replica, Write};
+use vipcast_ownership_core::paxos::startup::{Startup, Verdict};
+use vipcast_ownership_core::paxos::survey::{Round, Survey};
+use vipcast_ownership_core::paxos::voting::Greeting;
+use vipcast_ownership_core::paxos::{Ballot, Operation, Versioned};
+use vipcast_protocols::dns::Directory;
+use vipcast_runtime::clock::{now, sleep_until};
+use vipcast_runtime::publish;
+use vipcast_settings::{MemberConfig, MembersConfig};
 
 /// The minimum length of the shared secret, which is the length of the key derived from it.
 const MIN_KEY_BYTES: usize = 32;
@@ -44,11 +47,11 @@ pub(crate) enum KeyError {
 }
 
 /// The chosen values by register name, each with the ballot in which it was chosen.
-pub type Learned = BTreeMap<String, (Ballot, Versioned<Value>)>;
+pub(crate) type Learned = BTreeMap<String, (Ballot, Versioned<Value>)>;
 
 /// A handle on the local member.
 #[derive(Clone)]
-pub(crate) struct Member(Arc<Inner>);
+pub struct Member(Arc<Inner>);
 
 /// The state that all handles on the member share.
 struct Inner {
@@ -124,7 +127,7 @@ impl Member {
     }
 
     /// Probes the other members and returns those that fail, with the error.
-    pub(crate) async fn probe_members(&self) -> Vec<(MemberConfig, io::Error)> {
+    pub async fn probe_members(&self) -> Vec<(MemberConfig, io::Error)> {
         let results = join_all(self.0.links.iter().map(|link| link.probe())).await;
         let mut failures = Vec::new();
         for (link, result) in self.0.links.iter().zip(results) {
@@ -136,17 +139,17 @@ impl Member {
     }
 
     /// Whether this member votes. After a restart it abstains for one lease duration.
-    pub(crate) fn votes(&self) -> bool {
+    pub fn votes(&self) -> bool {
         *self.0.votes.get()
     }
 
     /// Describes each member to which the last request failed.
-    pub(crate) fn link_errors(&self) -> Vec<String> {
+    pub fn link_errors(&self) -> Vec<String> {
         self.0.links.iter().filter_map(|link| Some(format!("{}: {}", link.member.id, link.last_error()?))).collect()
     }
 
     /// Describes the missing quorum, if too few members are reachable.
-    pub(crate) fn quorum_error(&self) -> Option<String> {
+    pub fn quorum_error(&self) -> Option<String> {
         let link_errors = self.link_errors();
         let members = self.members();
         let needed = quorum(members);
@@ -162,7 +165,7 @@ impl Member {
     }
 
     /// What this member has found out about the others before its first quorum.
-    pub(crate) fn survey(&self) -> publish::Receiver<Survey> {
+    pub fn survey(&self) -> publish::Receiver<Survey> {
         self.0.survey.subscribe()
     }
 

@@ -13,13 +13,13 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::connection::{encode, framed};
-use super::message::{MemberRequest, MemberResponse, REQUEST_TIMEOUT};
 use super::secret::MemberTls;
-use crate::base::clock::now;
-use crate::base::time::LogThrottle;
-use crate::host::listen::{self, wildcard};
-use crate::protocols::dns::Directory;
-use crate::settings::MemberConfig;
+use vipcast_base::time::LogThrottle;
+use vipcast_host::listen::{self, wildcard};
+use vipcast_ownership_core::paxos::message::{MemberRequest, MemberResponse, REQUEST_TIMEOUT};
+use vipcast_protocols::dns::Directory;
+use vipcast_runtime::clock::now;
+use vipcast_settings::MemberConfig;
 
 /// Further connections from the same member are rejected.
 const MAX_CONNECTIONS_PER_MEMBER: usize = 16;

@@ -5,21 +5,22 @@
 
 use std::collections::BTreeSet;
 
-use super::agent::{Agent, Command};
-use super::plan::Node;
 use super::records::Records;
-use crate::base::clock::now;
-use crate::base::publish::Receiver;
-use crate::ownership::liveness::{Client, Evidence, Incident, Liveness};
+use crate::liveness::{Client, Incident, Liveness};
+use vipcast_ownership_core::liveness::Evidence;
+use vipcast_ownership_core::placement::agent::{Agent, Command};
+use vipcast_ownership_core::placement::plan::Node;
+use vipcast_runtime::clock::now;
+use vipcast_runtime::publish::Receiver;
 
 /// The agent's two registrations with the failure detector, and the takeovers that are still to be logged.
-pub(crate) struct Heartbeats {
+pub struct Heartbeats {
     /// Requests the heartbeats to this node's successors, and reports their state.
     own_client: Client,
     /// Lists the other members. It is separate because it is large and changes less often.
     directory_client: Client,
     /// What the failure detector knows about this node and the owners that it monitors.
-    pub(crate) evidence: Receiver<Evidence>,
+    pub evidence: Receiver<Evidence>,
     /// Names the member Leases, under which takeovers are logged.
     records: Records,
     /// The owners whose addresses this node serves, as last reported.
@@ -29,7 +30,7 @@ pub(crate) struct Heartbeats {
 }
 
 impl Heartbeats {
-    pub(crate) fn new(liveness: &Liveness, records: Records, node: &str) -> Self {
+    pub fn new(liveness: &Liveness, records: Records, node: &str) -> Self {
         let evidence = liveness.evidence.clone();
         let own_client = liveness.client(records.member(node).to_string());
         let directory_client = liveness.directory_client();
@@ -37,7 +38,7 @@ impl Heartbeats {
     }
 
     /// Applies the result of a command. An early takeover counts only once its revocation has succeeded.
-    pub(crate) fn handle_result(&mut self, has_succeeded: bool) {
+    pub fn handle_result(&mut self, has_succeeded: bool) {
         let revoked_owner = self.revoking_owner.take();
         if let Some(node) = revoked_owner
             && has_succeeded
@@ -47,7 +48,7 @@ impl Heartbeats {
     }
 
     /// Publishes the agent's state after a step. `is_changed` is the step's result, and `command` is about to be sent.
-    pub(crate) fn follow(&mut self, agent: &Agent, is_changed: bool, command: Option<&Command>) {
+    pub fn follow(&mut self, agent: &Agent, is_changed: bool, command: Option<&Command>) {
         self.own_client.report(agent.protection(now()));
         self.own_client.set_interest(agent.interest(now()));
         if let Some(Command::Revoke { report, .. }) = command {

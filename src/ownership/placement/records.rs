@@ -17,20 +17,20 @@ use k8s_openapi::api::coordination::v1::{Lease, LeaseSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1 as meta;
 use k8s_openapi::jiff::Timestamp;
 
-use super::agent::{Command, WatchEvent, WatchScope};
-use super::membership::{OwnLease, Request, RequestFailure, Response};
-use super::report::{Impairment, MemberState, Report, Stored};
-use super::roster::ObservedLease;
-use super::storage::{Head, PlanWrite, SLOTS, Shard, ShardLease};
-use super::succession::Cell;
-use crate::base::call::{CallError, Rejection};
-use crate::base::publish;
-use crate::base::vip::ObjectName;
-use crate::integrations::kube::{self, Selector, WatchUpdate};
-use crate::ownership::election::names::{candidate_lease, label_value};
-use crate::ownership::election::record::{MicroTime, Version};
-use crate::ownership::election::store::LeaseStore;
-use crate::settings::{LeaseConfig, ServicesConfig};
+use crate::election::names::{candidate_lease, label_value};
+use crate::election::store::LeaseStore;
+use vipcast_base::call::{CallError, Rejection};
+use vipcast_base::vip::ObjectName;
+use vipcast_integrations::kube::{self, Selector, WatchUpdate};
+use vipcast_ownership_core::election::record::{MicroTime, Version};
+use vipcast_ownership_core::placement::agent::{Command, WatchEvent, WatchScope};
+use vipcast_ownership_core::placement::membership::{OwnLease, Request, RequestFailure, Response};
+use vipcast_ownership_core::placement::report::{Impairment, MemberState, Report, Stored};
+use vipcast_ownership_core::placement::roster::ObservedLease;
+use vipcast_ownership_core::placement::storage::{Head, PlanWrite, SLOTS, Shard, ShardLease};
+use vipcast_ownership_core::placement::succession::Cell;
+use vipcast_runtime::publish;
+use vipcast_settings::{LeaseConfig, ServicesConfig};
 
 /// The annotation with a member's [`Report`].
 const REPORT: &str = "vipcast.io/member";
@@ -107,7 +107,7 @@ impl PlanVersion {
 
 /// Names and converts the records of one set of Services.
 #[derive(Clone, Debug)]
-pub(crate) struct Records {
+pub struct Records {
     namespace: String,
     /// The name of the Services lease, with a suffix if only some Services are selected.
     name_prefix: String,
@@ -116,7 +116,7 @@ pub(crate) struct Records {
 }
 
 impl Records {
-    pub(crate) fn new(lease: &LeaseConfig, services: &ServicesConfig) -> Self {
+    pub fn new(lease: &LeaseConfig, services: &ServicesConfig) -> Self {
         let selection = ObjectName::new(services.namespace.as_deref().unwrap_or_default(), &services.class.name);
         let selects_all = services.namespace.is_none() && services.class.name == DEFAULT_CLASS;
         // The suffix gives deployments that select different Services separate plans.
@@ -131,12 +131,12 @@ impl Records {
     }
 
     /// The name of a node's member Lease.
-    pub(crate) fn member(&self, node: &str) -> ObjectName {
+    pub fn member(&self, node: &str) -> ObjectName {
         self.lease_name(MEMBER_KIND, node)
     }
 
     /// The name of the Lease that lists the addresses to which a node still has connections.
-    pub(crate) fn connections(&self, node: &str) -> ObjectName {
+    pub fn connections(&self, node: &str) -> ObjectName {
         self.lease_name("connections", node)
     }
 
@@ -172,7 +172,7 @@ impl Records {
     }
 
     /// Lists and watches the records in `scope`. The stream lists again after `idle` without an event.
-    pub(crate) fn watch(
+    pub fn watch(
         &self,
         store: Box<dyn LeaseStore>,
         scope: WatchScope,
@@ -185,7 +185,7 @@ impl Records {
     }
 
     /// Lists the member Leases once, from the API server's cache.
-    pub(crate) async fn list_members(self, client: ::kube::Client) -> ::kube::Result<Vec<ObservedLease>> {
+    pub async fn list_members(self, client: ::kube::Client) -> ::kube::Result<Vec<ObservedLease>> {
         let params = ::kube::api::ListParams::default().labels(&self.selector(WatchScope::All)).match_any();
         let leases = ::kube::Api::<Lease>::namespaced(client, &self.namespace).list(&params).await?;
         Ok(leases.iter().filter_map(|lease| self.observed_lease(lease)).collect())
@@ -254,7 +254,7 @@ impl Records {
 
     /// Sends a request for this node's member Lease. `stored_lease` holds the Lease as last read or written, so that a
     /// write preserves the metadata that others have added.
-    pub(crate) async fn send(
+    pub async fn send(
         &self,
         store: &mut dyn LeaseStore,
         stored_lease: &mut Option<Lease>,
@@ -298,7 +298,7 @@ impl Records {
     }
 
     /// Executes a command of the coordinator or a successor.
-    pub(crate) async fn execute(&self, store: &mut dyn LeaseStore, command: Command) -> Result<(), RequestFailure> {
+    pub async fn execute(&self, store: &mut dyn LeaseStore, command: Command) -> Result<(), RequestFailure> {
         match command {
             Command::Plan(write) => self.write_plan(store, *write).await,
             Command::Revoke { version, report } => {
@@ -454,7 +454,7 @@ fn is_named(lease: &Lease, name: &ObjectName) -> bool {
 }
 
 /// A Lease that was created, changed or deleted meanwhile is a conflict. Any other rejection is a denial.
-pub(crate) fn classify_error(error: CallError) -> RequestFailure {
+pub fn classify_error(error: CallError) -> RequestFailure {
     match error {
         // `OutcomeUnknown` is a conflict of a request that was sent twice, possibly with its own copy.
         CallError::Rejected(
@@ -469,8 +469,8 @@ pub(crate) fn classify_error(error: CallError) -> RequestFailure {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::integrations::kube::WatchUpdate;
-    use crate::ownership::placement::agent::WatchEvent;
+    use vipcast_integrations::kube::WatchUpdate;
+    use vipcast_ownership_core::placement::agent::WatchEvent;
 
     fn records() -> Records {
         Records { namespace: "ns".to_owned(), name_prefix: "lock".to_owned(), timeout: Duration::ZERO }

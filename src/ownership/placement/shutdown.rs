@@ -5,15 +5,15 @@
 
 use std::time::Duration;
 
-use crate::base::clock::{now, timeout_at};
-use crate::base::publish;
+use vipcast_runtime::clock::{now, timeout_at};
+use vipcast_runtime::publish;
 
 /// The timeout of the steps that need no other node.
 const STEP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The step of the shutdown that the daemon requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum ShutdownStage {
+pub enum ShutdownStage {
     /// No shutdown has been requested.
     Run,
     /// Move the addresses to other nodes, and keep serving until then.
@@ -26,7 +26,7 @@ pub(crate) enum ShutdownStage {
 
 /// The last stage that placement has completed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum ShutdownProgress {
+pub enum ShutdownProgress {
     Running,
     HandedOver,
     Stopped {
@@ -40,7 +40,7 @@ pub(crate) enum ShutdownProgress {
 
 /// The daemon's handle on placement.
 #[derive(Debug)]
-pub(crate) struct ShutdownHandle {
+pub struct ShutdownHandle {
     stage: publish::Sender<ShutdownStage>,
     reply: publish::Receiver<ShutdownProgress>,
     handover_timeout: Duration,
@@ -48,7 +48,7 @@ pub(crate) struct ShutdownHandle {
 
 impl ShutdownHandle {
     /// Also returns the placement task's ends of the two channels.
-    pub(crate) fn new(
+    pub fn new(
         handover_timeout: Duration,
     ) -> (Self, publish::Receiver<ShutdownStage>, publish::Sender<ShutdownProgress>) {
         let (stage, stage_rx) = publish::channel(ShutdownStage::Run);
@@ -57,14 +57,14 @@ impl ShutdownHandle {
     }
 
     /// Waits until every address that has a successor has moved.
-    pub(crate) async fn hand_over(&mut self) {
+    pub async fn hand_over(&mut self) {
         self.enter(ShutdownStage::HandOver, self.handover_timeout, |reply| *reply == ShutdownProgress::HandedOver)
             .await;
     }
 
     /// Returns whether addresses without a successor stay bound for their remaining lifetime, so that a restart causes
     /// no outage. If so, no lease that covers them may be released.
-    pub(crate) async fn stop(&mut self) -> bool {
+    pub async fn stop(&mut self) -> bool {
         use ShutdownProgress::{Lingering, Stopped};
         self.enter(ShutdownStage::Stop, STEP_TIMEOUT, |reply| {
             matches!(reply, Stopped { stays_bound: false } | Lingering)
@@ -74,7 +74,7 @@ impl ShutdownHandle {
     }
 
     /// Ends this node's epoch. Call it after unbinding.
-    pub(crate) async fn release(&mut self) {
+    pub async fn release(&mut self) {
         self.enter(ShutdownStage::Release, STEP_TIMEOUT, |reply| *reply == ShutdownProgress::Released).await;
     }
 

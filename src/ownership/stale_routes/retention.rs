@@ -2,11 +2,11 @@
 
 use ipnetwork::IpNetwork;
 
-use crate::host::net::{Link, Links};
-use crate::settings::Config;
+use vipcast_host::net::{Link, Links};
+use vipcast_settings::Config;
 
 /// Whether addresses are ever retained. With ARP, a bound address attracts traffic by itself.
-pub(crate) const fn is_enabled(config: &Config) -> bool {
+pub const fn is_enabled(config: &Config) -> bool {
     config.bgp.is_on && config.arp.is_none()
 }
 

@@ -4,12 +4,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::base::time::Instant;
-use crate::base::vip::{NodeHealth, Retention};
-use crate::ownership::liveness::{Contact, Evidence};
-use crate::ownership::peering::is_on_this_host;
-use crate::ownership::session::STALE_ROUTE_LIFETIME;
-use crate::protocols::bgp::{PeerKey, PeerStatus};
+use crate::peering::is_on_this_host;
+use vipcast_base::time::Instant;
+use vipcast_base::vip::{NodeHealth, Retention};
+use vipcast_ownership_core::liveness::{Contact, Evidence};
+use vipcast_ownership_core::session::STALE_ROUTE_LIFETIME;
+use vipcast_protocols::bgp::{PeerKey, PeerStatus};
 
 /// How long an update can be delayed on a session that vipcast does not see. TCP retransmits at least this often, and a
 /// router finds a half-open session with its next KEEPALIVE, by default within 80 s.
@@ -21,7 +21,7 @@ const MAX_DEFERRAL: Duration = Duration::from_secs(360);
 
 /// How far this node's packets get.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Reachability {
+pub enum Reachability {
     Full,
     /// The node's routers answer, but cannot reach other racks.
     RackOnly,
@@ -29,7 +29,7 @@ pub(crate) enum Reachability {
 }
 
 impl Reachability {
-    pub(crate) fn of(evidence: &Evidence) -> Self {
+    pub fn of(evidence: &Evidence) -> Self {
         if evidence.path.is_down() {
             Self::None
         } else if evidence.is_isolated || evidence.own.as_ref().is_some_and(Contact::has_lost_uplink) {
@@ -78,7 +78,7 @@ struct PeerHistory {
 
 /// The history of this node's sessions and of its path.
 #[derive(Clone, Debug)]
-pub(crate) struct RouterSync {
+pub struct RouterSync {
     /// When the peers have dropped the sessions of a previous process.
     previous_sessions_end: Instant,
     peers: BTreeMap<PeerKey, PeerHistory>,
@@ -90,7 +90,7 @@ pub(crate) struct RouterSync {
 }
 
 impl RouterSync {
-    pub(crate) fn new(now: Instant, hold_time: Duration) -> Self {
+    pub fn new(now: Instant, hold_time: Duration) -> Self {
         Self {
             previous_sessions_end: now + if hold_time.is_zero() { STALE_ROUTE_LIFETIME } else { hold_time },
             peers: BTreeMap::new(),
@@ -100,7 +100,7 @@ impl RouterSync {
         }
     }
 
-    pub(crate) fn update(&mut self, now: Instant, peers: &BTreeMap<PeerKey, PeerStatus>, reachability: Reachability) {
+    pub fn update(&mut self, now: Instant, peers: &BTreeMap<PeerKey, PeerStatus>, reachability: Reachability) {
         self.peers.retain(|key, _| peers.contains_key(key));
         for (key, status) in peers {
             self.peers.entry(key.clone()).or_default().update(now, key, status);
@@ -142,12 +142,12 @@ impl RouterSync {
         ends.max()
     }
 
-    pub(crate) fn is_synced(&self, now: Instant) -> bool {
+    pub fn is_synced(&self, now: Instant) -> bool {
         self.synced_at().is_some_and(|at| at <= now)
     }
 
     /// How long a node with this health keeps an address bound after its route has ended.
-    pub(crate) fn retention(&self, now: Instant, health: NodeHealth) -> Retention {
+    pub fn retention(&self, now: Instant, health: NodeHealth) -> Retention {
         let can_serve = match health {
             NodeHealth::Healthy | NodeHealth::Starting | NodeHealth::Disconnected => {
                 self.reachability != Reachability::None
@@ -164,7 +164,7 @@ impl RouterSync {
     }
 
     /// When [`Self::is_synced`] or [`Self::retention`] next changes without an update.
-    pub(crate) fn deadline(&self, now: Instant) -> Option<Instant> {
+    pub fn deadline(&self, now: Instant) -> Option<Instant> {
         [self.synced_at(), self.lost_routes_end()].into_iter().flatten().filter(|at| now < *at).min()
     }
 }
@@ -237,9 +237,9 @@ mod tests {
     use std::net::IpAddr;
 
     use super::*;
-    use crate::base::peer::BGP_PORT;
-    use crate::protocols::bgp::PeerHost;
-    use crate::protocols::bgp::fsm::StateName;
+    use vipcast_base::peer::BGP_PORT;
+    use vipcast_protocols::bgp::PeerHost;
+    use vipcast_protocols::bgp::fsm::StateName;
 
     #[derive(Clone, Copy, Debug)]
     enum Session {

@@ -4,45 +4,44 @@
 //! publishes each session's [`SessionStatus`].
 
 use std::collections::BTreeMap;
-use std::io;
 use std::num::NonZeroU64;
 use std::os::fd::OwnedFd;
 use std::sync::mpsc::sync_channel;
 use std::sync::{Arc, Mutex, PoisonError};
-use std::thread;
 use std::time::Duration;
+use std::{io, thread};
 
 use rustix::event::{EventfdFlags, eventfd};
 
 use super::session::{Cause, Snapshot};
 use super::socket::Path;
 use super::thread::Thread;
-use crate::base::publish;
-use crate::base::time::Instant;
-use crate::host::sockopt::scheduling;
-use crate::protocols::bfd::BfdSettings;
-use crate::wire::bfd::{Diagnostic, State};
+use crate::bfd::BfdSettings;
+use vipcast_base::time::Instant;
+use vipcast_host::sockopt::scheduling;
+use vipcast_runtime::publish;
+use vipcast_wire::bfd::{Diagnostic, State};
 
 /// The thread's timer slack. By default the kernel may delay wakeups by 50 µs to save power.
 const TIMER_SLACK: Duration = Duration::from_micros(1);
 
 /// The status of a BFD session.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct SessionStatus {
+pub struct SessionStatus {
     /// The current state and timers.
-    pub(crate) view: Snapshot,
+    pub view: Snapshot,
     /// When the session entered its current state.
-    pub(crate) since: Instant,
+    pub since: Instant,
     /// The number of transitions to Up.
     pub(crate) up_count: u64,
     /// The number of path failures: transitions out of Up that were not administrative on either side.
-    pub(crate) failures: u64,
+    pub failures: u64,
     /// Why the path last failed.
-    pub(crate) last_failure: Option<Cause>,
+    pub last_failure: Option<Cause>,
     /// Why the state last changed.
     pub(crate) last_cause: Option<Cause>,
     /// The error that prevents sending or receiving packets, if any.
-    pub(crate) error: Option<String>,
+    pub error: Option<String>,
     /// The reason for the first packet discard since the last state change.
     pub(crate) discard_reason: Option<String>,
 }

@@ -1,7 +1,7 @@
 //! One BFD session in asynchronous mode (RFC 5880 §6.8), without echo and authentication. Pure: `now` and inputs go
 //! in, the next deadline and actions come out.
 //!
-//! The contract matches [`crate::protocols::bgp::fsm`]: after every call, drain the actions and execute them in order,
+//! The contract matches [`crate::bgp::fsm`]: after every call, drain the actions and execute them in order,
 //! and call [`Session::handle_timeout`] at the deadline. Early or repeated calls have no effect.
 //!
 //! The session always takes the Active role (§6.1). It never requests Demand mode (§6.6), but the remote system may.
@@ -11,12 +11,12 @@ use std::fmt;
 use std::num::NonZeroU32;
 use std::time::Duration;
 
-use crate::base::backoff::{Jitter, part};
-use crate::base::time::Instant;
-use crate::wire::bfd::{Diagnostic, Packet, State};
+use vipcast_base::backoff::{Jitter, part};
+use vipcast_base::time::Instant;
+use vipcast_wire::bfd::{Diagnostic, Packet, State};
 
 /// The minimum transmit interval while a session is not Up (§6.8.3).
-pub const SLOW_TX_INTERVAL: Duration = Duration::from_secs(1);
+pub(crate) const SLOW_TX_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The highest jitter factor, in thousandths of the interval (§6.8.7).
 const MAX_JITTER: u16 = 1000;
@@ -25,22 +25,22 @@ const MAX_JITTER_SINGLE_PACKET: u16 = 900;
 
 /// Local session parameters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Config {
+pub(crate) struct Config {
     /// Desired Min TX Interval while Up.
-    pub tx: Duration,
+    pub(crate) tx: Duration,
     /// Required Min RX Interval.
-    pub rx: Duration,
+    pub(crate) rx: Duration,
     /// Detect Mult: the number of missed packets after which the remote system declares the session down. Nonzero.
-    pub multiplier: u8,
+    pub(crate) multiplier: u8,
     /// The local discriminator, unique on this system.
-    pub discriminator: NonZeroU32,
+    pub(crate) discriminator: NonZeroU32,
     /// The seed for timer jitter.
-    pub seed: u64,
+    pub(crate) seed: u64,
 }
 
 /// An event for the session, other than timer expiry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Input {
+pub(crate) enum Input {
     /// A packet demultiplexed to this session by discriminator or by address (§6.8.6).
     Received(Packet),
     /// Administrative shutdown, which signals to the remote system that no path failure is implied.
@@ -49,7 +49,7 @@ pub enum Input {
 
 /// An action for the driver to execute.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Action {
+pub(crate) enum Action {
     /// Send this packet immediately.
     Send(Packet),
     /// The state changed.
@@ -58,20 +58,20 @@ pub enum Action {
 
 /// A change of the session's state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Change {
+pub(crate) struct Change {
     /// The previous state.
-    pub from: State,
+    pub(crate) from: State,
     /// The new state.
-    pub to: State,
+    pub(crate) to: State,
     /// The cause of the transition.
-    pub cause: Cause,
+    pub(crate) cause: Cause,
 }
 
 impl Change {
     /// Whether the path or the remote system failed: the session left Up for a reason other than administrative
     /// shutdown (RFC 5882 §3.2, §4).
     #[must_use]
-    pub const fn is_failure(&self) -> bool {
+    pub(crate) const fn is_failure(&self) -> bool {
         matches!((self.from, self.cause), (State::Up, Cause::Expired(_) | Cause::Signaled(_)))
     }
 }
@@ -109,11 +109,11 @@ pub struct Snapshot {
     /// The local session state.
     pub state: State,
     /// The local diagnostic sent to the remote system: why the session last went down.
-    pub diagnostic: Diagnostic,
+    pub(crate) diagnostic: Diagnostic,
     /// The remote session state, or Down if no packets are being received.
-    pub remote_state: State,
+    pub(crate) remote_state: State,
     /// The transmit interval before jitter, or `None` if the remote system has disabled periodic packets.
-    pub interval: Option<Duration>,
+    pub(crate) interval: Option<Duration>,
     /// The Detection Time, or `None` if no packets are being received.
     pub detection_time: Option<Duration>,
 }
@@ -169,7 +169,7 @@ struct Transmission {
 
 /// The state machine of a BFD session.
 #[derive(Clone, Debug)]
-pub struct Session {
+pub(crate) struct Session {
     config: Config,
     state: State,
     diagnostic: Diagnostic,
@@ -191,7 +191,7 @@ pub struct Session {
 impl Session {
     /// A session in Down. Its first packet is due at once.
     #[must_use]
-    pub fn new(config: Config) -> Self {
+    pub(crate) fn new(config: Config) -> Self {
         Self {
             config,
             state: State::Down,
@@ -209,19 +209,19 @@ impl Session {
 
     /// The local session state.
     #[must_use]
-    pub const fn state(&self) -> State {
+    pub(crate) const fn state(&self) -> State {
         self.state
     }
 
     /// The local discriminator.
     #[must_use]
-    pub const fn discriminator(&self) -> NonZeroU32 {
+    pub(crate) const fn discriminator(&self) -> NonZeroU32 {
         self.config.discriminator
     }
 
     /// Returns a snapshot of the state and timers.
     #[must_use]
-    pub fn view(&self) -> Snapshot {
+    pub(crate) fn view(&self) -> Snapshot {
         Snapshot {
             state: self.state,
             diagnostic: self.diagnostic,
@@ -238,18 +238,18 @@ impl Session {
     }
 
     /// Returns the next pending action.
-    pub fn poll_action(&mut self) -> Option<Action> {
+    pub(crate) fn poll_action(&mut self) -> Option<Action> {
         self.actions.pop_front()
     }
 
     /// When [`Self::handle_timeout`] is next due. For the first packet, which is due immediately, this is boot time.
     #[must_use]
-    pub fn next_deadline(&self) -> Option<Instant> {
+    pub(crate) fn next_deadline(&self) -> Option<Instant> {
         [self.detect_at(), self.send_at()].into_iter().flatten().min()
     }
 
     /// Processes an input event.
-    pub fn handle(&mut self, now: Instant, input: Input) {
+    pub(crate) fn handle(&mut self, now: Instant, input: Input) {
         match input {
             Input::Received(packet) => self.handle_packet(now, &packet),
             Input::AdminDown if self.state == State::AdminDown => {}
@@ -272,7 +272,7 @@ impl Session {
     }
 
     /// Processes expired timers. Has no effect before the deadline.
-    pub fn handle_timeout(&mut self, now: Instant) {
+    pub(crate) fn handle_timeout(&mut self, now: Instant) {
         if self.detect_at().is_some_and(|at| now >= at) {
             self.expire(now);
         }

@@ -6,8 +6,8 @@ use std::ops::RangeInclusive;
 
 use socket2::{Domain, Protocol, SockAddr, Socket, Type};
 
-use crate::base::ip_version::IpVersion;
-use crate::host::sockopt::datagram;
+use vipcast_base::ip_version::IpVersion;
+use vipcast_host::sockopt::datagram;
 
 /// RFC 5881 §4.
 const SINGLE_HOP_PORT: u16 = 3784;
@@ -24,7 +24,7 @@ pub(super) const FULL_TTL: u8 = u8::MAX;
 
 /// Whether a session is single hop or multihop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum HopMode {
+pub(crate) enum HopMode {
     /// On the same link (RFC 5881): packets arrive with TTL 255.
     Single,
     /// Multihop (RFC 5883), with the minimum TTL of received packets.
@@ -50,17 +50,17 @@ impl HopMode {
 
 /// The endpoints of a session.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Path {
+pub(crate) struct Path {
     /// The local address.
-    pub local: IpAddr,
+    pub(crate) local: IpAddr,
     /// The peer's address.
-    pub remote: IpAddr,
+    pub(crate) remote: IpAddr,
     /// The interface index for link-local addresses, otherwise 0.
-    pub scope: u32,
+    pub(crate) scope: u32,
     /// The interface that the BGP session is bound to, if any.
-    pub interface: Option<String>,
+    pub(crate) interface: Option<String>,
     /// Single hop or multihop.
-    pub reach: HopMode,
+    pub(crate) reach: HopMode,
 }
 
 impl Path {

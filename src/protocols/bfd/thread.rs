@@ -20,10 +20,10 @@ use super::BfdSettings;
 use super::service::{DesiredSession, SessionId, SessionStatus, Shared};
 use super::session::{Action, Change, Config, Input, Session};
 use super::socket::{Endpoint, Listener, Path, Sender};
-use crate::base::time::Instant;
-use crate::base::{clock, publish};
-use crate::host::sockopt::datagram::Datagram;
-use crate::wire::bfd::{Packet, State, decode};
+use vipcast_base::time::Instant;
+use vipcast_host::sockopt::datagram::Datagram;
+use vipcast_runtime::{clock, publish};
+use vipcast_wire::bfd::{Packet, State, decode};
 
 /// The maximum number of packets read from one socket between timer checks. Enough for 255 sessions at 10 ms.
 const MAX_BURST: usize = 256;

@@ -20,15 +20,16 @@ use ipnetwork::IpNetwork;
 
 use super::RouteSet;
 use super::next_hops::NextHops;
-use crate::base::keyed::{Map, Set};
-use crate::base::peer::PeerNames;
-use crate::base::time::Instant;
-use crate::base::vip::{Attributes, Deadline, Deadlines};
-use crate::wire::bgp::{Family, Update};
+use vipcast_base::keyed::{Map, Set};
+use vipcast_base::peer::PeerNames;
+use vipcast_base::time::Instant;
+use vipcast_base::vip::{Attributes, Deadline, Deadlines};
+use vipcast_wire::bgp::{Family, Update};
 
 use desired::{DesiredRoute, DesiredRoutes, Policy};
-pub(crate) use path::Path;
-pub use path::{Profile, Unsendable};
+pub use path::Path;
+pub(crate) use path::Profile;
+pub use path::Unsendable;
 
 /// The routes that one session should advertise, those that it has advertised, and the updates in between.
 #[derive(Clone, Debug)]
@@ -389,11 +390,11 @@ impl AdjOut {
 
 /// An update to send to the peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct PendingUpdate {
+pub(crate) struct PendingUpdate {
     /// The advertisement, withdrawal or End-of-RIB marker.
-    pub update: Update,
+    pub(crate) update: Update,
     /// Whether this re-advertises an unchanged route after a ROUTE-REFRESH (RFC 2918).
-    pub is_repeated: bool,
+    pub(crate) is_repeated: bool,
 }
 
 impl PendingUpdate {

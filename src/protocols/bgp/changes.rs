@@ -63,7 +63,7 @@ impl Changes {
     /// Whether no peer is affected.
     #[must_use]
     #[cfg(test)]
-    pub const fn is_empty(&self) -> bool {
+    pub(crate) const fn is_empty(&self) -> bool {
         let Self { added, removed, restarted, adjusted } = self;
         added.is_empty() && removed.is_empty() && restarted.is_empty() && adjusted.is_empty()
     }
@@ -159,9 +159,9 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::base::peer::{BfdSettings, Connect, Hops};
-    use crate::base::vip::Attributes;
-    use crate::protocols::bgp::PeerHost;
+    use crate::bgp::PeerHost;
+    use vipcast_base::peer::{BfdSettings, Connect, Hops};
+    use vipcast_base::vip::Attributes;
 
     fn peer(last_octet: u8) -> PeerSettings {
         PeerSettings::new(PeerHost::Address(IpAddr::from([10, 0, 0, last_octet])), 179, Some(65000))

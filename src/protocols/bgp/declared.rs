@@ -11,8 +11,8 @@ use std::sync::Arc;
 use super::changes::{Effect, classify_change};
 use super::error::Error;
 use super::settings::{LocalEnd, PeerKey, PeerSettings, SpeakerConfig};
-use crate::base::message::Message;
-use crate::base::peer::{DeclaredPeer, PeerName, PeerProblems, SpeakerOverrides};
+use vipcast_base::message::Message;
+use vipcast_base::peer::{DeclaredPeer, PeerName, PeerProblems, SpeakerOverrides};
 
 /// Why a declared peer may not get Graceful Restart.
 const RESTART_NOT_OFFERED: &str = "Graceful Restart is not offered, because the router would keep the route of \

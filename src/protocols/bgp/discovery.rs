@@ -15,13 +15,13 @@ use tokio::task::JoinSet;
 
 use super::BGP_PORT;
 use super::lookup::{Lookup, LookupError, Response};
-use crate::base::clock::{Timer, now};
-use crate::base::ip_version::IpVersion;
-use crate::base::time::Instant;
-use crate::host::net::{primary_name, source_towards};
-use crate::host::sockopt;
-use crate::host::sockopt::datagram::{self, Datagram};
-use crate::wire::ndp::{self, Message};
+use vipcast_base::ip_version::IpVersion;
+use vipcast_base::time::Instant;
+use vipcast_host::net::{primary_name, source_towards};
+use vipcast_host::sockopt;
+use vipcast_host::sockopt::datagram::{self, Datagram};
+use vipcast_runtime::clock::{Timer, now};
+use vipcast_wire::ndp::{self, Message};
 
 /// Matches FRR's advertisement interval for unnumbered neighbours.
 const ADVERTISE_INTERVAL: Duration = Duration::from_secs(10);
@@ -37,7 +37,7 @@ const MAX_READ_BATCH: usize = 64;
 
 /// Why the router of an unnumbered peer is not found; the text fits after "connect: ".
 #[derive(Debug, thiserror::Error)]
-pub enum Error {
+pub(crate) enum Error {
     /// The interface does not exist.
     #[error("interface {0} does not exist; waiting for it")]
     NoInterface(String),

@@ -99,7 +99,7 @@ pub enum Error {
 
 impl Error {
     /// The text on its own. Some errors name the step that has failed, and the others are sentences already.
-    pub(crate) fn sentence(&self) -> String {
+    pub fn sentence(&self) -> String {
         match self {
             Self::Socket { .. }
             | Self::Watchdog(_)

@@ -33,59 +33,60 @@ use std::fmt;
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
-pub(crate) use fallback::{Objection, needed_family};
+pub(crate) use fallback::Objection;
+pub use fallback::needed_family;
 pub use negotiation::Negotiated;
 pub(super) use negotiation::families_of;
-pub use peering::{Admission, Peering};
-pub use side::{BySide, Side};
+pub(crate) use peering::{Admission, Peering};
+pub(crate) use side::{BySide, Side};
 
 use self::fallback::Fallback;
 use self::recovery::Recovery;
-use crate::base::backoff::{Backoff, Jitter};
-use crate::base::time::Instant;
-use crate::wire::bgp::{Family, Message, Notification, Outgoing, Session};
+use vipcast_base::backoff::{Backoff, Jitter};
+use vipcast_base::time::Instant;
+use vipcast_wire::bgp::{Family, Message, Notification, Outgoing, Session};
 
 /// The TCP connect timeout. SYNs are retransmitted after 1 s and 3 s, so this tolerates two losses.
-pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The hold timer in OpenSent (RFC 4271 §8.2.2: "4 minutes is suggested"). It also applies in OpenConfirm with a zero
 /// hold time, where a peer that sends only an OPEN would otherwise stall the session indefinitely.
-pub const OPEN_TIMEOUT: Duration = Duration::from_secs(240);
+pub(crate) const OPEN_TIMEOUT: Duration = Duration::from_secs(240);
 
 /// The session uptime that resets the backoff. Resetting it earlier would cause a tight reconnect loop with a peer that
 /// closes the session right after Established.
-pub const STABLE_AFTER: Duration = Duration::from_secs(10);
+pub(crate) const STABLE_AFTER: Duration = Duration::from_secs(10);
 
 /// The SendHoldTime (RFC 9687) if the hold time is zero. Otherwise the hold time is used, because a peer that has not
 /// read for that long has missed every KEEPALIVE.
-pub const SEND_HOLD_WITHOUT_HOLD: Duration = Duration::from_secs(90);
+pub(crate) const SEND_HOLD_WITHOUT_HOLD: Duration = Duration::from_secs(90);
 
 /// The session parameters of the state machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Config {
+pub(crate) struct Config {
     /// The local AS number.
-    pub local_as: u32,
+    pub(crate) local_as: u32,
     /// The local BGP Identifier.
-    pub router_id: Ipv4Addr,
+    pub(crate) router_id: Ipv4Addr,
     /// The expected peer AS. `None` accepts any external AS.
-    pub peer_as: Option<u32>,
+    pub(crate) peer_as: Option<u32>,
     /// The proposed hold time in seconds: 0 (disabled) or at least 3.
-    pub hold_time: u16,
+    pub(crate) hold_time: u16,
     /// The longest interval between two KEEPALIVEs; a third of the negotiated hold time if that is shorter.
-    pub keepalive: Duration,
+    pub(crate) keepalive: Duration,
     /// The address families advertised in the OPEN.
-    pub families: BTreeSet<Family>,
+    pub(crate) families: BTreeSet<Family>,
     /// Whether to reject a peer that does not support all of `families` (RFC 5492 §5).
-    pub require_families: bool,
+    pub(crate) require_families: bool,
     /// Whether to offer IPv4 routes with an IPv6 next hop (RFC 8950).
-    pub extended_next_hop: bool,
+    pub(crate) extended_next_hop: bool,
     /// The seed for timer jitter.
-    pub seed: u64,
+    pub(crate) seed: u64,
 }
 
 /// The session state and its timers.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum SessionState {
+pub(crate) enum SessionState {
     /// No connection.
     Idle {
         /// When the next attempt is due; `None` until started, and after a stop.
@@ -123,13 +124,13 @@ pub enum SessionState {
 
 /// The timers of a negotiated session; `None` is a timer that does not run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Timers {
+pub(crate) struct Timers {
     /// When the HoldTimer expires. `None` in Established with a zero hold time.
-    pub hold: Option<Instant>,
+    pub(crate) hold: Option<Instant>,
     /// When the next KEEPALIVE is due; `None`: hold time 0.
-    pub keepalive: Option<Instant>,
+    pub(crate) keepalive: Option<Instant>,
     /// When the SendHoldTimer expires (RFC 9687). `None` unless writes are blocked.
-    pub send: Option<Instant>,
+    pub(crate) send: Option<Instant>,
 }
 
 impl Timers {
@@ -178,7 +179,7 @@ impl fmt::Display for StateName {
 impl SessionState {
     /// The name of the state.
     #[must_use]
-    pub const fn name(&self) -> StateName {
+    pub(crate) const fn name(&self) -> StateName {
         match self {
             Self::Idle { .. } => StateName::Idle,
             Self::Active => StateName::Active,
@@ -192,7 +193,7 @@ impl SessionState {
 
 /// An event for the state machine. Timers are not inputs; they are part of [`SessionState`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Input {
+pub(crate) enum Input {
     /// Start immediately.
     Start,
     /// Close the session with this Cease (RFC 4486) and do not reconnect.
@@ -217,7 +218,7 @@ pub enum Input {
 
 /// The reason for a local session reset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Reset {
+pub(crate) enum Reset {
     /// Cease, BFD Down (RFC 9384): the path failed. Reconnects after the backoff. A TCP connection attempt in progress
     /// continues.
     BfdDown,
@@ -228,7 +229,7 @@ pub enum Reset {
 
 /// An action for the driver to execute.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Action {
+pub(crate) enum Action {
     /// Initiate a TCP connection.
     Dial,
     /// Send this message.
@@ -252,7 +253,7 @@ pub enum Action {
 
 /// How to close a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Close {
+pub(crate) enum Close {
     /// Gracefully: flush pending data, shut down the write half and read until EOF.
     Deliver,
     /// Immediately: there is nothing to send, or the peer cannot receive it.
@@ -261,7 +262,7 @@ pub enum Close {
 
 /// Why a state changed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Reason {
+pub(crate) enum Reason {
     /// The session was started.
     Started,
     /// The retry delay elapsed.
@@ -312,7 +313,7 @@ impl fmt::Display for Reason {
 
 /// The state machine of one connection.
 #[derive(Clone, Debug)]
-pub struct Fsm {
+pub(crate) struct Fsm {
     config: Config,
     side: Side,
     state: SessionState,
@@ -330,7 +331,7 @@ impl Fsm {
     /// Creates a state machine in Idle, waiting for [`Input::Start`]. `side` selects whether it initiates or accepts
     /// connections.
     #[must_use]
-    pub fn new(config: Config, side: Side) -> Self {
+    pub(crate) fn new(config: Config, side: Side) -> Self {
         let jitter = Jitter::new(config.seed);
         let state = SessionState::Idle { retry_at: None };
         Self {
@@ -348,13 +349,13 @@ impl Fsm {
 
     /// The current state.
     #[must_use]
-    pub const fn state(&self) -> &SessionState {
+    pub(crate) const fn state(&self) -> &SessionState {
         &self.state
     }
 
     /// When [`Self::handle_timeout`] is due next.
     #[must_use]
-    pub fn next_deadline(&self) -> Option<Instant> {
+    pub(crate) fn next_deadline(&self) -> Option<Instant> {
         match &self.state {
             SessionState::Idle { retry_at } => *retry_at,
             SessionState::Active => None,
@@ -365,13 +366,13 @@ impl Fsm {
     }
 
     /// Returns the next pending action.
-    pub fn poll_action(&mut self) -> Option<Action> {
+    pub(crate) fn poll_action(&mut self) -> Option<Action> {
         self.actions.pop_front()
     }
 
     /// The current parameters for encoding and decoding messages.
     #[must_use]
-    pub fn session(&self) -> Session {
+    pub(crate) fn session(&self) -> Session {
         match &self.state {
             SessionState::OpenConfirm { negotiated, .. } | SessionState::Established { negotiated, .. } => {
                 negotiated.session
@@ -387,7 +388,7 @@ impl Fsm {
 impl Config {
     /// Whether the session is iBGP.
     #[must_use]
-    pub const fn is_ibgp(&self) -> bool {
+    pub(crate) const fn is_ibgp(&self) -> bool {
         matches!(self.peer_as, Some(asn) if asn == self.local_as)
     }
 }

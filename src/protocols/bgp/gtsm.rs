@@ -11,14 +11,14 @@ pub(super) const MAX_TTL: u8 = u8::MAX;
 
 /// The minimum TTL or hop limit for a peer at most `hops` hops away, where 1 means directly connected.
 #[must_use]
-pub const fn lowest_ttl(hops: u8) -> u8 {
+pub(crate) const fn lowest_ttl(hops: u8) -> u8 {
     // Computes 256 - hops, which is 255 for the smallest valid value, 1.
     MAX_TTL - hops.saturating_sub(1)
 }
 
 /// Parses this network namespace's TCPMinTTLDrop counter from `/proc/net/netstat`. Returns `None` if it is missing.
 #[must_use]
-pub fn parse_drop_counter(netstat: &str) -> Option<u64> {
+pub(crate) fn parse_drop_counter(netstat: &str) -> Option<u64> {
     let (_, value) = tcp_ext_counters(netstat)?.find(|(name, _)| *name == "TCPMinTTLDrop")?;
     value.parse().ok()
 }
@@ -33,11 +33,11 @@ pub(super) fn tcp_ext_counters(netstat: &str) -> Option<impl Iterator<Item = (&s
 
 /// Diagnostic data for a connection attempt that got no response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Diagnosis {
+pub(crate) struct Diagnosis {
     /// The configured maximum hop count.
-    pub hops: u8,
+    pub(crate) hops: u8,
     /// The number of segments dropped for a low TTL during the attempt, if known.
-    pub dropped: Option<u64>,
+    pub(crate) dropped: Option<u64>,
 }
 
 /// Formats the diagnosis for the operator.

@@ -8,7 +8,7 @@ use secrecy::{ExposeSecret, SecretString};
 
 /// The configured password, and the last one that connected successfully.
 #[derive(Clone, Debug, Default)]
-pub struct Keys {
+pub(crate) struct Keys {
     configured: Option<SecretString>,
     /// The last password with which a connection succeeded.
     verified: Option<SecretString>,
@@ -19,13 +19,13 @@ pub struct Keys {
 impl Keys {
     /// Starts with a password that has not been verified yet.
     #[must_use]
-    pub const fn new(password: Option<SecretString>) -> Self {
+    pub(crate) const fn new(password: Option<SecretString>) -> Self {
         Self { configured: password, verified: None, uses_previous: false }
     }
 
     /// The password of this connection, or of the next one.
     #[must_use]
-    pub const fn in_use(&self) -> Option<&SecretString> {
+    pub(crate) const fn in_use(&self) -> Option<&SecretString> {
         if self.uses_previous { self.verified.as_ref() } else { self.configured.as_ref() }
     }
 
@@ -37,7 +37,7 @@ impl Keys {
 
     /// Sets a new password and returns whether it changed. Has no effect if no password was configured. If `connected`,
     /// the existing connection keeps its password.
-    pub fn change(&mut self, password: &SecretString, connected: bool) -> bool {
+    pub(crate) fn change(&mut self, password: &SecretString, connected: bool) -> bool {
         if self.configured.is_none() || is_same(self.configured.as_ref(), Some(password)) {
             return false;
         }
@@ -53,7 +53,7 @@ impl Keys {
     }
 
     /// Records a successful connection with [`Self::in_use`].
-    pub fn connected(&mut self) {
+    pub(crate) fn connected(&mut self) {
         if !self.uses_previous {
             self.verified = self.configured.clone();
         }

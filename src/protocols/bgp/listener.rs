@@ -22,13 +22,13 @@ use super::gtsm::MAX_TTL;
 use super::next_hops::is_link_local;
 use super::settings::{LocalEnd, PeerKey, PeerSettings, SpeakerConfig};
 use super::socket::{self, check_password_length};
-use crate::base::clock::{now, sleep_until};
-use crate::base::ip_version::IpVersion;
-use crate::base::publish;
-use crate::base::vip::PeerHost;
-use crate::host::net::primary_name;
-use crate::host::sockopt;
-use crate::wire::bgp::{MAX_LEN, Notification, Outgoing, Session, encode, error};
+use vipcast_base::ip_version::IpVersion;
+use vipcast_base::vip::PeerHost;
+use vipcast_host::net::primary_name;
+use vipcast_host::sockopt;
+use vipcast_runtime::clock::{now, sleep_until};
+use vipcast_runtime::publish;
+use vipcast_wire::bgp::{MAX_LEN, Notification, Outgoing, Session, encode, error};
 
 /// The maximum number of queued connections per peer. Only the newest is used, because a peer that reconnects has
 /// abandoned the earlier ones.

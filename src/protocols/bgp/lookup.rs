@@ -10,12 +10,12 @@ use std::fmt;
 use std::net::Ipv6Addr;
 use std::time::Duration;
 
-use crate::base::time::Instant;
+use vipcast_base::time::Instant;
 
 /// How long to wait for further responses after the first router responds.
 const SETTLE_TIME: Duration = Duration::from_millis(200);
 /// The lookup timeout. A router answers a solicitation within 3.5 s, including rate limiting (RFC 4861 §6.2.6).
-pub const TIMEOUT: Duration = Duration::from_millis(3600);
+pub(crate) const TIMEOUT: Duration = Duration::from_millis(3600);
 /// The interval between probes.
 const SOLICIT_INTERVAL: Duration = Duration::from_secs(1);
 /// The maximum number of neighbours tracked. Further ones are ignored.
@@ -23,7 +23,7 @@ const MAX_NEIGHBOURS: usize = 32;
 
 /// A message received from a neighbour.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Response {
+pub(crate) enum Response {
     /// A router advertisement.
     Advertisement {
         /// The Router Lifetime; zero if the sender is not a default router.
@@ -48,7 +48,7 @@ enum Rank {
 
 /// Why no router was selected.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum LookupError {
+pub(crate) enum LookupError {
     /// No neighbour responded.
     Nobody,
     /// These neighbours share the highest rank.
@@ -77,7 +77,7 @@ impl fmt::Display for LookupError {
 
 /// The neighbours of one interface, and the lookup under way.
 #[derive(Clone, Debug, Default)]
-pub struct Lookup {
+pub(crate) struct Lookup {
     /// The advertised default routers and their expiry times. They are kept between lookups, because a router
     /// rate-limits its advertisements and may answer only the echo request.
     default_routers: BTreeMap<Ipv6Addr, Instant>,
@@ -99,7 +99,7 @@ struct Search {
 
 impl Lookup {
     /// Starts a lookup, cancelling any in progress.
-    pub fn begin(&mut self, now: Instant) {
+    pub(crate) fn begin(&mut self, now: Instant) {
         self.default_routers.retain(|_, until| *until > now);
         self.search =
             Some(Search { probe_at: now, settled_at: None, timeout_at: now + TIMEOUT, responses: BTreeMap::new() });
@@ -155,7 +155,7 @@ impl Lookup {
     }
 
     /// Returns the result once it is available, and ends the lookup.
-    pub fn outcome(&mut self, now: Instant) -> Option<Result<Ipv6Addr, LookupError>> {
+    pub(crate) fn outcome(&mut self, now: Instant) -> Option<Result<Ipv6Addr, LookupError>> {
         let outcome = self.search.as_ref()?.outcome(now)?;
         self.search = None;
         Some(outcome)
@@ -163,7 +163,7 @@ impl Lookup {
 
     /// When the next probe or the result is due.
     #[must_use]
-    pub fn next_deadline(&self) -> Option<Instant> {
+    pub(crate) fn next_deadline(&self) -> Option<Instant> {
         let search = self.search.as_ref()?;
         // With several candidates, the lookup runs until its timeout.
         let settled_at = if search.candidates().len() == 1 { search.settled_at } else { None };

@@ -28,23 +28,23 @@ use std::fmt;
 
 use super::gtsm::tcp_ext_counters;
 use super::settings::PeerKey;
-use crate::base::findings::AuthFailure;
+use vipcast_base::findings::AuthFailure;
 
 /// The TcpExt counters of received segments that failed the TCP-MD5 check, for the whole network namespace.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counters {
     /// TCPMD5Failure: signed with another key.
-    pub failure: u64,
+    pub(crate) failure: u64,
     /// TCPMD5NotFound: unsigned, although the peer has a key on this node.
-    pub not_found: u64,
+    pub(crate) not_found: u64,
     /// TCPMD5Unexpected: signed, although the peer has no key on this node.
-    pub unexpected: u64,
+    pub(crate) unexpected: u64,
 }
 
 impl Counters {
     /// Parses `/proc/net/netstat`. Missing counters are 0. Returns `None` if the TcpExt lines are missing or invalid.
     #[must_use]
-    pub fn parse(netstat: &str) -> Option<Self> {
+    pub(crate) fn parse(netstat: &str) -> Option<Self> {
         let mut counters = Self::default();
         for (name, value) in tcp_ext_counters(netstat)? {
             let counter = match name {
@@ -60,7 +60,7 @@ impl Counters {
 
     /// The increase since `earlier`.
     #[must_use]
-    pub const fn since(self, earlier: Self) -> Self {
+    pub(crate) const fn since(self, earlier: Self) -> Self {
         Self {
             failure: self.failure.saturating_sub(earlier.failure),
             not_found: self.not_found.saturating_sub(earlier.not_found),
@@ -115,7 +115,7 @@ impl fmt::Display for Diagnosis {
 }
 
 impl Diagnosis {
-    pub(crate) fn auth_failure(&self) -> Option<AuthFailure> {
+    pub fn auth_failure(&self) -> Option<AuthFailure> {
         let is_mismatch = self.has_password && self.unsigned == Some(ProbeResult::Silence);
         is_mismatch.then_some(AuthFailure::BgpPassword)
     }

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 
 use super::fsm::Objection;
-use crate::base::findings::{Code, Finding, Kind, summarize};
-use crate::base::peer::PeerName;
-use crate::wire::bgp::{Family, Notification, error};
+use vipcast_base::findings::{Code, Finding, Kind, summarize};
+use vipcast_base::peer::PeerName;
+use vipcast_wire::bgp::{Family, Notification, error};
 
 const WRONG_LOCAL_AS: Code = Code::new("wrong_local_as");
 const WRONG_PEER_AS: Code = Code::new("wrong_peer_as");
@@ -15,7 +15,7 @@ const PREFIX_LIMIT: Code = Code::new("prefix_limit");
 
 /// A disagreement that no retry resolves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Mismatch {
+pub enum Mismatch {
     LocalAs(u32),
     /// `expected` is `None` if any external AS is accepted.
     PeerAs {
@@ -70,7 +70,7 @@ impl Mismatch {
     }
 
     /// `objects` are the BGPPeers that declare the session. A peer from the flags has none.
-    pub(crate) fn finding(self, peer: &str, objects: &BTreeSet<PeerName>) -> Finding {
+    pub fn finding(self, peer: &str, objects: &BTreeSet<PeerName>) -> Finding {
         let setting = |option: &str, field: &str| {
             if objects.is_empty() { option.to_owned() } else { format!("{field} of BGPPeer {}", summarize(objects)) }
         };

@@ -7,20 +7,20 @@ use ipnetwork::IpNetwork;
 
 use super::PeerSettings;
 use super::fsm::Negotiated;
-use crate::wire::bgp::NextHop;
+use vipcast_wire::bgp::NextHop;
 
 /// This host's addresses and prefix lengths by interface, with the preferred address first.
 pub type HostAddresses = BTreeMap<String, Vec<IpNetwork>>;
 
 /// The local addresses on a session's link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct OwnAddresses {
+pub(crate) struct OwnAddresses {
     /// The local address of the session.
-    pub session: IpAddr,
+    pub(crate) session: IpAddr,
     /// An address of the other family on the same interface, if any.
-    pub beside: Option<IpAddr>,
+    pub(crate) beside: Option<IpAddr>,
     /// The local link-local address, if the session uses IPv6 and the peer is on-link.
-    pub link_local: Option<Ipv6Addr>,
+    pub(crate) link_local: Option<Ipv6Addr>,
 }
 
 impl OwnAddresses {
@@ -109,11 +109,11 @@ pub(super) const fn is_link_local(address: IpAddr) -> bool {
 
 /// The next hops of a session's routes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct NextHops {
+pub(crate) struct NextHops {
     /// The next hop of IPv4 routes.
-    pub v4: Option<NextHop>,
+    pub(crate) v4: Option<NextHop>,
     /// The next hop of IPv6 routes.
-    pub v6: Option<NextHop>,
+    pub(crate) v6: Option<NextHop>,
 }
 
 impl NextHops {

@@ -6,11 +6,11 @@ use super::CONFLICT_REMEDY;
 use super::error::Error;
 use super::fsm::{Reason, StateName};
 use super::socket::{STEP_CONNECT, STEP_FIND_ROUTE};
-use crate::wire::bgp::{ErrorCode, error};
+use vipcast_wire::bgp::{ErrorCode, error};
 
 /// What has ended a session or an attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Obstacle {
+pub enum Obstacle {
     /// Another speaker on this node needs the same pair of addresses.
     OtherSpeaker,
     /// Strict mode waits for the BFD session.
@@ -97,7 +97,7 @@ impl Obstacle {
     }
 
     /// Whether a router that is down, or that serves another rack, fails in the same way.
-    pub(crate) const fn suggests_absent_router(self) -> bool {
+    pub const fn suggests_absent_router(self) -> bool {
         match self {
             Self::BfdDown
             | Self::NotDiscovered
@@ -111,7 +111,7 @@ impl Obstacle {
         }
     }
 
-    pub(crate) const fn remedy(self, has_password: bool) -> &'static str {
+    pub const fn remedy(self, has_password: bool) -> &'static str {
         match self {
             Self::OutOfReach => "set --bgpPeerOptions '*;multihop', or ebgpMultiHop in the peer's BGPPeer",
             Self::Refused => "configure this node as a neighbour on the router, or correct the port",
@@ -200,7 +200,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     use super::*;
-    use crate::wire::bgp::Notification;
+    use vipcast_wire::bgp::Notification;
 
     #[test]
     fn the_text_of_an_error_decides_nothing() {

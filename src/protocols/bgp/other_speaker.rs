@@ -4,17 +4,16 @@
 //! connection from the address ends it (RFC 4724 §5). The search must therefore come before any connection.
 
 use std::collections::BTreeSet;
-use std::fs;
-use std::io;
 use std::net::SocketAddr;
 use std::path::Path;
+use std::{fs, io};
 
 use socket2::SockRef;
 
-use crate::host::net::tcp_sockets::{ClosedSockets, Selector, TcpSocket, TcpState, list};
+use vipcast_host::net::tcp_sockets::{ClosedSockets, Selector, TcpSocket, TcpState, list};
 
 /// How to resolve a conflict.
-pub(crate) const REMEDY: &str =
+pub const REMEDY: &str =
     "give vipcast a second address of the node with --sourceIP, or peer with the other speaker at 127.0.0.1";
 
 /// The send buffer by which the connection of `vipcast check` is recognized. The kernel shows the size to every process,
@@ -36,7 +35,7 @@ pub(super) struct Endpoints {
 
 /// Another process's connection with the router.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct OtherSpeaker {
+pub struct OtherSpeaker {
     /// The inode of its socket.
     inode: u32,
     /// False while it is still connecting.
@@ -140,7 +139,7 @@ fn socket_inode(link: &Path) -> Option<u32> {
 
 impl OtherSpeaker {
     /// The name of its process, if this user may inspect it. Reads the descriptors of all processes.
-    pub(crate) fn process_name(&self) -> Option<String> {
+    pub fn process_name(&self) -> Option<String> {
         let mut processes = fs::read_dir("/proc").ok()?.flatten().map(|entry| entry.path());
         let owner =
             processes.find(|process| socket_inodes_of(process).is_ok_and(|sockets| sockets.contains(&self.inode)))?;
@@ -156,8 +155,8 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::host::namespace::expect;
-    use crate::host::sockopt;
+    use vipcast_host::namespace::expect;
+    use vipcast_host::sockopt;
 
     #[test]
     fn a_conflict_is_an_open_connection_of_another_process_between_the_same_addresses() {

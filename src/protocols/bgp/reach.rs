@@ -17,11 +17,11 @@ use super::other_speaker::{self, Endpoints, OtherSpeaker};
 use super::settings::{PeerSettings, SpeakerConfig};
 use super::socket::{STEP_CONNECT, STEP_FIND_ROUTE};
 use super::{BGP_PORT, Mismatch};
-use crate::wire::bgp::{Inbox, MAX_LEN, Message, Notification, Outgoing, Session, decode, encode};
+use vipcast_wire::bgp::{Inbox, MAX_LEN, Message, Notification, Outgoing, Session, decode, encode};
 
 /// How far an attempt goes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Probe {
+pub enum Probe {
     /// It sends nothing.
     Connect,
     /// It sends an OPEN, which shows whether the router accepts this node's settings.
@@ -30,8 +30,7 @@ pub(crate) enum Probe {
 
 /// The result of a connection attempt.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[expect(clippy::enum_variant_names, reason = "`OutOfReach` is named after `Target::is_out_of_reach`")]
-pub(crate) enum Reach {
+pub enum Reach {
     /// The connection succeeded, and the peer raised no objection.
     Answers {
         /// The local address of the connection.
@@ -62,7 +61,7 @@ const MESSAGE_TIMEOUT: Duration = Duration::from_secs(1);
 ///
 /// # Errors
 /// Fails if the socket cannot be configured, for example if the source address or TCP-MD5 is unavailable.
-pub(crate) async fn reach(
+pub async fn reach(
     peer: &PeerSettings,
     config: &SpeakerConfig,
     probe: Probe,
@@ -96,7 +95,7 @@ pub(crate) async fn reach(
 
 /// Finds another process that is connected to the peer from the session's source address. [`reach`] can end that
 /// process's session.
-pub(crate) fn connected_speaker(peer: &PeerSettings, config: &SpeakerConfig) -> io::Result<Option<OtherSpeaker>> {
+pub fn connected_speaker(peer: &PeerSettings, config: &SpeakerConfig) -> io::Result<Option<OtherSpeaker>> {
     // Without a route or a source address, no connection is possible.
     let Ok((local, remote)) = config.target(peer).ends(&|address| peer.avoid_source.contains(&address)) else {
         return Ok(None);

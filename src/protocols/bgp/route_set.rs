@@ -1,23 +1,23 @@
-//! The routes that the speaker advertises.
+//! The routes that the speaker advertises. Pure.
 
 use std::sync::Arc;
 
 use ipnetwork::IpNetwork;
 
-use crate::base::keyed::Map;
-use crate::base::vip::{Announcement, Deadlines};
+use vipcast_base::keyed::Map;
+use vipcast_base::vip::{Announcement, Deadlines};
 
 /// The complete set of routes to advertise. A copy is cheap.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct RouteSet {
-    pub(crate) routes: Map<IpNetwork, Arc<Announcement>>,
+pub struct RouteSet {
+    pub routes: Map<IpNetwork, Arc<Announcement>>,
     /// The deadlines to which the routes refer.
-    pub(crate) deadlines: Deadlines,
+    pub deadlines: Deadlines,
 }
 
 impl RouteSet {
     /// Sets or removes a route. It shares its announcement with an adjacent route if they are equal, as most are.
-    pub(crate) fn put(&mut self, prefix: IpNetwork, announcement: Option<&Announcement>) {
+    pub fn put(&mut self, prefix: IpNetwork, announcement: Option<&Announcement>) {
         let shared = announcement.map(|announcement| self.share_announcement(prefix, announcement));
         self.routes.put(prefix, shared);
     }

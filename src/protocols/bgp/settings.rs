@@ -6,25 +6,26 @@ use std::time::Duration;
 
 use secrecy::SecretString;
 
-pub(crate) use crate::base::peer::PeerSettings;
-use crate::base::peer::SpeakerOverrides;
-pub use crate::base::peer::{Connect, Hops, LocalEnd, PeerKey};
+pub use vipcast_base::peer::PeerKey;
+pub use vipcast_base::peer::PeerSettings;
+use vipcast_base::peer::SpeakerOverrides;
+pub(crate) use vipcast_base::peer::{Connect, Hops, LocalEnd};
 
 /// The configuration of the speaker.
 #[derive(Clone, Debug)]
-pub(crate) struct SpeakerConfig {
+pub struct SpeakerConfig {
     /// The local AS number.
-    pub(crate) local_as: u32,
+    pub local_as: u32,
     /// The local BGP Identifier.
-    pub(crate) router_id: Ipv4Addr,
+    pub router_id: Ipv4Addr,
     /// The proposed hold time in whole seconds: 0 or at least 3.
-    pub(crate) hold_time: Duration,
+    pub hold_time: Duration,
     /// The maximum interval between KEEPALIVEs.
-    pub(crate) keepalive: Duration,
+    pub keepalive: Duration,
     /// The port for incoming connections. Zero selects a free port.
-    pub(crate) listen_port: u16,
+    pub listen_port: u16,
     /// The configured peers.
-    pub(crate) peers: Vec<PeerSettings>,
+    pub peers: Vec<PeerSettings>,
 }
 
 impl SpeakerConfig {
@@ -39,4 +40,4 @@ impl SpeakerConfig {
 }
 
 /// The passwords that changed since the start, by peer.
-pub type Passwords = BTreeMap<PeerKey, SecretString>;
+pub(crate) type Passwords = BTreeMap<PeerKey, SecretString>;

@@ -19,8 +19,8 @@ use super::error::Error;
 use super::fsm::SEND_HOLD_WITHOUT_HOLD;
 use super::gtsm::MAX_TTL;
 use super::settings::{LocalEnd, PeerKey};
-use crate::host::net::{LOOPBACK_NAME, primary_name};
-use crate::host::sockopt::{self, LocalAddress};
+use vipcast_host::net::{LOOPBACK_NAME, primary_name};
+use vipcast_host::sockopt::{self, LocalAddress};
 
 /// DSCP CS6 (internetwork control), which routers use for BGP.
 pub(super) const TRAFFIC_CLASS: u32 = 0xc0;
@@ -245,7 +245,7 @@ pub(super) fn check_password_length(peer: PeerKey, password: &SecretString) -> R
 ///
 /// # Errors
 /// Fails if the local addresses cannot be listed.
-pub fn is_directly_connected(address: IpAddr) -> io::Result<bool> {
+pub(crate) fn is_directly_connected(address: IpAddr) -> io::Result<bool> {
     Ok(sockopt::local_addresses()?.iter().any(|local| is_on_link(local, address)))
 }
 
@@ -271,7 +271,7 @@ pub(super) fn user_timeout(hold_time: Option<Duration>) -> Duration {
 ///
 /// # Errors
 /// Returns the error from `setsockopt`.
-pub fn set_user_timeout(stream: &TcpStream, timeout: Duration) -> io::Result<()> {
+pub(crate) fn set_user_timeout(stream: &TcpStream, timeout: Duration) -> io::Result<()> {
     SockRef::from(stream).set_tcp_user_timeout(Some(timeout))
 }
 

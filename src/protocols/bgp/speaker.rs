@@ -18,16 +18,16 @@ use super::listener::Listener;
 use super::next_hops::HostAddresses;
 use super::peer::{GracefulRestart, PeerStatus, Routes, StopRequest};
 use super::settings::{Passwords, PeerKey, SpeakerConfig};
-use crate::base::peer::{DeclaredPeer, PeerProblems};
-use crate::base::publish;
-use crate::base::time::Instant;
+use vipcast_base::peer::{DeclaredPeer, PeerProblems};
+use vipcast_base::time::Instant;
+use vipcast_runtime::publish;
 
 /// The capacity of the reconfiguration queue. One slot suffices, as callers await the result; others wait their turn.
 const COMMAND_QUEUE: usize = 1;
 
 /// A configured BGP speaker, ready to run.
 #[derive(Debug)]
-pub(crate) struct Speaker {
+pub struct Speaker {
     supervisor: Supervisor,
     commands: mpsc::Receiver<Command>,
     stop: publish::Receiver<Option<StopRequest>>,
@@ -44,13 +44,13 @@ enum Command {
 
 /// A handle to a running speaker. The speaker stops when the last handle is dropped.
 #[derive(Clone, Debug)]
-pub(crate) struct SpeakerHandle {
-    config: publish::Receiver<SpeakerConfig>,
+pub struct SpeakerHandle {
+    pub config: publish::Receiver<SpeakerConfig>,
     statuses: publish::Sender<BTreeMap<PeerKey, PeerStatus>>,
-    problems: publish::Receiver<PeerProblems>,
+    pub problems: publish::Receiver<PeerProblems>,
     passwords: publish::Sender<Passwords>,
     commands: mpsc::Sender<Command>,
-    stop: publish::Sender<Option<StopRequest>>,
+    pub stop: publish::Sender<Option<StopRequest>>,
     draining: publish::Sender<bool>,
     #[cfg(test)]
     listen_addresses: publish::Receiver<Vec<SocketAddr>>,
@@ -58,22 +58,22 @@ pub(crate) struct SpeakerHandle {
 
 impl SpeakerHandle {
     /// Subscribes to the status of all peers, including removed ones that are still shutting down.
-    pub(crate) fn status(&self) -> publish::Receiver<BTreeMap<PeerKey, PeerStatus>> {
+    pub fn status(&self) -> publish::Receiver<BTreeMap<PeerKey, PeerStatus>> {
         self.statuses.subscribe()
     }
 
     /// Subscribes to what the speaker rejects or does not honour of the declared peers.
-    pub(crate) fn problems(&self) -> publish::Receiver<PeerProblems> {
+    pub fn problems(&self) -> publish::Receiver<PeerProblems> {
         self.problems.clone()
     }
 
     /// Subscribes to the active configuration, which includes the declared peers.
-    pub(crate) fn config(&self) -> publish::Receiver<SpeakerConfig> {
+    pub fn config(&self) -> publish::Receiver<SpeakerConfig> {
         self.config.clone()
     }
 
     /// The longest graceful shutdown period of any peer, which adds to the shutdown time.
-    pub(crate) fn graceful_shutdown(&self) -> Duration {
+    pub fn graceful_shutdown(&self) -> Duration {
         self.config.get().peers.iter().filter_map(|peer| peer.graceful_shutdown).max().unwrap_or_default()
     }
 
@@ -86,7 +86,7 @@ impl SpeakerHandle {
     /// Changes a peer's password (1 to 80 bytes). A connection attempt is restarted with it. An existing session
     /// continues until a TCP probe shows that the peer accepts the new password, and is then reset (Cease 6/6). Has no
     /// effect on a peer without a password.
-    pub(crate) fn change_password(&self, peer: &PeerKey, password: SecretString) {
+    pub fn change_password(&self, peer: &PeerKey, password: SecretString) {
         self.passwords.update_if(|passwords| {
             passwords.insert(peer.clone(), password);
             true
@@ -94,7 +94,7 @@ impl SpeakerHandle {
     }
 
     /// Copies the passwords set by [`SpeakerHandle::change_password`] into `config`, so that applying it keeps them.
-    pub(crate) fn with_current_passwords(&self, config: SpeakerConfig) -> SpeakerConfig {
+    pub fn with_current_passwords(&self, config: SpeakerConfig) -> SpeakerConfig {
         supervisor::with_passwords(config, &self.passwords.get())
     }
 
@@ -105,7 +105,7 @@ impl SpeakerHandle {
     ///
     /// # Errors
     /// Fails if the configuration cannot be applied, in which case nothing changes.
-    pub(crate) async fn set_peers(&self, config: SpeakerConfig) -> Result<Changes, Error> {
+    pub async fn set_peers(&self, config: SpeakerConfig) -> Result<Changes, Error> {
         let (reply, reply_rx) = oneshot::channel();
         self.commands.send(Command::Configure { config, reply }).await.map_err(|_| Error::Ending)?;
         reply_rx.await.map_err(|_| Error::Ending)?
@@ -116,30 +116,30 @@ impl SpeakerHandle {
     ///
     /// # Errors
     /// If the speaker has stopped.
-    pub(crate) async fn declare(&self, peers: Vec<DeclaredPeer>) -> Result<(), Error> {
+    pub async fn declare(&self, peers: Vec<DeclaredPeer>) -> Result<(), Error> {
         self.commands.send(Command::Declare(peers)).await.map_err(|_| Error::Ending)
     }
 
     /// Sets whether routes carry GRACEFUL_SHUTDOWN (RFC 8326) for peers that have it enabled, so that they move to
     /// another path while this one still works. The sessions stay up.
-    pub(crate) fn set_draining(&self, draining: bool) {
+    pub fn set_draining(&self, draining: bool) {
         self.draining.set(draining);
     }
 
     /// Shuts down all sessions: delivers withdrawals, sends Cease 6/2 with `text` (RFC 9003) and closes. Connections
     /// still open at `deadline` are dropped, and [`Speaker::run`] returns. A peer's graceful shutdown period runs first
     /// and extends its deadline.
-    pub(crate) fn stop(&self, text: impl Into<String>, deadline: Instant) {
+    pub fn stop(&self, text: impl Into<String>, deadline: Instant) {
         self.stop.send(Some(StopRequest { text: text.into(), deadline, routes: Routes::Withdraw }));
     }
 
     /// Like [`Self::stop`], but peers that negotiated Graceful Restart get neither withdrawals nor a Cease.
-    pub(crate) fn stop_for_restart(&self, text: impl Into<String>, deadline: Instant) {
+    pub fn stop_for_restart(&self, text: impl Into<String>, deadline: Instant) {
         self.stop.send(Some(StopRequest { text: text.into(), deadline, routes: Routes::Retain }));
     }
 
     /// Whether the node is drained or about to be: see [`Self::set_draining`].
-    pub(crate) fn is_draining(&self) -> bool {
+    pub fn is_draining(&self) -> bool {
         *self.draining.get()
     }
 }
@@ -150,7 +150,7 @@ impl Speaker {
     ///
     /// # Errors
     /// Returns the first validation or setup error.
-    pub(crate) fn new(mut config: SpeakerConfig) -> Result<(Self, SpeakerHandle), Error> {
+    pub fn new(mut config: SpeakerConfig) -> Result<(Self, SpeakerHandle), Error> {
         config.check()?;
         let listener = Listener::bind(&config)?;
         let (stop, stop_rx) = publish::channel(None);
@@ -175,13 +175,13 @@ impl Speaker {
     }
 
     /// Offers Graceful Restart to the declared peers that ask for it.
-    pub(crate) fn with_declared_restart(mut self, settings: GracefulRestart) -> Self {
+    pub fn with_declared_restart(mut self, settings: GracefulRestart) -> Self {
         self.supervisor.declared_restart = Some(settings);
         self
     }
 
     /// Offers Graceful Restart (RFC 4724) to the flags' peers. Routes with a deadline are then never advertised.
-    pub(crate) fn with_graceful_restart(mut self, settings: GracefulRestart) -> Self {
+    pub fn with_graceful_restart(mut self, settings: GracefulRestart) -> Self {
         self.supervisor.graceful_restart = Some(settings);
         self
     }
@@ -191,7 +191,7 @@ impl Speaker {
     ///
     /// # Errors
     /// Fails, before connecting to any peer, if a timer cannot be created or a socket cannot be registered.
-    pub(crate) async fn run(
+    pub async fn run(
         self,
         routes: publish::Receiver<RouteSet>,
         addresses: publish::Receiver<HostAddresses>,

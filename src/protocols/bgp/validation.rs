@@ -7,7 +7,7 @@ use super::error::Error;
 use super::settings::{Hops, LocalEnd, PeerSettings, SpeakerConfig};
 use super::socket::Target;
 use super::{fsm, gtsm};
-use crate::base::vip::PeerHost;
+use vipcast_base::vip::PeerHost;
 
 /// Default TTLs: an eBGP peer is one hop away (RFC 4271 §5.1.3), while an iBGP peer may be at any distance.
 const TTL_EBGP: u8 = 1;

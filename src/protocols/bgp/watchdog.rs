@@ -10,24 +10,23 @@
 //! The deadline is stored only in the kernel's timer. A renewal therefore cannot race with the thread, and does not
 //! wake it.
 
-use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, TryRecvError, sync_channel};
 use std::sync::{Arc, Weak};
-use std::thread;
 use std::time::Duration;
+use std::{io, thread};
 
 use rustix::event::{EventfdFlags, PollFd, PollFlags, eventfd, poll};
 use rustix::time::{
     Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec, timerfd_create, timerfd_settime,
 };
 
-use crate::base::time::Instant;
-use crate::host::sockopt;
+use vipcast_base::time::Instant;
+use vipcast_host::sockopt;
 
 /// The delay between lease expiry and a watchdog reset, which gives the session time to act first.
-pub const GRACE: Duration = Duration::from_millis(100);
+pub(crate) const GRACE: Duration = Duration::from_millis(100);
 
 /// The capacity of the registration queue. It exceeds the number of peers, as all may connect before the thread runs.
 /// If the thread stops, the queue fills and new sessions are rejected rather than left unguarded.
@@ -35,7 +34,7 @@ const REGISTRATION_QUEUE: usize = 1024;
 
 /// A handle to the watchdog thread, which exits once all handles and guards are dropped.
 #[derive(Clone, Debug)]
-pub struct Watchdog {
+pub(crate) struct Watchdog {
     // Drop order matters: `registrations` must be gone when `waker` wakes the thread.
     registrations: SyncSender<Registration>,
     waker: WakeOnDrop,
@@ -63,7 +62,7 @@ struct Registration {
 
 /// A connection's registration with the watchdog. Dropping it ends monitoring and closes the duplicate descriptor.
 #[derive(Debug)]
-pub struct Guard {
+pub(crate) struct Guard {
     // Drop order matters, as in `Watchdog`.
     guarded: Arc<GuardedSocket>,
     timer: Arc<OwnedFd>,
@@ -75,7 +74,7 @@ impl Watchdog {
     ///
     /// # Errors
     /// Fails if a descriptor or the thread cannot be created.
-    pub fn start() -> io::Result<Self> {
+    pub(crate) fn start() -> io::Result<Self> {
         let (registration_tx, registrations) = sync_channel(REGISTRATION_QUEUE);
         let wakeup = Arc::new(eventfd(0, EventfdFlags::NONBLOCK | EventfdFlags::CLOEXEC)?);
         let worker = WatchdogThread { registrations, connections: Vec::new(), wakeup: wakeup.clone() };
@@ -87,7 +86,7 @@ impl Watchdog {
     ///
     /// # Errors
     /// Fails if a descriptor cannot be created or the thread no longer accepts registrations.
-    pub fn guard(&self, socket: &impl AsFd) -> io::Result<Guard> {
+    pub(crate) fn guard(&self, socket: &impl AsFd) -> io::Result<Guard> {
         let socket = rustix::io::fcntl_dupfd_cloexec(socket, 0)?;
         let guarded = Arc::new(GuardedSocket { socket, fired: AtomicBool::new(false) });
         let timer = Arc::new(timerfd_create(TimerfdClockId::Boottime, TimerfdFlags::NONBLOCK | TimerfdFlags::CLOEXEC)?);
@@ -126,7 +125,7 @@ impl GuardedSocket {
 impl Guard {
     /// Sets the earliest lease expiry among the connection's routes, or `None` if none expires. Must be called *before*
     /// the routes are written.
-    pub fn set(&self, until: Option<Instant>) {
+    pub(crate) fn set(&self, until: Option<Instant>) {
         // Zero disarms the timer.
         let at = until.map_or(Duration::ZERO, |until| (until + GRACE).since_boot());
         let it_value =
@@ -140,7 +139,7 @@ impl Guard {
 
     /// Whether the watchdog reset this connection.
     #[must_use]
-    pub fn fired(&self) -> bool {
+    pub(crate) fn fired(&self) -> bool {
         self.guarded.fired.load(Ordering::SeqCst)
     }
 }

@@ -20,11 +20,11 @@ use std::collections::VecDeque;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use crate::base::backoff::Jitter;
-use crate::base::ip_version::IpVersion;
-use crate::base::time::Instant;
-use crate::wire::dhcp::Server;
-use crate::wire::dhcp::message::{Grant, Reply, ReplyKind, Request};
+use vipcast_base::backoff::Jitter;
+use vipcast_base::ip_version::IpVersion;
+use vipcast_base::time::Instant;
+use vipcast_wire::dhcp::Server;
+use vipcast_wire::dhcp::message::{Grant, Reply, ReplyKind, Request};
 
 /// The timeout after each transmission of an exchange, before jitter.
 const TIMEOUTS: [Duration; 3] = [Duration::from_secs(1), Duration::from_secs(2), Duration::from_secs(4)];

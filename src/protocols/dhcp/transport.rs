@@ -5,11 +5,11 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use super::Error;
 use super::machine::PROBE_TIME;
-use crate::base::ip_version::IpVersion;
-use crate::host::net::{Addresses, Datagrams, Lan, Link, LinkWatch};
-use crate::wire::dhcp::message::Request;
-use crate::wire::dhcp::ports;
-use crate::wire::udp::Datagram;
+use vipcast_base::ip_version::IpVersion;
+use vipcast_host::net::{Addresses, Datagrams, Lan, Link, LinkWatch};
+use vipcast_wire::dhcp::message::Request;
+use vipcast_wire::dhcp::ports;
+use vipcast_wire::udp::Datagram;
 
 /// RFC 8415 §7.1.
 const ALL_DHCP_RELAY_AGENTS_AND_SERVERS: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 1, 2);

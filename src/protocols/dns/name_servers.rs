@@ -18,7 +18,7 @@ use hickory_resolver::system_conf::parse_resolv_conf;
 use tokio::time::timeout;
 
 use super::{Answer, RESOLV_CONF};
-use crate::host::net::source_towards;
+use vipcast_host::net::source_towards;
 
 /// How long a server has to answer before the next one is queried too.
 const FAILOVER_DELAY: Duration = Duration::from_millis(400);
@@ -158,7 +158,7 @@ mod tests {
 
     use super::tests::Mock::{Drops, Fails, Serves, Slow};
     use super::*;
-    use crate::protocols::dns::tests::{TTL, answer};
+    use crate::dns::tests::{TTL, answer};
 
     /// The behaviour of a mock name server.
     #[derive(Clone, Copy)]

@@ -4,14 +4,14 @@ use std::net::{IpAddr, SocketAddr};
 
 use ipnetwork::IpNetwork;
 
-use crate::base::vip::Vip;
-use crate::settings::before_colon;
-use crate::settings::peer::is_ipv6_group;
-use crate::settings::scalar::{decimal, is_host_name};
+use crate::before_colon;
+use crate::peer::is_ipv6_group;
+use crate::scalar::{decimal, is_host_name};
+use vipcast_base::vip::Vip;
 
 /// Why a text is not a VIP. The message follows the quoted value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum VipError {
+pub enum VipError {
     #[error("has text after the address; expected {0} (set the API server's port with --port)")]
     TrailingText(IpAddr),
     #[error(
@@ -32,13 +32,13 @@ pub(crate) enum VipError {
 }
 
 /// Parses a routable address, optionally with the prefix length of a host route.
-pub(crate) fn parse_vip(entry: &str) -> Result<Vip, VipError> {
+pub fn parse_vip(entry: &str) -> Result<Vip, VipError> {
     require_routable(parse_host_address(entry)?)
 }
 
 /// Like [`parse_vip`], but also accepts what Services cannot use: an IPv4 link-local address, and the prefix length of
 /// the address's subnet.
-pub(in crate::settings) fn parse_control_plane_vip(entry: &str) -> Result<Vip, VipError> {
+pub(crate) fn parse_control_plane_vip(entry: &str) -> Result<Vip, VipError> {
     let address = match parse_host_address(entry) {
         Err(VipError::Subnet { .. }) => parse_address_in_subnet(entry)?.ip(),
         result => result?,
@@ -104,7 +104,7 @@ fn require_routable(ip: IpAddr) -> Result<Vip, VipError> {
 }
 
 /// Whether `ip` can be a VIP. [`parse_vip`] applies the same rule to text.
-pub(crate) fn is_valid_vip(ip: IpAddr) -> bool {
+pub fn is_valid_vip(ip: IpAddr) -> bool {
     special_purpose(ip).is_none()
 }
 
@@ -139,7 +139,7 @@ fn parse_with_brackets_or_port(text: &str) -> Option<IpAddr> {
 }
 
 /// Quotes only the address-like part of an invalid VIP, which may be a peer with a password.
-pub(in crate::settings) fn quote_redacted(entry: &str) -> String {
+pub(crate) fn quote_redacted(entry: &str) -> String {
     // A short suffix passes for a prefix length. Any other stays, so that the entry is not taken for an address.
     let address = match entry.split_once('/') {
         Some((address, suffix)) if is_ipv6_group(suffix) => address,

@@ -8,11 +8,11 @@ use std::net::IpAddr;
 
 use super::reader::{Invalid, Reader, Validated};
 use super::{enabled, vips};
-use crate::settings::options::{
+use crate::options::{
     ADD_PEERS, LB_BACKEND_PORT, LB_BACKENDS, LB_BIND, LB_PORT, LB_TYPE, LOAD_BALANCER, LOAD_BALANCERS, PORT,
 };
-use crate::settings::scalar::{decimal, host_port, is_host_port, listed, split_host_port};
-use crate::settings::{BalancerConfig, LeaseStoreKind};
+use crate::scalar::{decimal, host_port, is_host_port, listed, split_host_port};
+use crate::{BalancerConfig, LeaseStoreKind};
 
 /// The remedy for a forwarding loop or a port conflict.
 const LOOP_REMEDY: &str = "listen only on the VIPs (;vip, --lbBindToVip or bindToVip: true), or use another port";

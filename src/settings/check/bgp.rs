@@ -3,21 +3,16 @@
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
-use super::effects;
-use super::enabled;
-use super::fences;
 use super::peer_options::apply_peer_options;
-use super::peers;
 use super::provided::{self, ProviderState};
 use super::reader::{Reader, Validated};
 use super::vip_options::{VipOptions, check_community_size};
-use crate::base::peer::{KEEPALIVES_PER_HOLD_TIME, MIN_HOLD_SECONDS};
-use crate::base::vip::Vip;
-use crate::settings::options::{
-    ARP, HOLD_TIME, KEEPALIVE, LISTEN_PORT, LOCAL_AS, ROUTER_ID, ROUTER_INTERFACE, STANDBY, Spec,
-};
-use crate::settings::scalar::decimal;
-use crate::settings::{BgpConfig, PeerSettings, before_colon, peer};
+use super::{effects, enabled, fences, peers};
+use crate::options::{ARP, HOLD_TIME, KEEPALIVE, LISTEN_PORT, LOCAL_AS, ROUTER_ID, ROUTER_INTERFACE, STANDBY, Spec};
+use crate::scalar::decimal;
+use crate::{BgpConfig, PeerSettings, before_colon, peer};
+use vipcast_base::peer::{KEEPALIVES_PER_HOLD_TIME, MIN_HOLD_SECONDS};
+use vipcast_base::vip::Vip;
 
 /// The longest hold time (RFC 4271 §4.2).
 const MAX_HOLD_SECONDS: u64 = 65_535;

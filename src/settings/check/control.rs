@@ -4,8 +4,8 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use super::reader::{Reader, Validated};
-use crate::settings::options::{CONTROL_SOCKET, HEALTH_PORT, HTTP};
-use crate::settings::scalar::OFF;
+use crate::options::{CONTROL_SOCKET, HEALTH_PORT, HTTP};
+use crate::scalar::OFF;
 
 /// The maximum path length. The kernel allows 107 bytes, but the socket is first bound under a longer temporary name.
 const MAX_PATH_LENGTH: usize = 90;

@@ -4,12 +4,12 @@
 
 use super::reader::Reader;
 use super::vip_options::VipOptions;
-use crate::base::message::Message;
-use crate::settings::file::PlacedSetting;
-use crate::settings::items::{Item, Settings};
-use crate::settings::option_keys::{EXTENDED_NEXT_HOP, LOCAL_PREF, PEERS, PREPEND, Setting};
-use crate::settings::options::BGP_PEER_OPTIONS;
-use crate::settings::{PeerSettings, Place, shutdown};
+use crate::file::PlacedSetting;
+use crate::items::{Item, Settings};
+use crate::option_keys::{EXTENDED_NEXT_HOP, LOCAL_PREF, PEERS, PREPEND, Setting};
+use crate::options::BGP_PEER_OPTIONS;
+use crate::{PeerSettings, Place, shutdown};
+use vipcast_base::message::Message;
 
 /// The settings of one item of an option, or of one peer or VIP in the configuration file.
 pub(super) struct SettingGroup<'a> {
@@ -19,7 +19,7 @@ pub(super) struct SettingGroup<'a> {
     prefix: String,
     settings: Settings,
     /// The selected peers. Empty for VIP settings.
-    pub peers: Vec<&'a PeerSettings>,
+    pub(crate) peers: Vec<&'a PeerSettings>,
 }
 
 impl SettingGroup<'_> {

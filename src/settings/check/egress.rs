@@ -5,12 +5,12 @@ use std::time::Duration;
 use ipnetwork::IpNetwork;
 
 use super::reader::{Reader, Validated};
-use crate::settings::options::{
+use crate::options::{
     EGRESS_CLEAN, EGRESS_EXCLUDE_CLUSTER, EGRESS_POD_NETWORKS, EGRESS_SERVICE_NETWORKS, EGRESS_TUNNEL_PORT,
     FWMARK_MASK, INSTANCE_NAME, KEEP_CONNECTIONS, KEEP_CONNECTIONS_PORT, Spec,
 };
-use crate::settings::scalar::{go_integer, listed, shortened};
-use crate::settings::{EgressConfig, KeepConnectionsConfig};
+use crate::scalar::{go_integer, listed, shortened};
+use crate::{EgressConfig, KeepConnectionsConfig};
 
 /// Two flags, and two bits that number the networks and the egress marks.
 const MIN_MARK_BITS: u32 = 4;

@@ -1,13 +1,11 @@
-//! Which modes and features the options enable. Validators use these predicates before a [`crate::settings::Config`]
+//! Which modes and features the options enable. Validators use these predicates before a [`crate::Config`]
 //! exists, so they read the raw options. An invalid switch counts as off.
 
 use super::reader::{Invalid, Reader, Validated};
 use super::{members, metal};
-use crate::settings::Command;
-use crate::settings::options::{
-    ARP, BGP, CONTROL_PLANE, LEADER_ELECTION, METALLB_NAMESPACE, SERVICES, SINGLE_NODE, Spec, TABLE,
-};
-use crate::settings::scalar::go_bool;
+use crate::Command;
+use crate::options::{ARP, BGP, CONTROL_PLANE, LEADER_ELECTION, METALLB_NAMESPACE, SERVICES, SINGLE_NODE, Spec, TABLE};
+use crate::scalar::go_bool;
 
 /// Whether a switch is on.
 pub(super) fn is_on(reader: &Reader<'_>, spec: &'static Spec) -> bool {

@@ -6,8 +6,8 @@ use std::path::PathBuf;
 
 use secrecy::SecretSlice;
 
-use crate::settings::options::{METAL_AUTH_TOKEN, METAL_KEY, METAL_KEY_FILE, METAL_PROJECT_ID, PROVIDER_CONFIG};
-use crate::settings::{Provided, RawConfig, password_files};
+use crate::options::{METAL_AUTH_TOKEN, METAL_KEY, METAL_KEY_FILE, METAL_PROJECT_ID, PROVIDER_CONFIG};
+use crate::{Provided, RawConfig, password_files};
 
 /// Why a file could not be read. The caller does the I/O, so it chooses the error type.
 pub(crate) type ReadError = Box<dyn std::error::Error + Send + Sync>;
@@ -16,25 +16,25 @@ pub(crate) type ReadError = Box<dyn std::error::Error + Send + Sync>;
 #[derive(Debug, Default)]
 pub struct HostFacts {
     /// The host's name.
-    pub(crate) host_name: Option<String>,
+    pub host_name: Option<String>,
     /// The namespace of the pod's service account, if any.
-    pub(crate) service_account_namespace: Option<String>,
+    pub service_account_namespace: Option<String>,
     /// The content of each file of [`password_files`], or why it could not be read.
-    pub(crate) password_files: BTreeMap<PathBuf, Result<SecretSlice<u8>, ReadError>>,
+    pub password_files: BTreeMap<PathBuf, Result<SecretSlice<u8>, ReadError>>,
     /// The host's interface names. If `None`, names are not checked for existence.
-    pub(crate) interfaces: Option<Vec<String>>,
+    pub interfaces: Option<Vec<String>>,
     /// The host's known addresses.
-    pub(crate) addresses: Vec<IpAddr>,
+    pub addresses: Vec<IpAddr>,
     /// The provider data. `None` without a provider, or until its data is complete.
-    pub(crate) provided: Option<Provided>,
+    pub provided: Option<Provided>,
     /// The addresses of the VIP host names resolved so far.
-    pub(crate) names: BTreeMap<String, Vec<IpAddr>>,
+    pub names: BTreeMap<String, Vec<IpAddr>>,
 }
 
 impl HostFacts {
     /// Placeholder facts for validating a configuration meant for another host. All named files and interfaces are
     /// assumed to exist.
-    pub(crate) fn elsewhere(raw: &RawConfig) -> Self {
+    pub fn elsewhere(raw: &RawConfig) -> Self {
         // The placeholders agree with the other options, so that they cause no conflict warnings.
         let value_of = |spec| Some(raw.get(spec).text).filter(|text| !text.is_empty());
         let token = value_of(&METAL_KEY).or(value_of(&METAL_AUTH_TOKEN)).unwrap_or("token");

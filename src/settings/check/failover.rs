@@ -7,8 +7,8 @@
 use std::time::Duration;
 
 use super::reader::{Reader, Validated};
-use crate::settings::options::{GRACEFUL_RESTART, HEARTBEAT_INTERVAL, MAX_HEARTBEAT_MILLIS, PRESERVE_VIP};
-use crate::settings::{Config, Election, LeaseConfig, ServicesConfig};
+use crate::options::{GRACEFUL_RESTART, HEARTBEAT_INTERVAL, MAX_HEARTBEAT_MILLIS, PRESERVE_VIP};
+use crate::{Config, Election, LeaseConfig, ServicesConfig};
 
 /// With a shorter interval, scheduling delays alone would cause failovers.
 const MIN_HEARTBEAT_MILLIS: u64 = 20;

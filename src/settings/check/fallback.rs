@@ -5,10 +5,10 @@
 
 use super::reader::Reader;
 use super::{balancers, enabled, health, metal, provided, vips};
-use crate::settings::health::TCP_SCHEME;
-use crate::settings::options::{self, Group, Mode, OPTIONS, Spec, Support};
-use crate::settings::scalar::split_host_port;
-use crate::settings::{Diagnostic, RawConfig};
+use crate::health::TCP_SCHEME;
+use crate::options::{self, Group, Mode, OPTIONS, Spec, Support};
+use crate::scalar::split_host_port;
+use crate::{Diagnostic, RawConfig};
 
 // What a warning appends to the text of the error that it replaces.
 const UNUSED: &str = "ignored, because this configuration does not use it";

@@ -6,11 +6,11 @@
 //! next election.
 
 use super::reader::{Invalid, Reader, Validated};
-use crate::settings::options::{AS_PATH_FENCE, FENCE, LEADER_ELECTION, MAX_FENCE_STEP, ORIGIN, STANDBY};
-use crate::settings::outages::router_detection;
-use crate::settings::scalar::{OFF, decimal};
-use crate::settings::{Attributes, Config, Election, FenceMode, OriginSetting, PeerSettings};
-use crate::wire::bgp::Origin;
+use crate::options::{AS_PATH_FENCE, FENCE, LEADER_ELECTION, MAX_FENCE_STEP, ORIGIN, STANDBY};
+use crate::outages::router_detection;
+use crate::scalar::{OFF, decimal};
+use crate::{Attributes, Config, Election, FenceMode, OriginSetting, PeerSettings};
+use vipcast_wire::bgp::Origin;
 
 /// The AS-path fence's step. `None` if the option is `off` or unset.
 pub(super) fn parse_as_path_step(reader: &mut Reader<'_>) -> Validated<Option<u8>> {

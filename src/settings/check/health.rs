@@ -7,17 +7,17 @@ use std::time::Duration;
 use super::health_url::{check_url, https_host};
 use super::reader::{Invalid, Reader, Validated};
 use super::{enabled, lease_store};
-use crate::base::message::Message;
-use crate::base::time::LONE_SILENCE_LIMIT;
-use crate::base::vip::Vip;
-use crate::settings::health::TCP_SCHEME;
-use crate::settings::hooks::{HookError, Placeholder, Program};
-use crate::settings::options::{
+use crate::health::TCP_SCHEME;
+use crate::hooks::{HookError, Placeholder, Program};
+use crate::options::{
     HEALTH_ADDRESS, HEALTH_CA, HEALTH_COMMAND, HEALTH_FAIL_OPEN, HEALTH_FAILURES, HEALTH_PERIOD, HEALTH_SERVER_NAME,
     HEALTH_TIMEOUT, NumberRange, Spec,
 };
-use crate::settings::scalar::{OFF, is_dns_subdomain};
-use crate::settings::{Config, HealthConfig, HealthTarget};
+use crate::scalar::{OFF, is_dns_subdomain};
+use crate::{Config, HealthConfig, HealthTarget};
+use vipcast_base::message::Message;
+use vipcast_base::time::LONE_SILENCE_LIMIT;
+use vipcast_base::vip::Vip;
 
 /// A name in every API server certificate, including kubeadm's, which does not cover 127.0.0.1.
 const SERVER_NAME: &str = "kubernetes";

@@ -2,10 +2,10 @@
 
 use std::net::IpAddr;
 
-use crate::base::message::Message;
-use crate::base::vip::Vip;
-use crate::settings::health::TCP_SCHEME;
-use crate::settings::scalar::{has_only_url_characters, is_host_name, is_port};
+use crate::health::TCP_SCHEME;
+use crate::scalar::{has_only_url_characters, is_host_name, is_port};
+use vipcast_base::message::Message;
+use vipcast_base::vip::Vip;
 
 const EXPECTED_URL: &str = "expected a URL like https://10.0.0.1:6443/readyz or tcp://127.0.0.1:80, off, or nothing for /readyz of this \
      node's own API server";

@@ -6,13 +6,13 @@ use std::time::Duration;
 use ipnetwork::IpNetwork;
 
 use super::reader::{Reader, Validated};
-use crate::settings::Config;
-use crate::settings::hooks::{Hook, HookError, Hooks, HttpCall, Program, Template, Url};
-use crate::settings::options::{
+use crate::Config;
+use crate::hooks::{Hook, HookError, Hooks, HttpCall, Program, Template, Url};
+use crate::options::{
     GAIN_BODY, GAIN_COMMAND, GAIN_METHOD, GAIN_URL, HOOK_ADDRESSES, HOOK_CA, HOOK_HEADERS, HOOK_RETRIES, HOOK_TIMEOUT,
     LOSS_BODY, LOSS_COMMAND, LOSS_METHOD, LOSS_URL, Spec,
 };
-use crate::settings::scalar::{listed, shortened};
+use crate::scalar::{listed, shortened};
 
 const METHODS: [&str; 5] = ["GET", "POST", "PUT", "PATCH", "DELETE"];
 

@@ -2,8 +2,8 @@
 
 use super::reader::{Reader, Validated};
 use super::{enabled, members};
-use crate::settings::options::{DRAIN_ON_CORDON, LOCAL_PEER, NODE_LABELING, NODE_NAME};
-use crate::settings::scalar::is_dns_subdomain;
+use crate::options::{DRAIN_ON_CORDON, LOCAL_PEER, NODE_LABELING, NODE_NAME};
+use crate::scalar::is_dns_subdomain;
 
 /// The configured name or else the host name, in lower case as in kube-vip. In the member election, the member ID takes
 /// precedence over the host name.

@@ -6,10 +6,10 @@ use super::enabled;
 use super::lease_timers::{self, LeaseTimes};
 use super::reader::{Invalid, Reader, Validated};
 use super::vip_options::VipOptions;
-use crate::base::vip::Vip;
-use crate::settings::LeaseConfig;
-use crate::settings::options::{LEADER_ELECTION, LEASE_NAME, NAMESPACE, Spec, VIP_OPTIONS};
-use crate::settings::scalar::{is_dns_label, is_dns_subdomain};
+use crate::LeaseConfig;
+use crate::options::{LEADER_ELECTION, LEASE_NAME, NAMESPACE, Spec, VIP_OPTIONS};
+use crate::scalar::{is_dns_label, is_dns_subdomain};
+use vipcast_base::vip::Vip;
 
 /// The control-plane lease. `None` without an election.
 pub(super) fn parse_control_plane_lease(reader: &mut Reader<'_>) -> Validated<Option<LeaseConfig>> {

@@ -5,9 +5,9 @@ use std::path::PathBuf;
 
 use super::reader::{Invalid, Reader, Validated};
 use super::{enabled, members, vips};
-use crate::settings::options::{ELECTION_TYPE, ETCD_CA, ETCD_CERT, ETCD_ENDPOINTS, ETCD_KEY};
-use crate::settings::scalar::{is_host_port, listed};
-use crate::settings::{EtcdConfig, LeaseStoreKind};
+use crate::options::{ELECTION_TYPE, ETCD_CA, ETCD_CERT, ETCD_ENDPOINTS, ETCD_KEY};
+use crate::scalar::{is_host_port, listed};
+use crate::{EtcdConfig, LeaseStoreKind};
 
 // The values of the election type option. `members` handles the third one.
 const KUBERNETES: &str = "kubernetes";

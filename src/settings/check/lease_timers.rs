@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use super::reader::{Invalid, Reader, Validated};
 use super::{enabled, members};
-use crate::settings::options::{ARP, LEASE_DURATION, RENEW_DEADLINE, RETRY_PERIOD, Spec};
+use crate::options::{ARP, LEASE_DURATION, RENEW_DEADLINE, RETRY_PERIOD, Spec};
 
 /// The times that a lease runs with. Unlike the options, they can be fractions of a second.
 pub(super) struct LeaseTimes {
-    pub duration: Duration,
-    pub renew_deadline: Duration,
-    pub retry_period: Duration,
+    pub(crate) duration: Duration,
+    pub(crate) renew_deadline: Duration,
+    pub(crate) retry_period: Duration,
 }
 
 /// Default lease times of the member election in ARP mode; short because members respond from memory. BGP keeps the

@@ -8,13 +8,13 @@ use ipnetwork::IpNetwork;
 
 use super::enabled;
 use super::reader::{Reader, Validated};
-use crate::base::vip::KubeVipMasks;
-use crate::settings::options::{
+use crate::options::{
     ARP_INTERVAL, ARP_TAKE, INTERFACE, MIN_ARP_INTERVAL_MILLIS, Spec, TABLE_CLEAN, TABLE_ID, TABLE_PROTOCOL,
     TABLE_TYPE, VIP_SUBNET,
 };
-use crate::settings::scalar::{decimal, listed};
-use crate::settings::{ArpConfig, PrefixLengths, RouteKind, TableConfig};
+use crate::scalar::{decimal, listed};
+use crate::{ArpConfig, PrefixLengths, RouteKind, TableConfig};
+use vipcast_base::vip::KubeVipMasks;
 
 /// The interval used if the configured one is too short, as in kube-vip.
 const DEFAULT_ARP_INTERVAL_MILLIS: u64 = 3000;

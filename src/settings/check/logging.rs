@@ -1,8 +1,8 @@
 //! Validates the log level and format.
 
 use super::reader::{Reader, Validated};
-use crate::settings::options::{LOG, LOG_FORMAT, SLOG_DEBUG, SLOG_ERROR, SLOG_INFO, SLOG_WARN};
-use crate::settings::{LogConfig, LogFormat, LogLevel};
+use crate::options::{LOG, LOG_FORMAT, SLOG_DEBUG, SLOG_ERROR, SLOG_INFO, SLOG_WARN};
+use crate::{LogConfig, LogFormat, LogLevel};
 
 // Before v0.8.10, kube-vip numbered its levels differently. These two keep their meaning.
 const LEGACY_DEBUG: i32 = 5;

@@ -9,11 +9,9 @@ use std::path::PathBuf;
 
 use super::reader::{Invalid, Reader, Validated};
 use super::{enabled, metal};
-use crate::settings::options::{
-    ARP_TAKE, ELECTION_TYPE, LEADER_ELECTION, LOCAL_PEER, MEMBER_KEY, REMOTE_PEERS, START_AS_LEADER,
-};
-use crate::settings::scalar::{decimal, is_host_name, listed, without_brackets};
-use crate::settings::{MemberConfig, MembersConfig, Origin};
+use crate::options::{ARP_TAKE, ELECTION_TYPE, LEADER_ELECTION, LOCAL_PEER, MEMBER_KEY, REMOTE_PEERS, START_AS_LEADER};
+use crate::scalar::{decimal, is_host_name, listed, without_brackets};
+use crate::{MemberConfig, MembersConfig, Origin};
 
 /// The value of the election type option that selects the member election.
 const ELECTION_TYPE_MEMBERS: &str = "members";

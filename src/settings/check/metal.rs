@@ -12,12 +12,12 @@ use serde::{Deserialize, Deserializer};
 
 use super::enabled;
 use super::reader::{Invalid, Reader, Validated};
-use crate::settings::options::{
+use crate::options::{
     ARP, LEADER_ELECTION, METAL, METAL_API, METAL_AUTH_TOKEN, METAL_CA, METAL_DEVICE, METAL_KEY, METAL_KEY_FILE,
     METAL_PROJECT, METAL_PROJECT_ID, PROVIDER_CONFIG, STANDBY, Spec,
 };
-use crate::settings::scalar::{BYTE_ORDER_MARK, is_dns_subdomain};
-use crate::settings::{LeaseConfig, MetalConfig, MetalDevice, MetalProject};
+use crate::scalar::{BYTE_ORDER_MARK, is_dns_subdomain};
+use crate::{LeaseConfig, MetalConfig, MetalDevice, MetalProject};
 
 /// The maximum token length. Equinix Metal's tokens have 32 characters.
 const MAX_TOKEN_LENGTH: usize = 1024;

@@ -4,12 +4,12 @@
 
 use super::enabled;
 use super::reader::{Reader, Validated};
-use crate::settings::options::{
+use crate::options::{
     DISABLE_SERVICE_UPDATES, ELECTION_TYPE, LB_CLASS_LEGACY, LB_CLASS_NAME, LB_CLASS_ONLY, METALLB_NAMESPACE, SERVICES,
     SERVICES_POOL, Spec,
 };
-use crate::settings::scalar::is_dns_label;
-use crate::settings::{Class, LeaseStoreKind};
+use crate::scalar::is_dns_label;
+use crate::{Class, LeaseStoreKind};
 
 /// The namespace of the objects, or `None` if the mode is off.
 pub(super) fn parse_namespace(reader: &mut Reader<'_>, store: Option<&LeaseStoreKind>) -> Validated<Option<String>> {

@@ -3,14 +3,13 @@
 //! A mode is a way to announce addresses: BGP, ARP or the routing table. A feature is a source of addresses: the
 //! control plane or Services. A configuration needs at least one of each.
 
-use super::Command;
 use super::reader::{Invalid, Reader, Validated};
-use super::{balancers, enabled, metal};
-use crate::settings::options::{
+use super::{Command, balancers, enabled, metal};
+use crate::options::{
     ARP, BGP, CONTROL_PLANE, FWMARK_MASK, Group, Kind, LOAD_BALANCER, LOAD_BALANCERS, Mode, OPTIONS, RETURN_PATH,
     SERVICES, Spec, Support, TABLE,
 };
-use crate::settings::scalar::go_bool;
+use crate::scalar::go_bool;
 
 /// Records the errors in the modes. Fails only if the sole enabled mode is unsupported, which makes further validation
 /// pointless.

@@ -7,10 +7,10 @@ use std::net::IpAddr;
 use super::addresses::special_purpose;
 use super::peers::LabeledPeer;
 use super::reader::{Invalid, Reader, Validated};
-use crate::base::vip::Vip;
-use crate::settings::mpbgp::{Key, Mode, MpBgp};
-use crate::settings::options::{MPBGP_IPV4, MPBGP_IPV6, MPBGP_NEXTHOP, SOURCE_IF, SOURCE_IP};
-use crate::settings::{LocalEnd, PeerHost, PeerSettings};
+use crate::mpbgp::{Key, Mode, MpBgp};
+use crate::options::{MPBGP_IPV4, MPBGP_IPV6, MPBGP_NEXTHOP, SOURCE_IF, SOURCE_IP};
+use crate::{LocalEnd, PeerHost, PeerSettings};
+use vipcast_base::vip::Vip;
 
 /// Why an MP-BGP mode cannot be applied to a peer.
 #[derive(Debug, thiserror::Error)]

@@ -4,16 +4,16 @@
 //! from starting.
 
 use super::reader::Reader;
-use crate::base::message::Message;
-use crate::settings::scalar::{is_host_name, shortened};
+use crate::scalar::{is_host_name, shortened};
+use vipcast_base::message::Message;
 
 /// The names of this node.
 #[derive(Clone, Copy)]
 pub(super) struct NodeNames<'a> {
     /// The name that selects it.
-    pub name: &'a str,
+    pub(crate) name: &'a str,
     /// A name that it has elsewhere in the configuration.
-    pub alias: Option<&'a str>,
+    pub(crate) alias: Option<&'a str>,
 }
 
 /// Warns about the `nodes` of the file's overrides.

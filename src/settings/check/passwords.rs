@@ -5,15 +5,15 @@ use std::path::{Path, PathBuf};
 use secrecy::{ExposeSecret, SecretString};
 
 use super::reader::{Invalid, Reader, Validated};
-use crate::base::message::Message;
-use crate::settings::options::{PEER_PASS, PEER_PASS_FILE};
-use crate::settings::{FilePassword, password_rules};
+use crate::options::{PEER_PASS, PEER_PASS_FILE};
+use crate::{FilePassword, password_rules};
+use vipcast_base::message::Message;
 
 /// A peer's password, if it has one, and the file it is from.
 #[derive(Default)]
 pub(super) struct Password {
-    pub secret: Option<SecretString>,
-    pub file: Option<PathBuf>,
+    pub(crate) secret: Option<SecretString>,
+    pub(crate) file: Option<PathBuf>,
 }
 
 /// The password of the `--peerAddress` peer.

@@ -12,14 +12,14 @@ use super::peers;
 use super::provided::{self, ProviderState};
 use super::reader::{Invalid, Reader, Validated};
 use super::selectors::{ItemsBySelector, Selector, parse_items, require_matches};
-use crate::base::vip::Vip;
-use crate::settings::file::{FilePeer, PlacedSetting};
-use crate::settings::items::{Item, Scope, WILDCARD};
-use crate::settings::option_keys::{BFD, BFD_MULTIPLIER, BFD_RX, BFD_STRICT, BFD_TX, Setting, parse_ip};
-use crate::settings::options::BGP_PEER_OPTIONS;
-use crate::settings::peer::{UNNUMBERED_PREFIX, parse_address};
-use crate::settings::scalar::is_interface_name;
-use crate::settings::{BfdSettings, Hops, PeerHost, PeerSettings, Place};
+use crate::file::{FilePeer, PlacedSetting};
+use crate::items::{Item, Scope, WILDCARD};
+use crate::option_keys::{BFD, BFD_MULTIPLIER, BFD_RX, BFD_STRICT, BFD_TX, Setting, parse_ip};
+use crate::options::BGP_PEER_OPTIONS;
+use crate::peer::{UNNUMBERED_PREFIX, parse_address};
+use crate::scalar::is_interface_name;
+use crate::{BfdSettings, Hops, PeerHost, PeerSettings, Place};
+use vipcast_base::vip::Vip;
 
 /// Why a setting cannot be applied to a peer.
 #[derive(Debug, thiserror::Error)]

@@ -8,19 +8,17 @@ use std::net::IpAddr;
 
 use super::addresses::special_purpose;
 use super::bgp::parse_asn;
-use super::enabled;
-use super::next_hops;
 use super::passwords::parse_single_peer_password;
 use super::provided::{self, ProviderState};
 use super::reader::{Invalid, Reader, Validated};
-use super::sources;
-use crate::base::message::Message;
-use crate::base::vip::Vip;
-use crate::settings::file::FilePeer;
-use crate::settings::mpbgp::MpBgp;
-use crate::settings::options::{BGP_PEERS, MULTIHOP, PEER_ADDRESS, PEER_AS, PEER_PASS, PEER_PASS_FILE};
-use crate::settings::peer::{ANY_AS_NUMBER, ANY_AS_WARNING, ParsedPeer, parse_address, parse_list};
-use crate::settings::{Hops, HostFacts, LocalEnd, Origin, PeerHost, PeerSettings, Place};
+use super::{enabled, next_hops, sources};
+use crate::file::FilePeer;
+use crate::mpbgp::MpBgp;
+use crate::options::{BGP_PEERS, MULTIHOP, PEER_ADDRESS, PEER_AS, PEER_PASS, PEER_PASS_FILE};
+use crate::peer::{ANY_AS_NUMBER, ANY_AS_WARNING, ParsedPeer, parse_address, parse_list};
+use crate::{Hops, HostFacts, LocalEnd, Origin, PeerHost, PeerSettings, Place};
+use vipcast_base::message::Message;
+use vipcast_base::vip::Vip;
 
 /// The warning for an option that needs `--peerAddress`.
 const NO_SINGLE_PEER: &str = "has no effect: it applies to the --peerAddress peer, which is not set";
@@ -28,14 +26,14 @@ const NO_SINGLE_PEER: &str = "has no effect: it applies to the --peerAddress pee
 /// A parsed peer, with what messages call it and the options that have yet to be applied to it.
 pub(super) struct LabeledPeer {
     /// The option or file location that defines the peer.
-    pub subject: String,
+    pub(crate) subject: String,
     /// Which peer of that option it is, such as `peer 2 (10.0.0.1)`.
-    pub label: String,
-    pub peer: PeerSettings,
+    pub(crate) label: String,
+    pub(crate) peer: PeerSettings,
     /// Its own MP-BGP options.
-    pub mpbgp: MpBgp,
+    pub(crate) mpbgp: MpBgp,
     /// The source address, if it overrides the global one.
-    pub own_source: Option<IpAddr>,
+    pub(crate) own_source: Option<IpAddr>,
 }
 
 /// The peers. Empty only if BGP is off or run-time data is pending.

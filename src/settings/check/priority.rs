@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use super::node_names::{NodeNames, find_near_miss};
 use super::reader::{Reader, Validated};
-use crate::settings::options::{FAILBACK_DELAY, MAX_FAILBACK_SECONDS, NODE_PRIORITY};
-use crate::settings::scalar::{OFF, decimal, listed, shortened};
-use crate::settings::{Config, Priority};
+use crate::options::{FAILBACK_DELAY, MAX_FAILBACK_SECONDS, NODE_PRIORITY};
+use crate::scalar::{OFF, decimal, listed, shortened};
+use crate::{Config, Priority};
 
 pub(super) fn parse_priority(reader: &mut Reader<'_>, node: &str) -> Validated<Priority> {
     let value = node_priority(reader, node);

@@ -5,19 +5,16 @@
 
 use std::net::{IpAddr, Ipv4Addr};
 
-use super::enabled;
-use super::metal;
 use super::peers::LabeledPeer;
 use super::reader::{Invalid, Reader, Validated};
 use super::sources::{EXPECTED_LOCAL_ADDRESS, unusable_source_kind};
-use crate::base::vip::Vip;
-use crate::settings::mpbgp::MpBgp;
-use crate::settings::options::{
-    ANNOTATIONS, BGP_PEERS, LOCAL_AS, METAL, PEER_ADDRESS, ROUTER_ID, SOURCE_IF, SOURCE_IP, Spec,
-};
-use crate::settings::peer::BGP_PORT;
-use crate::settings::scalar::is_dns_subdomain;
-use crate::settings::{Hops, PeerHost, PeerSettings, Provided, ProvidedPeer, ProviderConfig};
+use super::{enabled, metal};
+use crate::mpbgp::MpBgp;
+use crate::options::{ANNOTATIONS, BGP_PEERS, LOCAL_AS, METAL, PEER_ADDRESS, ROUTER_ID, SOURCE_IF, SOURCE_IP, Spec};
+use crate::peer::BGP_PORT;
+use crate::scalar::is_dns_subdomain;
+use crate::{Hops, PeerHost, PeerSettings, Provided, ProvidedPeer, ProviderConfig};
+use vipcast_base::vip::Vip;
 
 /// The availability of provider data.
 #[derive(Clone, Copy)]

@@ -5,10 +5,10 @@
 //!
 //! Pass a warning that has a remedy as `(cause, remedy)`. Do the same for an error after which a default applies.
 
-use crate::base::message::Message;
-use crate::settings::options::{Kind, NumberRange, OPTIONS, Spec};
-use crate::settings::scalar::{go_bool, go_integer, is_interface_name};
-use crate::settings::{Checked, Config, Diagnostic, FileOptions, HostFacts, Origin, RawConfig, describe_invisible};
+use crate::options::{Kind, NumberRange, OPTIONS, Spec};
+use crate::scalar::{go_bool, go_integer, is_interface_name};
+use crate::{Checked, Config, Diagnostic, FileOptions, HostFacts, Origin, RawConfig, describe_invisible};
+use vipcast_base::message::Message;
 
 /// The result of a validator: the setting, or [`Invalid`].
 ///
@@ -22,8 +22,8 @@ pub(super) struct Invalid;
 
 /// The raw options, the host's facts, and the findings so far.
 pub(super) struct Reader<'a> {
-    pub raw: &'a RawConfig,
-    pub facts: &'a HostFacts,
+    pub(crate) raw: &'a RawConfig,
+    pub(crate) facts: &'a HostFacts,
     errors: Vec<Diagnostic>,
     warnings: Vec<Diagnostic>,
     /// Warnings from before validation, mostly about ignored input.

@@ -5,8 +5,8 @@
 use std::collections::BTreeMap;
 
 use super::reader::{Invalid, Reader, Validated};
-use crate::settings::items::{self, Item, Scope};
-use crate::settings::options::Spec;
+use crate::items::{self, Item, Scope};
+use crate::options::Spec;
 
 /// The target of an item. Later variants are more specific and take precedence, key by key.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]

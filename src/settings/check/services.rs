@@ -5,15 +5,15 @@ use std::net::{IpAddr, SocketAddr};
 
 use super::reader::{Reader, Validated};
 use super::{Command, enabled, lease, metallb, vips};
-use crate::base::vip::Interface;
-use crate::settings::options::{
+use crate::options::{
     BIND_SERVICE_ADDRESSES, DISABLE_SERVICE_UPDATES, ENDPOINTS, KUBE_PROXY_HEALTH, LB_CLASS_LEGACY, LB_CLASS_NAME,
     LB_CLASS_ONLY, LEADER_ELECTION, ON_DEMAND_ELECTION, ONLY_SERVICE_PORTS, SERVICES_ELECTION, SERVICES_INTERFACE,
     SERVICES_LEASE, SERVICES_NAMESPACE, SERVICES_POOL,
 };
-use crate::settings::scalar::{OFF, is_dns_label, is_dns_subdomain};
-use crate::settings::services::{Class, Election, PoolName, PortFilter, ServicesConfig};
-use crate::settings::{HostFacts, LeaseConfig};
+use crate::scalar::{OFF, is_dns_label, is_dns_subdomain};
+use crate::services::{Class, Election, PoolName, PortFilter, ServicesConfig};
+use crate::{HostFacts, LeaseConfig};
+use vipcast_base::vip::Interface;
 
 /// The value of `--serviceInterface` that chooses the interface of each address by its subnet.
 const AUTO_INTERFACE: &str = "auto";

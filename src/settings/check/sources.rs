@@ -9,9 +9,9 @@ use super::addresses::special_purpose;
 use super::peers::LabeledPeer;
 use super::provided;
 use super::reader::{Invalid, Reader, Validated};
-use crate::base::vip::Vip;
-use crate::settings::options::{SOURCE_IF, SOURCE_IP};
-use crate::settings::{LocalEnd, PeerHost};
+use crate::options::{SOURCE_IF, SOURCE_IP};
+use crate::{LocalEnd, PeerHost};
+use vipcast_base::vip::Vip;
 
 /// The global session source, before it is matched to address families. The provider's value takes precedence.
 pub(super) fn resolve_global_source(reader: &mut Reader<'_>, vips: &[Vip]) -> Validated<LocalEnd> {

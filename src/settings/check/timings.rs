@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use super::reader::Reader;
-use crate::base::peer::{KEEPALIVES_PER_HOLD_TIME, MIN_HOLD_SECONDS};
-use crate::settings::options::{
+use crate::options::{
     BGP_PEER_OPTIONS, BGP_PEERS, HEALTH_PERIOD, HEALTH_TIMEOUT, HOLD_TIME, KEEPALIVE, LEASE_DURATION, Spec,
 };
-use crate::settings::outages::{Detection, Outage, health_detection_time, node_detection, router_detection, seconds};
-use crate::settings::{BgpConfig, Config, Failure, HealthConfig, LeaseConfig, PeerSettings, outages};
+use crate::outages::{Detection, Outage, health_detection_time, node_detection, router_detection, seconds};
+use crate::{BgpConfig, Config, Failure, HealthConfig, LeaseConfig, PeerSettings, outages};
+use vipcast_base::peer::{KEEPALIVES_PER_HOLD_TIME, MIN_HOLD_SECONDS};
 
 /// Warns about timers that have no effect or prolong an outage.
 pub(super) fn warn_of_slow_timers(reader: &mut Reader<'_>, config: &Config) {

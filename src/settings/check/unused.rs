@@ -2,11 +2,11 @@
 
 use super::enabled;
 use super::reader::Reader;
-use crate::settings::options::{
+use crate::options::{
     Group, HEARTBEAT_INTERVAL, HEARTBEAT_PORT, LEADER_ELECTION, LEASE_DURATION, OPTIONS, RENEW_DEADLINE, RETRY_PERIOD,
     Spec, VIP_OPTIONS,
 };
-use crate::settings::{Command, Config, Election};
+use crate::{Command, Config, Election};
 
 pub(super) fn note_unused(reader: &mut Reader<'_>, config: &Config, command: Command) {
     if !enabled::has_control_plane(reader, command) {

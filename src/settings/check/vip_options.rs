@@ -9,21 +9,21 @@ use super::addresses::parse_address_in_subnet;
 use super::effects::SettingGroup;
 use super::reader::{Invalid, Reader, Validated};
 use super::selectors::{ItemsBySelector, Selector, parse_items, require_matches};
-use crate::base::vip::Vip;
-use crate::settings::items::{Scope, WILDCARD};
-use crate::settings::option_keys::Setting;
-use crate::settings::options::VIP_OPTIONS;
-use crate::settings::{Attributes, PeerSettings};
-use crate::wire::bgp::Communities;
+use crate::items::{Scope, WILDCARD};
+use crate::option_keys::Setting;
+use crate::options::VIP_OPTIONS;
+use crate::{Attributes, PeerSettings};
+use vipcast_base::vip::Vip;
+use vipcast_wire::bgp::Communities;
 
 /// The per-VIP options.
 pub(super) struct VipOptions {
     /// The route attributes of the VIPs that set any.
-    pub attributes: BTreeMap<Vip, Attributes>,
+    pub(crate) attributes: BTreeMap<Vip, Attributes>,
     /// The names of per-VIP leases.
-    pub leases: BTreeMap<Vip, String>,
+    pub(crate) leases: BTreeMap<Vip, String>,
     /// The settings as they were specified, for warnings.
-    pub groups: Vec<SettingGroup<'static>>,
+    pub(crate) groups: Vec<SettingGroup<'static>>,
 }
 
 impl VipOptions {

@@ -12,19 +12,19 @@ use super::addresses::{
     is_ipv4_link_local, is_vip_host_name, parse_address_in_subnet, parse_control_plane_vip, quote_redacted,
 };
 use super::reader::{Invalid, Reader, Validated};
-use crate::base::vip::Vip;
-use crate::settings::options::{ADDRESS, DDNS, DHCP_MODE, DNS_MODE, Spec, VIP};
-use crate::settings::scalar::listed;
-use crate::settings::{DnsMode, NamesConfig, Origin};
+use crate::options::{ADDRESS, DDNS, DHCP_MODE, DNS_MODE, Spec, VIP};
+use crate::scalar::listed;
+use crate::{DnsMode, NamesConfig, Origin};
+use vipcast_base::vip::Vip;
 
 /// The addresses and the host names that `--address` lists.
 pub(super) struct ControlPlaneVips {
     /// The list lacks the addresses of the names that are not resolved yet.
-    pub vips: Validated<Vec<Vip>>,
+    pub(crate) vips: Validated<Vec<Vip>>,
     /// `None` if no VIP is a host name.
-    pub names: Option<NamesConfig>,
+    pub(crate) names: Option<NamesConfig>,
     /// The VIPs that are written as `ADDRESS/LENGTH`, each with the option that lists it.
-    pub subnets: Vec<(&'static Spec, IpNetwork)>,
+    pub(crate) subnets: Vec<(&'static Spec, IpNetwork)>,
 }
 
 impl ControlPlaneVips {

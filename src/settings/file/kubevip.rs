@@ -12,13 +12,13 @@ use std::collections::BTreeMap;
 use super::FileOptions;
 use super::place::Source;
 use super::tree::{Entry, Node, Value};
-use crate::base::message::Message;
-use crate::settings::options::{Kind, LEADER_ELECTION, Spec};
-use crate::settings::scalar::go_bool;
-use crate::settings::typo::{MAX_TYPO_DISTANCE, distance};
+use crate::options::{Kind, LEADER_ELECTION, Spec};
+use crate::scalar::go_bool;
+use crate::typo::{MAX_TYPO_DISTANCE, distance};
 use balancers::convert_balancers;
 use keys::{Conversion, Key, Section, TOP};
 use peers::{convert_peer, convert_single_peer};
+use vipcast_base::message::Message;
 
 /// The node name, if the file sets it.
 pub(super) fn node_name(root: &Node) -> Option<&Node> {

@@ -6,7 +6,7 @@ use std::ops::RangeInclusive;
 
 use super::selection::{NODE_SELECTOR_KEY, NODES_KEY, OVERRIDES_KEY};
 use super::value_type::{Field, KeyGroup, Target, ValueType};
-use crate::settings::{bfd, option_keys as keys};
+use crate::{bfd, option_keys as keys};
 
 /// The `apiVersion` of vipcast's format.
 const API_VERSION: &str = "vipcast.io/v1alpha1";
@@ -260,7 +260,7 @@ static BFD: KeyGroup = KeyGroup::Listed(&[
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::settings::options;
+    use crate::options;
 
     /// Collects the path of every key that sets an option, and checks the order lists on the way.
     fn collect_option_paths(value_type: &ValueType, prefix: &str, paths: &mut Vec<String>) {

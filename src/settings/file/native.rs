@@ -11,16 +11,16 @@ use super::place::Source;
 use super::tree::{Entry, MAX_EXPANSION, Node, Value, expansion_error};
 use super::value_type::{Field, Target, ValueType};
 use super::{FileOptions, FilePeer, FileVip, PlacedSetting};
-use crate::base::message::Message;
-use crate::settings::mpbgp::MpBgp;
-use crate::settings::option_keys::{BFD, KEYS, Setting};
-use crate::settings::options::{
+use crate::mpbgp::MpBgp;
+use crate::option_keys::{BFD, KEYS, Setting};
+use crate::options::{
     ADDRESS, ARP, BGP, CONTROL_PLANE, HEALTH_ADDRESS, LEADER_ELECTION, LOAD_BALANCERS, LOG, METAL, SERVICES,
     SLOG_DEBUG, SLOG_ERROR, SLOG_INFO, SLOG_WARN, Spec, TABLE,
 };
-use crate::settings::peer::{BGP_PORT, asn};
-use crate::settings::scalar::{OFF, decimal, go_bool, is_interface_name};
-use crate::settings::{Hops, PeerHost, PeerSettings, check, password_rules, shortened};
+use crate::peer::{BGP_PORT, asn};
+use crate::scalar::{OFF, decimal, go_bool, is_interface_name};
+use crate::{Hops, PeerHost, PeerSettings, check, password_rules, shortened};
+use vipcast_base::message::Message;
 
 /// Converts a type-checked document, with its overrides applied, to option values.
 pub(super) fn convert(root: &Node, file: &Source) -> FileOptions {

@@ -9,13 +9,13 @@ use super::tree::{Entry, Node, Position};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Place {
     /// The file name as given.
-    pub file: Arc<str>,
+    pub(crate) file: Arc<str>,
     /// The line, from 1.
-    pub line: usize,
+    pub(crate) line: usize,
     /// The column, in characters from 1.
-    pub column: usize,
+    pub(crate) column: usize,
     /// The key path, such as `bgp.peers[0].as`. Empty for the root.
-    pub key: String,
+    pub(crate) key: String,
 }
 
 impl fmt::Display for Place {
@@ -29,13 +29,13 @@ impl fmt::Display for Place {
 /// A value or a message, and the location that it belongs to. Not `Debug`, because a value may be a password.
 #[derive(Clone, PartialEq, Eq)]
 pub(super) struct PlacedText<T = String> {
-    pub place: Place,
-    pub text: T,
+    pub(crate) place: Place,
+    pub(crate) text: T,
 }
 
 /// The file that a tree is from.
 #[derive(Clone)]
-pub(super) struct Source(pub Arc<str>);
+pub(super) struct Source(pub(crate) Arc<str>);
 
 impl Source {
     pub(super) fn place(&self, node: &Node) -> Place {

@@ -3,10 +3,10 @@
 use super::layout::ROOT;
 use super::selection::{NODE_SELECTOR_KEY, NODES_KEY};
 use super::value_type::{Field, Target, ValueType};
-use crate::settings::options::Spec;
+use crate::options::Spec;
 
 /// The table rows of the keys that set no option. The others stand in their option's row.
-pub(in crate::settings) fn rows() -> impl Iterator<Item = String> {
+pub(crate) fn rows() -> impl Iterator<Item = String> {
     all_fields().into_iter().filter_map(|(path, field)| {
         let description = match field.target {
             Target::Option(_) => return None,
@@ -19,7 +19,7 @@ pub(in crate::settings) fn rows() -> impl Iterator<Item = String> {
 }
 
 /// The table cell with an option's key, and its type unless that is text or a boolean. Empty if it has no key.
-pub(in crate::settings) fn key_of(option: &Spec) -> String {
+pub(crate) fn key_of(option: &Spec) -> String {
     let sets_option = |field: &Field| matches!(field.target, Target::Option(spec) if spec.flag == option.flag);
     let Some((path, field)) = all_fields().into_iter().find(|(_, field)| sets_option(field)) else {
         return String::new();

@@ -4,7 +4,7 @@ use serde_json::{Map, Value, json};
 
 use super::layout::ROOT;
 use super::value_type::{Field, Form, Target, ValueType};
-use crate::settings::option_keys::KEYS;
+use crate::option_keys::KEYS;
 
 /// The file `docs/config.schema.json` (JSON Schema 2020-12).
 #[must_use]

@@ -34,11 +34,11 @@ pub(super) fn with_only_override(root: &Node, item: &Node) -> Node {
 
 /// A name in an override that does not select the node.
 #[derive(Clone)]
-pub(in crate::settings) struct UnmatchedName {
-    pub place: Place,
-    pub name: String,
+pub(crate) struct UnmatchedName {
+    pub(crate) place: Place,
+    pub(crate) name: String,
     /// The name with which it was compared.
-    pub node: String,
+    pub(crate) node: String,
 }
 
 /// Which overrides to apply to a document. All variants but the first serve to cover every node at once.
@@ -69,9 +69,9 @@ impl OverrideFilter<'_> {
 /// The node for which a file is read.
 pub(super) struct Selection<'a> {
     /// The node's name, in lower case.
-    pub node: &'a str,
+    pub(crate) node: &'a str,
     /// The node's labels, or `None` until they are known.
-    pub labels: Option<&'a Labels>,
+    pub(crate) labels: Option<&'a Labels>,
 }
 
 impl Selection<'_> {

@@ -30,10 +30,10 @@ const START_OF_FILE: Position = Position { line: 1, column: 1 };
 /// A value and its location in the file. Not `Debug`, because the value may be a password.
 #[derive(Clone)]
 pub(super) struct Node {
-    pub at: Position,
+    pub(crate) at: Position,
     /// The key path, such as `bgp.peers[0].as`. Empty for the root.
-    pub path: String,
-    pub value: Value,
+    pub(crate) path: String,
+    pub(crate) value: Value,
 }
 
 impl Node {
@@ -97,8 +97,8 @@ impl Node {
 /// A line and a column, both from 1.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Position {
-    pub line: usize,
-    pub column: usize,
+    pub(crate) line: usize,
+    pub(crate) column: usize,
 }
 
 /// The content of a [`Node`].
@@ -119,16 +119,16 @@ pub(super) enum Value {
 /// A key of a mapping, with its value.
 #[derive(Clone)]
 pub(super) struct Entry {
-    pub key: String,
-    pub at: Position,
-    pub value: Node,
+    pub(crate) key: String,
+    pub(crate) at: Position,
+    pub(crate) value: Node,
 }
 
 /// A parse error and its position.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct SyntaxError {
-    pub at: Position,
-    pub text: String,
+    pub(crate) at: Position,
+    pub(crate) text: String,
 }
 
 /// The error for values that exceed [`MAX_EXPANSION`].

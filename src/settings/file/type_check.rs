@@ -2,8 +2,8 @@
 
 use super::tree::{Entry, Node, Value};
 use super::value_type::{Form, ValueType};
-use crate::settings::scalar::decimal;
-use crate::settings::typo::closest;
+use crate::scalar::decimal;
+use crate::typo::closest;
 
 /// Messages list the keys of a mapping up to this number.
 const MAX_LISTED_KEYS: usize = 8;
@@ -13,9 +13,9 @@ const MAX_SHOWN_VALUE: usize = 40;
 /// A type error in a value or one of its keys.
 pub(super) struct SchemaError<'a> {
     /// The location of the error, unless `key` is set.
-    pub node: &'a Node,
-    pub key: Option<&'a Entry>,
-    pub text: String,
+    pub(crate) node: &'a Node,
+    pub(crate) key: Option<&'a Entry>,
+    pub(crate) text: String,
 }
 
 impl ValueType {

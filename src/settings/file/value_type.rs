@@ -1,11 +1,11 @@
 //! Value types of vipcast's file format. File validation and the JSON schema both derive from them.
 
-use crate::settings::options::{self, Kind, Row, Spec};
-use crate::settings::scalar::OFF;
+use crate::options::{self, Kind, Row, Spec};
+use crate::scalar::OFF;
 
 /// The type of a value.
 #[derive(Clone, Copy)]
-pub(in crate::settings) enum ValueType {
+pub(crate) enum ValueType {
     /// `true` or `false`, without quotes.
     Switch,
     /// A decimal number, optionally quoted.
@@ -40,7 +40,7 @@ pub(super) enum Form {
 
 /// Consecutive keys of a mapping.
 #[derive(Clone, Copy)]
-pub(in crate::settings) enum KeyGroup {
+pub(crate) enum KeyGroup {
     /// Keys that the layout spells out.
     Listed(&'static [Field]),
     /// The keys that the option table declares in the section with this path.
@@ -85,13 +85,13 @@ fn option_field(row: &Row, section: &str) -> Option<Field> {
 
 /// A key of a mapping.
 #[derive(Clone, Copy)]
-pub(in crate::settings) struct Field {
-    pub key: &'static str,
-    pub value_type: ValueType,
-    pub target: Target,
+pub(crate) struct Field {
+    pub(crate) key: &'static str,
+    pub(crate) value_type: ValueType,
+    pub(crate) target: Target,
     /// A one-line description. If empty, that of the option or setting is used.
-    pub help: &'static str,
-    pub required: bool,
+    pub(crate) help: &'static str,
+    pub(crate) required: bool,
 }
 
 impl Field {
@@ -102,7 +102,7 @@ impl Field {
 
 /// What a key sets.
 #[derive(Clone, Copy)]
-pub(in crate::settings) enum Target {
+pub(crate) enum Target {
     /// This option.
     Option(&'static Spec),
     /// This key of `--bgpPeerOptions` or `--vipOptions`.
@@ -112,18 +112,16 @@ pub(in crate::settings) enum Target {
 }
 
 impl ValueType {
-    pub(in crate::settings) const AS_NUMBER: Self = Self::number(1, u32::MAX as u64);
-    pub(in crate::settings) const TEXTS: Self =
-        Self::List { item_type: &Self::Text, min_items: 1, accepts_scalar: true };
+    pub(crate) const AS_NUMBER: Self = Self::number(1, u32::MAX as u64);
+    pub(crate) const TEXTS: Self = Self::List { item_type: &Self::Text, min_items: 1, accepts_scalar: true };
     /// A program and its arguments, which may hold credentials.
-    pub(in crate::settings) const COMMAND: Self =
-        Self::List { item_type: &Self::Secret, min_items: 1, accepts_scalar: true };
+    pub(crate) const COMMAND: Self = Self::List { item_type: &Self::Secret, min_items: 1, accepts_scalar: true };
 
-    pub(in crate::settings) const fn number(min: u64, max: u64) -> Self {
+    pub(crate) const fn number(min: u64, max: u64) -> Self {
         Self::Number { min, max }
     }
 
-    pub(in crate::settings) const fn number_or_off(min: u64, max: u64) -> Self {
+    pub(crate) const fn number_or_off(min: u64, max: u64) -> Self {
         Self::NumberOr { min, max, keyword: OFF }
     }
 

@@ -6,10 +6,10 @@ use std::path::PathBuf;
 use super::place::PlacedText;
 use super::selection::UnmatchedName;
 use super::{FilePeer, FileVip, Place};
-use crate::base::message::Message;
-use crate::settings::Diagnostic;
-use crate::settings::option_keys::Setting;
-use crate::settings::options::Spec;
+use crate::Diagnostic;
+use crate::option_keys::Setting;
+use crate::options::Spec;
+use vipcast_base::message::Message;
 
 /// A file's option values with their locations, and its structured settings.
 #[derive(Clone, Default)]
@@ -17,17 +17,17 @@ pub struct FileOptions {
     /// The values by [`Spec::flag`], each in the syntax of its flag.
     values: BTreeMap<&'static str, PlacedText>,
     /// The structured peer list and its location, if the file has one.
-    pub(in crate::settings) peers: Option<(Place, Vec<FilePeer>)>,
+    pub(crate) peers: Option<(Place, Vec<FilePeer>)>,
     /// The per-VIP settings.
-    pub(in crate::settings) vips: Vec<FileVip>,
+    pub(crate) vips: Vec<FileVip>,
     /// Whether an override selects Node labels.
-    pub(in crate::settings) depends_on_labels: bool,
+    pub(crate) depends_on_labels: bool,
     /// Whether such an override was skipped, because the labels are not known yet.
-    pub(in crate::settings) awaits_labels: bool,
+    pub(crate) awaits_labels: bool,
     /// The `nodes` of the overrides that do not name this node.
-    pub(in crate::settings) unmatched_names: Vec<UnmatchedName>,
+    pub(crate) unmatched_names: Vec<UnmatchedName>,
     pub(super) errors: Vec<PlacedText<Message>>,
-    pub(in crate::settings) warnings: Vec<Diagnostic>,
+    pub(crate) warnings: Vec<Diagnostic>,
 }
 
 impl FileOptions {
@@ -41,13 +41,13 @@ impl FileOptions {
         self.values.entry(spec.flag).or_insert_with(|| PlacedText { place, text: text.into() });
     }
 
-    pub(in crate::settings) fn remove(&mut self, spec: &Spec) {
+    pub(crate) fn remove(&mut self, spec: &Spec) {
         self.values.remove(spec.flag);
     }
 
     /// Turns the errors below a top-level key into warnings, which end with `outcome`. Returns whether there
     /// were any.
-    pub(in crate::settings) fn tolerate_section(&mut self, key: &str, outcome: &str) -> bool {
+    pub(crate) fn tolerate_section(&mut self, key: &str, outcome: &str) -> bool {
         let is_below = |place: &Place| place.key.split_once('.').is_some_and(|(top, _)| top.eq_ignore_ascii_case(key));
         let mut has_tolerated = false;
         for PlacedText { place, text } in self.errors.extract_if(.., |error| is_below(&error.place)) {
@@ -80,13 +80,13 @@ impl FileOptions {
     }
 
     /// The file's errors.
-    pub(in crate::settings) fn errors(&self) -> Vec<Diagnostic> {
+    pub(crate) fn errors(&self) -> Vec<Diagnostic> {
         let errors = self.errors.iter();
         errors.map(|error| Diagnostic { subject: error.place.to_string(), text: error.text.clone() }).collect()
     }
 
     /// An option's value and location, unless it is empty.
-    pub(in crate::settings) fn get(&self, spec: &Spec) -> Option<(&str, &Place)> {
+    pub(crate) fn get(&self, spec: &Spec) -> Option<(&str, &Place)> {
         let PlacedText { place, text } = self.values.get(spec.flag)?;
         if text.is_empty() {
             return None;
@@ -95,7 +95,7 @@ impl FileOptions {
     }
 
     /// The password files of the peers.
-    pub(in crate::settings) fn password_files(&self) -> impl Iterator<Item = PathBuf> {
+    pub(crate) fn password_files(&self) -> impl Iterator<Item = PathBuf> {
         let settings = self.peers.iter().flat_map(|(_, peers)| peers).flat_map(|peer| &peer.settings);
         settings.filter_map(|placed| match &placed.setting {
             Setting::PasswordFile(path) => Some(path.clone()),
@@ -104,7 +104,7 @@ impl FileOptions {
     }
 
     /// Whether the file has errors, which may hide options that it sets.
-    pub(in crate::settings) fn is_broken(&self) -> bool {
+    pub(crate) fn is_broken(&self) -> bool {
         !self.errors.is_empty()
     }
 }

@@ -5,9 +5,9 @@ use std::time::Duration;
 use proptest::prelude::*;
 
 use super::*;
-use crate::settings::options::{BGP_PEER_OPTIONS, VIP_OPTIONS};
-use crate::settings::{Connect, PeerHost};
-use crate::wire::bgp::Family;
+use crate::options::{BGP_PEER_OPTIONS, VIP_OPTIONS};
+use crate::{Connect, PeerHost};
+use vipcast_wire::bgp::Family;
 
 /// The valid items, and the errors as an operator reads them.
 fn parse(text: &str, scope: Scope) -> (Vec<Item<'_>>, Vec<String>) {

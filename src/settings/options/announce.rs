@@ -3,10 +3,10 @@
 //! Several file keys have a narrower range than their flags, which must accept the values of kube-vip manifests.
 
 use super::{Tolerated, options, reload};
-use crate::settings::file::ValueType;
+use crate::file::ValueType;
 
 /// The shortest interval between two announcements of an address.
-pub(in crate::settings) const MIN_ARP_INTERVAL_MILLIS: u64 = 500;
+pub(crate) const MIN_ARP_INTERVAL_MILLIS: u64 = 500;
 const MAX_ARP_INTERVAL_MILLIS: u64 = 60 * 60 * 1000;
 const MAX_TABLE_ID: u64 = u32::MAX as u64;
 

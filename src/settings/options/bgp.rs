@@ -2,12 +2,12 @@
 
 use super::Mode::Zebra;
 use super::{Tolerated, options, reload};
-use crate::settings::file::ValueType;
+use crate::file::ValueType;
 
 /// The restart time has 12 bits (RFC 4724 §3).
 const MAX_RESTART_SECONDS: u64 = 4095;
 /// The most prepends that one takeover removes from the AS path.
-pub(in crate::settings) const MAX_FENCE_STEP: u64 = 10;
+pub(crate) const MAX_FENCE_STEP: u64 = 10;
 
 options! { BGP_ROWS:
     Bgp {

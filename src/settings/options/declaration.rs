@@ -5,35 +5,35 @@
 use std::ops::RangeInclusive;
 
 use super::{Group, Kind, KubeVipVersions, Mode, Spec, Support};
-use crate::settings::Config;
-use crate::settings::file::ValueType;
+use crate::Config;
+use crate::file::ValueType;
 
 type Text = &'static str;
 type Texts = &'static [&'static str];
 
 /// An option with its rules.
-pub(in crate::settings) struct Row {
-    pub spec: &'static Spec,
-    pub rules: Rules,
+pub(crate) struct Row {
+    pub(crate) spec: &'static Spec,
+    pub(crate) rules: Rules,
 }
 
 /// How an option is parsed and reloaded, and where it appears in configuration files.
 #[derive(Clone, Copy)]
-pub(in crate::settings) struct Rules {
+pub(crate) struct Rules {
     /// The valid values of a numeric option.
-    pub range: Option<NumberRange>,
+    pub(crate) range: Option<NumberRange>,
     /// The key path in vipcast's file format, such as `bgp.localAS`.
-    pub file_key: Option<Text>,
+    pub(crate) file_key: Option<Text>,
     /// The type of that key, if it does not follow from the option's kind and range.
-    pub file_type: Option<ValueType>,
+    pub(crate) file_type: Option<ValueType>,
     /// The keys in kube-vip's file formats, as `key` or `section.key`. A renamed key is listed under each name.
-    pub kube_vip_keys: Texts,
+    pub(crate) kube_vip_keys: Texts,
     /// The invalid values that select the default instead of being errors.
-    pub tolerated: Tolerated,
+    pub(crate) tolerated: Tolerated,
     /// Copies what the option sets from a new configuration to the running one. `None` if a reload cannot change it.
-    pub reload: Option<Apply>,
+    pub(crate) reload: Option<Apply>,
     /// The change that needs a restart. An option has both rules if only some of its changes can be reloaded.
-    pub restart: Option<Restart>,
+    pub(crate) restart: Option<Restart>,
 }
 
 /// Copies settings from the new configuration, its second argument, to the running one.
@@ -43,10 +43,10 @@ type HasChanged = fn(&Config, &Config) -> bool;
 
 /// A change that takes effect only after a restart.
 #[derive(Clone, Copy)]
-pub(in crate::settings) struct Restart {
+pub(crate) struct Restart {
     /// What the status calls the change. `None` stands for the option's own name.
-    pub name: Option<Text>,
-    pub has_changed: HasChanged,
+    pub(crate) name: Option<Text>,
+    pub(crate) has_changed: HasChanged,
 }
 
 impl Restart {
@@ -70,23 +70,23 @@ impl Rules {
 
 /// The valid values of a numeric option, both ends included.
 #[derive(Clone, Copy)]
-pub(in crate::settings) struct NumberRange {
-    pub min: u64,
-    pub max: u64,
+pub(crate) struct NumberRange {
+    pub(crate) min: u64,
+    pub(crate) max: u64,
     /// Completes "is not" in the error, such as "a port".
-    pub noun: Text,
+    pub(crate) noun: Text,
 }
 
 /// The invalid values with which kube-vip starts. They select the default, so that a working manifest keeps working.
 #[derive(Clone, Copy)]
-pub(in crate::settings) enum Tolerated {
+pub(crate) enum Tolerated {
     Values(Texts),
     AnyInteger,
     AnyValue,
 }
 
 impl Tolerated {
-    pub(in crate::settings) fn includes(self, text: &str) -> bool {
+    pub(crate) fn includes(self, text: &str) -> bool {
         match self {
             Self::Values(values) => values.contains(&text),
             Self::AnyInteger => text.parse::<i64>().is_ok(),
@@ -97,7 +97,7 @@ impl Tolerated {
 
 /// A row under construction.
 pub(super) struct Declaration {
-    pub spec: Spec,
+    pub(crate) spec: Spec,
     rules: Rules,
     /// Whether the option cannot change while the process runs, so that it needs no reload rule.
     is_constant: bool,

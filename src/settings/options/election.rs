@@ -1,12 +1,12 @@
 //! Options for leader election and its lease stores.
 
 use super::{options, reload};
-use crate::settings::file::ValueType;
+use crate::file::ValueType;
 
 /// `leaseDurationSeconds` is an int32 in the API.
 const MAX_LEASE_SECONDS: u64 = i32::MAX as u64;
-pub(in crate::settings) const MAX_HEARTBEAT_MILLIS: u64 = 10_000;
-pub(in crate::settings) const MAX_FAILBACK_SECONDS: u64 = 86_400;
+pub(crate) const MAX_HEARTBEAT_MILLIS: u64 = 10_000;
+pub(crate) const MAX_FAILBACK_SECONDS: u64 = 86_400;
 
 options! { ELECTION_ROWS:
     Election {

@@ -1,7 +1,7 @@
 //! Options for the health check of the server behind the VIPs.
 
 use super::{Tolerated, options, reload};
-use crate::settings::file::ValueType;
+use crate::file::ValueType;
 
 options! { HEALTH_ROWS:
     Health {

@@ -2,9 +2,9 @@
 
 use super::declaration::Restart;
 use super::options;
-use crate::settings::Config;
-use crate::settings::file::ValueType;
-use crate::settings::hooks::{Hook, Hooks};
+use crate::Config;
+use crate::file::ValueType;
+use crate::hooks::{Hook, Hooks};
 
 // The URL, method and body make up one HTTP call, so a change of any of them is reported under the URL option.
 const GAIN_CALL: Restart = Restart::named("--gainHookURL (gain_hook_url)", |old, new| {

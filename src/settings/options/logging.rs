@@ -1,13 +1,13 @@
 //! Options for logging.
 
 use super::options;
-use crate::settings::file::ValueType;
+use crate::file::ValueType;
 
 // The named levels of Go's `log/slog`, whose numbers kube-vip takes.
-pub(in crate::settings) const SLOG_DEBUG: i32 = -4;
-pub(in crate::settings) const SLOG_INFO: i32 = 0;
-pub(in crate::settings) const SLOG_WARN: i32 = 4;
-pub(crate) const SLOG_ERROR: i32 = 8;
+pub(crate) const SLOG_DEBUG: i32 = -4;
+pub(crate) const SLOG_INFO: i32 = 0;
+pub(crate) const SLOG_WARN: i32 = 4;
+pub const SLOG_ERROR: i32 = 8;
 
 options! { LOG_ROWS:
     Log {

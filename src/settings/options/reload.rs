@@ -4,7 +4,7 @@
 //! function copies the settings that a reload can apply from the `new` configuration to the `running` one.
 
 use super::declaration::Restart;
-use crate::settings::{BgpConfig, Config};
+use crate::{BgpConfig, Config};
 
 pub(super) const MODES: Restart = Restart::named("--bgp, --arp, --table and --vipSubnet", |old, new| {
     old.bgp.is_on != new.bgp.is_on

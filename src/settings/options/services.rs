@@ -1,7 +1,7 @@
 //! Options for LoadBalancer Services.
 
 use super::{options, reload};
-use crate::settings::file::ValueType;
+use crate::file::ValueType;
 
 options! { SERVICE_ROWS:
     Services {
@@ -137,7 +137,7 @@ options! { SERVICE_ROWS:
         )
         .default("0")
         .extension()
-        .number(0..=crate::settings::KeepConnectionsConfig::MAX_SECONDS, "a number of seconds")
+        .number(0..=crate::KeepConnectionsConfig::MAX_SECONDS, "a number of seconds")
         .file_key("services.keepConnectionsSeconds")
         .restart_if(|old, new| old.keep_connections.limit != new.keep_connections.limit);
 

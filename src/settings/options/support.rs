@@ -17,7 +17,7 @@ pub enum Support {
 
 /// Which versions of kube-vip have an option.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum KubeVipVersions {
+pub(crate) enum KubeVipVersions {
     /// None: it is a vipcast extension.
     Extension,
     /// Present in v1.2.3, and introduced in the given version (empty if unknown).
@@ -37,11 +37,11 @@ pub enum Mode {
 
 impl Mode {
     /// All, in the order of the compatibility page.
-    pub const ALL: [Self; 2] = [Self::WireGuard, Self::Zebra];
+    pub(crate) const ALL: [Self; 2] = [Self::WireGuard, Self::Zebra];
 
     /// The mode's name in messages.
     #[must_use]
-    pub const fn title(self) -> &'static str {
+    pub(crate) const fn title(self) -> &'static str {
         match self {
             Self::WireGuard => "WireGuard mode",
             Self::Zebra => "routes to zebra",

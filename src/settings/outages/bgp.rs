@@ -9,9 +9,9 @@ use super::detection::{Detection, node_detection, router_detection};
 use super::{
     Failure, HANDOVER_TIME, Outage, OutageEstimate, ROUTER_SWITCH_TIME, TAKEOVER_TIME, describe_takeover, seconds,
 };
-use crate::base::time::SESSION_LOSS_GRACE;
-use crate::base::vip::WITHDRAW_LEAD;
-use crate::settings::{Config, Election, FenceMode, LeaseConfig, OriginFence, PeerSettings};
+use crate::{Config, Election, FenceMode, LeaseConfig, OriginFence, PeerSettings};
+use vipcast_base::time::SESSION_LOSS_GRACE;
+use vipcast_base::vip::WITHDRAW_LEAD;
 
 const STANDBY_RECOVERY: &str = "routers switch to a standby route";
 
@@ -97,7 +97,7 @@ fn describe_remedies(config: &Config, has_local_daemon: bool) -> Option<String> 
 
 /// How long clients wait after a power loss if routers cannot compare two nodes' MEDs, and which settings shorten that.
 /// `None` if the operator has chosen another fence or BFD, or if no route is elected.
-pub(crate) fn advise_on_med(config: &Config, has_local_daemon: bool) -> Option<(String, String)> {
+pub fn advise_on_med(config: &Config, has_local_daemon: bool) -> Option<(String, String)> {
     let elects_services = config.services.is_some() && !has_unelected_services(config);
     let has_elected_routes = config.election.is_some() || elects_services;
     let relies_on_med = config.bgp_fence == FenceMode::Med && config.origin_fence() == OriginFence::Off;
@@ -158,7 +158,7 @@ pub(super) fn describe_unelected_services(config: &Config) -> Option<String> {
 }
 
 /// Whether the routes of Services come from every eligible node. MetalLB's advertisements elect only for ARP and NDP.
-pub(crate) fn has_unelected_services(config: &Config) -> bool {
+pub fn has_unelected_services(config: &Config) -> bool {
     let Some(services) = &config.services else { return false };
     services.election == Election::None || config.metallb_namespace.is_some()
 }

@@ -3,29 +3,29 @@
 use std::time::Duration;
 
 use super::{Outage, ROUTER_SLACK, seconds};
-use crate::settings::PeerSettings;
+use crate::PeerSettings;
 
 /// This node ends a silent session after exactly the hold time.
 const LOCAL_SLACK: u32 = 1;
 
 /// The time and mechanism for detecting a failed path.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(in crate::settings) struct Detection {
+pub(crate) struct Detection {
     /// The time from the failure until it is detected.
-    pub time: Outage,
+    pub(crate) time: Outage,
     /// The mechanism, as a phrase that follows "by".
-    pub mechanism: String,
+    pub(crate) mechanism: String,
 }
 
 /// How a router detects the failure of this node.
-pub(in crate::settings) fn router_detection(peer: &PeerSettings, hold: Duration) -> Detection {
+pub(crate) fn router_detection(peer: &PeerSettings, hold: Duration) -> Detection {
     // The router counts the packets that this node transmits.
     let bfd = peer.bfd.map(|bfd| bfd_detection(bfd.tx, bfd.multiplier));
     fastest(bfd, hold_detection(hold, ROUTER_SLACK))
 }
 
 /// How this node detects a failed path, assuming that the router's BFD uses the local receive interval and multiplier.
-pub(in crate::settings) fn node_detection(peer: &PeerSettings, hold: Duration) -> Detection {
+pub(crate) fn node_detection(peer: &PeerSettings, hold: Duration) -> Detection {
     let bfd = peer.bfd.map(|bfd| bfd_detection(bfd.rx, bfd.multiplier));
     fastest(bfd, hold_detection(hold, LOCAL_SLACK))
 }

@@ -7,11 +7,11 @@ use super::bgp::{describe_racks, describe_unelected_services, is_fenced, wait_ac
 use super::{
     Failure, Outage, OutageEstimate, ROUTER_SWITCH_TIME, TAKEOVER_TIME, governing_lease, outage_table, outages, seconds,
 };
-use crate::base::time::PROMISE_INTERVALS;
-use crate::settings::{Config, Election, FenceMode};
+use crate::{Config, Election, FenceMode};
+use vipcast_base::time::PROMISE_INTERVALS;
 
 /// The outage table of `vipcast check`. Empty if the outages depend on another system, such as a provider.
-pub(crate) fn describe_outages(config: &Config) -> String {
+pub fn describe_outages(config: &Config) -> String {
     let mut estimates = outages(config);
     if estimates.is_empty() {
         return String::new();
@@ -137,7 +137,7 @@ const fn describe_holdover(is_kept: bool) -> &'static str {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::settings::testing::config;
+    use crate::testing::config;
 
     #[test]
     fn the_failed_nodes_own_rack_gets_its_own_figure_and_the_remedies() {

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use super::{Failure, HANDOVER_TIME, Outage, OutageEstimate, TAKEOVER_TIME, describe_takeover, seconds};
-use crate::base::time::{Instant, UNBIND_LEAD, Until, lifetime};
-use crate::base::vip::WITHDRAW_LEAD;
-use crate::settings::LeaseConfig;
+use crate::LeaseConfig;
+use vipcast_base::time::{Instant, UNBIND_LEAD, Until, lifetime};
+use vipcast_base::vip::WITHDRAW_LEAD;
 
 /// The estimates if the holder of `lease` binds the VIP. `is_balanced` is true if clients connect through vipcast's
 /// load balancer, which fails with the process.

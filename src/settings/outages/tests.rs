@@ -1,5 +1,5 @@
 use super::*;
-use crate::settings::testing::config;
+use crate::testing::config;
 
 const LEASE: (&str, &str) = ("leaderElection", "true");
 const BFD: (&str, &str) = ("bgpPeerOptions", "*;bfd;bfd-rx=50;bfd-tx=50");

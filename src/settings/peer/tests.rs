@@ -2,7 +2,7 @@ use proptest::prelude::*;
 use secrecy::ExposeSecret as _;
 
 use super::*;
-use crate::settings::mpbgp::Mode;
+use crate::mpbgp::Mode;
 
 /// A peer as plain values: host, AS, password, multihop, port, warnings.
 type Plain = (String, Option<u32>, Option<String>, bool, u16, Vec<String>);
@@ -81,7 +81,7 @@ fn bfd_is_the_last_field_whatever_colons_an_ipv6_address_has() {
         let [Ok(peer)] = &parse_list(&format!("10.0.0.1:1::::{before}:true;300000;;"))[..] else { panic!("{before}") };
         assert_eq!(
             (peer.peer.bfd, &peer.warnings),
-            (Some(crate::base::peer::BfdSettings::default()), &vec![note.into()]),
+            (Some(vipcast_base::peer::BfdSettings::default()), &vec![note.into()]),
             "{before}"
         );
     }

@@ -1,7 +1,7 @@
 //! The route fences and hot standby.
 
 use super::*;
-use crate::settings::{FenceMode, OriginSetting};
+use crate::{FenceMode, OriginSetting};
 
 const LEASE: (&str, &str) = ("leaderElection", "true");
 const HOLD: (&str, &str) = ("bgpHoldTimer", "9");
@@ -23,7 +23,7 @@ fn the_fence_is_off_or_has_a_step() {
 
 #[test]
 fn the_origin_is_automatic_or_pinned() {
-    use crate::wire::bgp::Origin::{Egp, Igp, Incomplete};
+    use vipcast_wire::bgp::Origin::{Egp, Igp, Incomplete};
     let origin = |text| config(&[("bgpOrigin", text)], &[]).bgp_origin;
     assert_eq!([config(&[], &[]).bgp_origin, origin("auto")], [OriginSetting::Unset, OriginSetting::Auto]);
     assert_eq!(["igp", "EGP", "Incomplete"].map(origin), [Igp, Egp, Incomplete].map(OriginSetting::Pinned));

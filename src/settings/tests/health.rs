@@ -1,7 +1,7 @@
 //! The health check's target, timing and validation.
 
 use super::*;
-use crate::settings::hooks::Program;
+use crate::hooks::Program;
 
 /// The period and timeout in seconds, and the failure threshold.
 pub(super) fn every(period: u64, timeout: u64, fall: u32, target: HealthTarget) -> HealthConfig {

@@ -1,7 +1,7 @@
 //! Hooks.
 
 use super::*;
-use crate::settings::hooks::{Hook, Placeholder, Program, Template, Url};
+use crate::hooks::{Hook, Placeholder, Program, Template, Url};
 
 fn arguments(hook: Option<Hook>) -> Vec<String> {
     let Some(Hook::Command(Program { path, arguments })) = hook else { panic!("{hook:?}") };

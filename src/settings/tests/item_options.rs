@@ -3,7 +3,7 @@
 use std::net::Ipv6Addr;
 
 use super::*;
-use crate::wire::bgp::{Communities, Community, Family};
+use vipcast_wire::bgp::{Communities, Community, Family};
 
 const TWO: (&str, &str) = ("bgppeers", "10.0.0.1:65001,[2001:db8::1]:65000");
 const VIPS: (&str, &str) = ("address", "10.88.0.40,2001:db8::40");

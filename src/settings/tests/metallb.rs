@@ -1,7 +1,7 @@
 //! The options that `--metallbNamespace` implies or conflicts with.
 
 use super::*;
-use crate::base::vip::Interface;
+use vipcast_base::vip::Interface;
 
 /// The mode alone, with further flags.
 fn alone(flags: &[(&str, &str)]) -> Result<Checked, ConfigErrors> {

@@ -7,8 +7,8 @@ use rand::rngs::Xoshiro256PlusPlus;
 
 use super::server::{Server, Stream};
 use super::{SERVERS, Tally};
-use crate::base::time::Instant;
-use crate::integrations::kube::policy::{
+use vipcast_base::time::Instant;
+use vipcast_integrations::kube::policy::{
     Call, Caller, Class, Effect, Operation, PROBE_TIMEOUT, Readiness, Retry, SLOTS, Step, Table,
 };
 

@@ -5,8 +5,8 @@ use std::collections::VecDeque;
 use std::rc::{Rc, Weak};
 use std::time::Duration;
 
-use crate::base::call::Fault;
-use crate::base::time::Instant;
+use vipcast_base::call::Fault;
+use vipcast_base::time::Instant;
 
 const QUEUE_LENGTH: usize = 50;
 const RETRY_AFTER: Duration = Duration::from_secs(1);

@@ -2,7 +2,7 @@
 
 /// A reason to accept what would otherwise be a violation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(in crate::simulation) enum Exception {
+pub(crate) enum Exception {
     /// Six or more faults move an address whose owner has none that justifies it.
     StormMove,
     /// A new cluster hands a Service to a node that has had none.
@@ -28,7 +28,7 @@ pub(in crate::simulation) enum Exception {
 }
 
 impl Exception {
-    pub(in crate::simulation) const ALL: [Self; 11] = [
+    pub(crate) const ALL: [Self; 11] = [
         Self::StormMove,
         Self::Spreading,
         Self::ResumedOwner,

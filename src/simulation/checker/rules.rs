@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use super::Exception;
-use crate::simulation::fault::{DeletedLease, Fault, FaultKind};
-use crate::simulation::scenario::{CONTROL_PLANE, Fabric, LeaseStore, Protocol, Schedule, Topology};
+use crate::fault::{DeletedLease, Fault, FaultKind};
+use crate::scenario::{CONTROL_PLANE, Fabric, LeaseStore, Protocol, Schedule, Topology};
 
 /// The share of the lease duration for which a renewal entitles a leader.
 const MAX_ENTITLEMENT: f64 = 0.95;

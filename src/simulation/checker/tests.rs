@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use super::{Checker, Exception, LeaseRecord, Observation, Property, WrongRoute};
-use crate::simulation::churn::{Policy, Services};
-use crate::simulation::fault::{DeletedLease, Fault, FaultKind};
-use crate::simulation::scenario::{CONTROL_PLANE, Fabric, LeaseStore, Protocol, Schedule, Topology};
+use crate::churn::{Policy, Services};
+use crate::fault::{DeletedLease, Fault, FaultKind};
+use crate::scenario::{CONTROL_PLANE, Fabric, LeaseStore, Protocol, Schedule, Topology};
 
 const SERVICE: usize = 1;
 const OTHER_SERVICE: usize = 2;

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use crate::simulation::fault::FaultKind;
-use crate::simulation::scenario::{ApiModel, CONTROL_PLANE, HealthCheck, Protocol, Schedule, Timers, Topology};
+use crate::fault::FaultKind;
+use crate::scenario::{ApiModel, CONTROL_PLANE, HealthCheck, Protocol, Schedule, Timers, Topology};
 
 const NODES: usize = 3;
 /// The duration of a fault that outlasts the trial.

@@ -4,11 +4,11 @@ use std::fmt;
 use std::time::Duration;
 
 use super::case::{Case, Faults, State};
-use crate::base::time::Instant;
-use crate::simulation::fault::Fault;
-use crate::simulation::scenario::{CONTROL_PLANE, Protocol};
-use crate::simulation::trace::Level;
-use crate::simulation::world::World;
+use crate::fault::Fault;
+use crate::scenario::{CONTROL_PLANE, Protocol};
+use crate::trace::Level;
+use crate::world::World;
+use vipcast_base::time::Instant;
 
 const START_TIME: Duration = Duration::from_secs(6);
 /// How long the state lasts before the event. A failed candidate has expired by then, and Services no longer spread.

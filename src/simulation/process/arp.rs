@@ -3,14 +3,14 @@
 use std::time::Duration;
 
 use super::{Context, Output};
-use crate::announcer::arp::{Announcements, LinkFault};
-use crate::announcer::backend::Directives;
-use crate::base::observed::BackendStatus;
-use crate::base::time::Instant;
-use crate::base::vip::Vip;
-use crate::simulation::process::Settings;
-use crate::simulation::scenario::CONTROL_PLANE;
-use crate::simulation::world::earliest;
+use crate::process::Settings;
+use crate::scenario::CONTROL_PLANE;
+use crate::world::earliest;
+use vipcast_announcer::arp::{Announcements, LinkFault};
+use vipcast_announcer::backend::Directives;
+use vipcast_base::observed::BackendStatus;
+use vipcast_base::time::Instant;
+use vipcast_base::vip::Vip;
 
 /// The ARP backend of a simulated process.
 #[derive(Clone)]

@@ -7,23 +7,23 @@ use rand::RngExt as _;
 
 use super::settings::{Settings, node_name};
 use super::{Caller, Context, Identity, Output};
-use crate::base::time::Instant;
-use crate::base::vip::{Condition, Peering};
-use crate::ownership::election::candidates::CandidateRecord;
-use crate::ownership::election::directory::{CandidateReport, Directory, WithdrawnTerms};
-use crate::ownership::election::own_candidate::{PERIOD_JITTER, next_write_at};
-use crate::ownership::election::record::{MicroTime, Version};
-use crate::ownership::election::{Candidate, OtherCandidates};
-use crate::ownership::liveness::Contact;
-use crate::settings::Priority;
-use crate::simulation::api::{Content, Lease, LeaseName, Purpose, Request, Response, WatchEvent};
-use crate::simulation::world::earliest;
+use crate::api::{Content, Lease, LeaseName, Purpose, Request, Response, WatchEvent};
+use crate::world::earliest;
+use vipcast_base::time::Instant;
+use vipcast_base::vip::{Condition, Peering};
+use vipcast_ownership_core::election::candidates::CandidateRecord;
+use vipcast_ownership_core::election::directory::{CandidateReport, Directory, WithdrawnTerms};
+use vipcast_ownership_core::election::own_candidate::{PERIOD_JITTER, next_write_at};
+use vipcast_ownership_core::election::record::{MicroTime, Version};
+use vipcast_ownership_core::election::{Candidate, OtherCandidates};
+use vipcast_ownership_core::liveness::Contact;
+use vipcast_settings::Priority;
 
 /// The content of a candidate Lease: a node's health, and where it receives heartbeats.
 #[derive(Clone, Debug)]
-pub(in crate::simulation) struct CandidateLease {
+pub(crate) struct CandidateLease {
     candidate: Candidate,
-    pub(in crate::simulation) condition: Condition,
+    pub(crate) condition: Condition,
     contact: Option<Contact>,
     peering: Option<Peering>,
     withdrawn: WithdrawnTerms,

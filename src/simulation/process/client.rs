@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use super::settings::{Settings, node_index, node_name};
 use super::{Caller, Context, Output, Stream};
-use crate::base::call::Fault;
-use crate::base::time::Instant;
-use crate::integrations::kube::policy::{
+use crate::api::{Answer, ApiError, Query, Request, Response};
+use crate::world::earliest;
+use vipcast_base::call::Fault;
+use vipcast_base::time::Instant;
+use vipcast_integrations::kube::policy::{
     self, Call, Class, Effect, Operation, PROBE_TIMEOUT, Readiness, SILENCE_CHECK_INTERVAL, Step, Table,
 };
-use crate::simulation::api::{Answer, ApiError, Query, Request, Response};
-use crate::simulation::world::earliest;
 
 #[derive(Clone)]
 struct RunningCall {

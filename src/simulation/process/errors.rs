@@ -1,7 +1,7 @@
 //! Converts between the errors of the simulated API and those of a lease store, which the shipped code classifies.
 
-use crate::base::call::{CallError, Rejection};
-use crate::simulation::api::ApiError;
+use crate::api::ApiError;
+use vipcast_base::call::{CallError, Rejection};
 
 impl ApiError {
     pub(super) fn of(error: &CallError) -> Self {

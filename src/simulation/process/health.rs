@@ -7,22 +7,22 @@ use rand::RngExt as _;
 
 use super::settings::Settings;
 use super::{Context, Stream};
-use crate::base::observed::AnnouncerState;
-use crate::base::provider::ProviderStatus;
-use crate::base::time::Instant;
-use crate::base::vip::{Condition, Facts, Owner};
-use crate::ownership::health::monitor::CoverageTracker;
-use crate::ownership::health::timeout::PendingCheck;
-use crate::ownership::health::{
+use crate::api::{Answer, Purpose, Query};
+use crate::fault::FaultKind;
+use crate::network::ApiState;
+use crate::scenario::ApiModel;
+use crate::trace::Level;
+use crate::world::earliest;
+use vipcast_base::observed::AnnouncerState;
+use vipcast_base::provider::ProviderStatus;
+use vipcast_base::time::Instant;
+use vipcast_base::vip::{Condition, Facts, Owner};
+use vipcast_ownership::health::monitor::CoverageTracker;
+use vipcast_ownership_core::health::timeout::PendingCheck;
+use vipcast_ownership_core::health::{
     CheckPolicy, CheckResult, ConditionTracker, Health, Observation, PathState, Sessions, TimedGate, Timeout,
 };
-use crate::ownership::liveness::Evidence;
-use crate::simulation::api::{Answer, Purpose, Query};
-use crate::simulation::fault::FaultKind;
-use crate::simulation::network::ApiState;
-use crate::simulation::scenario::ApiModel;
-use crate::simulation::trace::Level;
-use crate::simulation::world::earliest;
+use vipcast_ownership_core::liveness::Evidence;
 
 /// How long `/readyz` waits for etcd before it reports an error.
 const ETCD_CHECK_TIME: Duration = Duration::from_secs(4);

@@ -6,14 +6,14 @@ use std::sync::Arc;
 
 use super::settings::{Settings, node_address, node_name};
 use super::{Context, Identity, Input, Output};
-use crate::base::time::Instant;
-use crate::ownership::liveness::detector::{Detector, Probe, ProbeResult, Reachability};
-use crate::ownership::liveness::message::Message;
-use crate::ownership::liveness::{Contact, Evidence, Interest, Key};
-use crate::simulation::api::Purpose;
-use crate::simulation::network::GATEWAY;
-use crate::simulation::trace::Level;
-use crate::simulation::world::earliest;
+use crate::api::Purpose;
+use crate::network::GATEWAY;
+use crate::trace::Level;
+use crate::world::earliest;
+use vipcast_base::time::Instant;
+use vipcast_ownership_core::liveness::detector::{Detector, Probe, ProbeResult, Reachability};
+use vipcast_ownership_core::liveness::message::Message;
+use vipcast_ownership_core::liveness::{Contact, Evidence, Interest, Key};
 
 /// A user of the detector.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -25,7 +25,7 @@ pub(super) enum Client {
 }
 
 #[derive(Clone)]
-pub(in crate::simulation) struct Packet {
+pub(crate) struct Packet {
     from: Key,
     to: Key,
     message: Message,

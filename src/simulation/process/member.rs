@@ -11,23 +11,23 @@ use rand::RngExt as _;
 
 use super::survey::Surveyor;
 use super::{Caller, Context, Identity, Input, Output, Process, Program};
-use crate::base::time::Instant;
-use crate::base::vip::Vip;
-use crate::ownership::election::record::Version;
-use crate::ownership::election::store::members::call_error;
-use crate::ownership::paxos::message::{MemberRequest, MemberResponse, REQUEST_TIMEOUT};
-use crate::ownership::paxos::proposal::{Action, HostInputs, Proposal, ProposalResult, next_version};
-use crate::ownership::paxos::replica::{Effect, Replica};
-use crate::ownership::paxos::startup::{Startup, Verdict};
-use crate::ownership::paxos::voting::Greeting;
-use crate::ownership::paxos::{Operation, Versioned};
-use crate::simulation::api::{ApiError, Content, Lease, LeaseName, Purpose, Request, Selector, WatchEvent};
-use crate::simulation::defect::Defect;
-use crate::simulation::host::Host;
+use crate::api::{ApiError, Content, Lease, LeaseName, Purpose, Request, Selector, WatchEvent};
+use crate::defect::Defect;
+use crate::host::Host;
+use vipcast_base::time::Instant;
+use vipcast_base::vip::Vip;
+use vipcast_ownership::election::store::members::call_error;
+use vipcast_ownership_core::election::record::Version;
+use vipcast_ownership_core::paxos::message::{MemberRequest, MemberResponse, REQUEST_TIMEOUT};
+use vipcast_ownership_core::paxos::proposal::{Action, HostInputs, Proposal, ProposalResult, next_version};
+use vipcast_ownership_core::paxos::replica::{Effect, Replica};
+use vipcast_ownership_core::paxos::startup::{Startup, Verdict};
+use vipcast_ownership_core::paxos::voting::Greeting;
+use vipcast_ownership_core::paxos::{Operation, Versioned};
 
 /// A `u64` identifies the broadcast.
 #[derive(Clone)]
-pub(in crate::simulation) enum Message {
+pub(crate) enum Message {
     Request(u64, MemberRequest<Lease>),
     /// `None` if the connection is refused.
     Response(u64, Option<MemberResponse<Lease>>),

@@ -11,34 +11,34 @@ use ipnetwork::IpNetwork;
 use super::heartbeats::{Client, Heartbeats};
 use super::settings::{INTERFACE, SUBNET, SUBNET_PREFIX, Settings, node_index, node_name};
 use super::{Caller, Context, Identity, Output};
-use crate::base::inventory::Inventory;
-use crate::base::keyed::Map;
-use crate::base::observed::AnnouncerState;
-use crate::base::time::Instant;
-use crate::base::vip::{self, Condition, Facts, Peering};
-use crate::controller::placement::placer::{Inputs, NodeState, Outputs, Placer, ServicesLease};
-use crate::controller::placement::proxy::{DataPlane, Proxy};
-use crate::controller::placement::settings::PlacementSettings;
-use crate::controller::reconcile::Reconciled;
-use crate::host::net::{Link, Links};
-use crate::ownership::election::record::MicroTime;
-use crate::ownership::placement::agent::{self, Command, Event, WatchScope};
-use crate::ownership::placement::membership::{self, OwnLease, RequestFailure};
-use crate::ownership::placement::records::classify_error;
-use crate::ownership::placement::report::{Report, Stored};
-use crate::ownership::placement::roster::ObservedLease;
-use crate::ownership::placement::shutdown::ShutdownStage;
-use crate::ownership::placement::storage::{Form, Head, PlanWrite};
-use crate::simulation::api::{ApiError, Content, Lease, LeaseName, Purpose, Request, Response, Selector, WatchEvent};
-use crate::simulation::trace::Level;
+use crate::api::{ApiError, Content, Lease, LeaseName, Purpose, Request, Response, Selector, WatchEvent};
+use crate::trace::Level;
+use vipcast_base::inventory::Inventory;
+use vipcast_base::keyed::Map;
+use vipcast_base::observed::AnnouncerState;
+use vipcast_base::time::Instant;
+use vipcast_base::vip::{self, Condition, Facts, Peering};
+use vipcast_controller::placement::placer::{Inputs, NodeState, Outputs, Placer, ServicesLease};
+use vipcast_controller::placement::proxy::{DataPlane, Proxy};
+use vipcast_controller::placement::settings::PlacementSettings;
+use vipcast_controller::reconcile::Reconciled;
+use vipcast_host::net::{Link, Links};
+use vipcast_ownership::placement::records::classify_error;
+use vipcast_ownership::placement::shutdown::ShutdownStage;
+use vipcast_ownership_core::election::record::MicroTime;
+use vipcast_ownership_core::placement::agent::{self, Command, Event, WatchScope};
+use vipcast_ownership_core::placement::membership::{self, OwnLease, RequestFailure};
+use vipcast_ownership_core::placement::report::{Report, Stored};
+use vipcast_ownership_core::placement::roster::ObservedLease;
+use vipcast_ownership_core::placement::storage::{Form, Head, PlanWrite};
 
 /// The simulated clusters are too small for a narrower watch.
 const SCOPE: WatchScope = WatchScope::All;
 
 /// The content of a member Lease: a node's report, and the time of the write.
 #[derive(Debug)]
-pub(in crate::simulation) struct MemberLease {
-    pub(in crate::simulation) report: Report,
+pub(crate) struct MemberLease {
+    pub(crate) report: Report,
     renewed: MicroTime,
 }
 

@@ -5,19 +5,18 @@ use std::sync::Arc;
 use serde_json::json;
 
 use super::settings::{INTERFACE, Settings, node_name};
-use crate::base::keyed::Set;
-use crate::base::labels::Labels;
-use crate::controller::reconcile::Reconciled;
-use crate::controller::reconcile::{HostState, ServiceCache};
-use crate::controller::request::{Readiness, ServiceObject};
-use crate::simulation::churn::{Service, Services};
-use crate::simulation::defect::Defect;
+use crate::churn::{Service, Services};
+use crate::defect::Defect;
+use vipcast_base::keyed::Set;
+use vipcast_base::labels::Labels;
+use vipcast_controller::reconcile::{HostState, Reconciled, ServiceCache};
+use vipcast_controller::request::{Readiness, ServiceObject};
 
 const SLICE: &str = "slice";
 
 /// What the watch of the Services and their EndpointSlices delivers.
 #[derive(Clone)]
-pub(in crate::simulation) enum ServiceEvent {
+pub(crate) enum ServiceEvent {
     List(Services),
     /// The Services after one edit.
     Edit(Services),

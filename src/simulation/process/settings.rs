@@ -4,10 +4,12 @@ use std::net::IpAddr;
 use std::rc::Rc;
 use std::time::Duration;
 
-use crate::base::vip::{Claim, Nodes, Peering, Vip};
-use crate::settings::{self, Command, Config, LeaseConfig, LeaseStoreKind, RawConfig, ServicesConfig, options};
-use crate::simulation::api::Purpose;
-use crate::simulation::scenario::{ADDRESSES, CONTROL_PLANE, HealthCheck, LeaseStore, Protocol, Timers, Topology};
+use crate::api::Purpose;
+use crate::scenario::{ADDRESSES, CONTROL_PLANE, HealthCheck, LeaseStore, Protocol, Timers, Topology};
+use vipcast_base::vip::{Claim, Nodes, Peering, Vip};
+use vipcast_settings::{
+    self as settings, Command, Config, LeaseConfig, LeaseStoreKind, RawConfig, ServicesConfig, options,
+};
 
 pub(super) const INTERFACE: &str = "eth0";
 /// The LAN.
@@ -16,13 +18,13 @@ pub(super) const SUBNET_PREFIX: u8 = 24;
 /// The host number of the first address.
 const FIRST_VIP: usize = 100;
 
-pub(in crate::simulation) struct Settings {
+pub(crate) struct Settings {
     pub(super) topology: Topology,
     pub(super) config: Config,
 }
 
 impl Settings {
-    pub(in crate::simulation) fn of(topology: &Topology) -> Rc<Self> {
+    pub(crate) fn of(topology: &Topology) -> Rc<Self> {
         let vip = Self::vip(CONTROL_PLANE).address().to_string();
         let mut flags = vec![("controlplane", "true"), ("leaderElection", "true"), ("address", &vip)];
         if topology.protocol == Protocol::Arp {
@@ -62,15 +64,15 @@ impl Settings {
         Rc::new(Self { topology: *topology, config })
     }
 
-    pub(in crate::simulation) fn vip(index: usize) -> Vip {
+    pub(crate) fn vip(index: usize) -> Vip {
         Vip::new(host_address(FIRST_VIP + index))
     }
 
-    pub(in crate::simulation) fn index_of(vip: Vip) -> usize {
+    pub(crate) fn index_of(vip: Vip) -> usize {
         (0..ADDRESSES).position(|index| Self::vip(index) == vip).unwrap()
     }
 
-    pub(in crate::simulation) fn request_timeout(&self) -> Duration {
+    pub(crate) fn request_timeout(&self) -> Duration {
         self.lease(Purpose::ControlPlane).renew_deadline
     }
 

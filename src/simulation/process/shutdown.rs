@@ -5,14 +5,16 @@ use std::time::Duration;
 
 use super::election::Phase;
 use super::{Context, Output, Process};
-use crate::announcer::unbinding::is_unbinding;
-use crate::base::time::Instant;
-use crate::ownership::placement::shutdown::ShutdownStage;
-use crate::ownership::shutdown_order::{CLOSE_TIMEOUT, HANDOVER_TIMEOUT, RELEASE_TIMEOUT, SUCCESSOR_TIMEOUT, Step};
-use crate::simulation::api::Purpose;
-use crate::simulation::defect::Defect;
-use crate::simulation::trace::Level;
-use crate::simulation::world::earliest;
+use crate::api::Purpose;
+use crate::defect::Defect;
+use crate::trace::Level;
+use crate::world::earliest;
+use vipcast_announcer::unbinding::is_unbinding;
+use vipcast_base::time::Instant;
+use vipcast_ownership::placement::shutdown::ShutdownStage;
+use vipcast_ownership_core::shutdown_order::{
+    CLOSE_TIMEOUT, HANDOVER_TIMEOUT, RELEASE_TIMEOUT, SUCCESSOR_TIMEOUT, Step,
+};
 
 const KEEPS_VIPS: bool = false;
 const AWAITS_CONNECTIONS: bool = false;

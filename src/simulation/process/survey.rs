@@ -5,11 +5,11 @@ use rand::RngExt as _;
 use super::member::Message;
 use super::settings::node_name;
 use super::{Context, Output};
-use crate::base::time::Instant;
-use crate::ownership::paxos::message::{MemberRequest, MemberResponse, REQUEST_TIMEOUT};
-use crate::ownership::paxos::survey::{Outcome, Round, Survey};
-use crate::ownership::paxos::voting::Greeting;
-use crate::simulation::api::Lease;
+use crate::api::Lease;
+use vipcast_base::time::Instant;
+use vipcast_ownership_core::paxos::message::{MemberRequest, MemberResponse, REQUEST_TIMEOUT};
+use vipcast_ownership_core::paxos::survey::{Outcome, Round, Survey};
+use vipcast_ownership_core::paxos::voting::Greeting;
 
 /// A round whose responses are being collected.
 #[derive(Clone)]

@@ -2,16 +2,16 @@
 
 use super::health::HealthMonitor;
 use super::settings::Settings;
-use crate::base::peer::BGP_PORT;
-use crate::base::time::Instant;
-use crate::base::vip::RetentionPolicy;
-use crate::ownership::liveness::Evidence;
-use crate::ownership::stale_routes::sync::{Reachability, RouterSync};
-use crate::protocols::bgp::fsm::StateName;
-use crate::protocols::bgp::{PeerHost, PeerKey, PeerStatus};
-use crate::simulation::api::Purpose;
-use crate::simulation::host::Session;
-use crate::simulation::scenario::CONTROL_PLANE;
+use crate::api::Purpose;
+use crate::host::Session;
+use crate::scenario::CONTROL_PLANE;
+use vipcast_base::peer::BGP_PORT;
+use vipcast_base::time::Instant;
+use vipcast_base::vip::RetentionPolicy;
+use vipcast_ownership::stale_routes::sync::{Reachability, RouterSync};
+use vipcast_ownership_core::liveness::Evidence;
+use vipcast_protocols::bgp::fsm::StateName;
+use vipcast_protocols::bgp::{PeerHost, PeerKey, PeerStatus};
 
 const ROUTER: [u8; 4] = [10, 0, 0, 254];
 

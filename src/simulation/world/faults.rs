@@ -3,18 +3,18 @@
 use std::rc::Rc;
 
 use super::World;
-use crate::base::time::Instant;
-use crate::simulation::api::{Content, LeaseName, Purpose, Request};
-use crate::simulation::fault::{DeletedLease, Fault, FaultKind};
-use crate::simulation::process::Input;
-use crate::simulation::scenario::ApiModel;
-use crate::simulation::trace::Level;
+use crate::api::{Content, LeaseName, Purpose, Request};
+use crate::fault::{DeletedLease, Fault, FaultKind};
+use crate::process::Input;
+use crate::scenario::ApiModel;
+use crate::trace::Level;
+use vipcast_base::time::Instant;
 
 const CONTROL_PLANE_LEASE: LeaseName = LeaseName::Election(Purpose::ControlPlane);
 const WALL_STEP_MICROS: i64 = 20_000_000;
 
 impl World {
-    pub(in crate::simulation) fn inject(&mut self, fault: Fault) {
+    pub(crate) fn inject(&mut self, fault: Fault) {
         self.trace.write(Level::Events, self.now, format_args!("FAULT {:?}", fault.kind));
         self.network.faults.push(fault);
         self.checker.add_fault(fault);
@@ -58,7 +58,7 @@ impl World {
         }
     }
 
-    pub(in crate::simulation) fn heal(&mut self, fault: Fault) {
+    pub(crate) fn heal(&mut self, fault: Fault) {
         self.trace.write(Level::Events, self.now, format_args!("HEALED {:?}", fault.kind));
         self.network.faults.retain(|other| *other != fault);
         self.wake_all();
@@ -86,7 +86,7 @@ impl World {
 
     /// The fault of this kind that is in force.
     #[cfg(test)]
-    pub(in crate::simulation) fn fault_of(&self, kind: FaultKind) -> Fault {
+    pub(crate) fn fault_of(&self, kind: FaultKind) -> Fault {
         *self.network.faults.iter().find(|fault| fault.kind == kind).unwrap()
     }
 

@@ -1,15 +1,15 @@
 //! Tells the checker what clients behind the gateway see.
 
 use super::World;
-use crate::base::vip::Vip;
-use crate::simulation::checker::{Observation, WrongRoute};
-use crate::simulation::fabric;
-use crate::simulation::fault::FaultKind;
-use crate::simulation::host::Route;
-use crate::simulation::network::{GATEWAY, ServerState};
-use crate::simulation::process::Settings;
-use crate::simulation::scenario::{CONTROL_PLANE, Protocol};
-use crate::simulation::trace::Level;
+use crate::checker::{Observation, WrongRoute};
+use crate::fabric;
+use crate::fault::FaultKind;
+use crate::host::Route;
+use crate::network::{GATEWAY, ServerState};
+use crate::process::Settings;
+use crate::scenario::{CONTROL_PLANE, Protocol};
+use crate::trace::Level;
+use vipcast_base::vip::Vip;
 
 impl World {
     pub(super) fn observe(&mut self) {
@@ -70,12 +70,12 @@ impl World {
         observation
     }
 
-    pub(in crate::simulation) fn runs_api_server(&self, node: usize) -> bool {
+    pub(crate) fn runs_api_server(&self, node: usize) -> bool {
         self.network.server_state(node) == ServerState::Running
     }
 
     /// The node whose route has the newest term among those that the processes want to advertise.
-    pub(in crate::simulation) fn intended_next_hop(&self, address: usize) -> Option<usize> {
+    pub(crate) fn intended_next_hop(&self, address: usize) -> Option<usize> {
         let vip = Settings::vip(address);
         let routes = self.nodes.iter().map(|node| node.host.session.sent.get(&vip));
         let terms = routes.enumerate().filter_map(|(node, route)| Some((route?.term, node)));

@@ -5,14 +5,14 @@ use std::time::Duration;
 use rand::RngExt as _;
 
 use super::{Event, World};
-use crate::base::time::Instant;
-use crate::simulation::api::{ApiError, Content, Lease, LeaseName, Purpose, Request, Response, Selector};
-use crate::simulation::checker::LeaseRecord;
-use crate::simulation::fault::FaultKind;
-use crate::simulation::network::ApiState;
-use crate::simulation::process::{Caller, Identity, Input, Message};
-use crate::simulation::scenario::{ApiModel, LeaseStore};
-use crate::simulation::trace::Level;
+use crate::api::{ApiError, Content, Lease, LeaseName, Purpose, Request, Response, Selector};
+use crate::checker::LeaseRecord;
+use crate::fault::FaultKind;
+use crate::network::ApiState;
+use crate::process::{Caller, Identity, Input, Message};
+use crate::scenario::{ApiModel, LeaseStore};
+use crate::trace::Level;
+use vipcast_base::time::Instant;
 
 /// The delays in milliseconds after which TCP or a watch tries again.
 const RETRY_DELAYS: std::ops::Range<u64> = 125..250;

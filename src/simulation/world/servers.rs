@@ -6,11 +6,11 @@
 use std::time::Duration;
 
 use super::{Event, LAN_LATENCY, World};
-use crate::base::time::Instant;
-use crate::simulation::api::{Answer, Query, Request};
-use crate::simulation::network::ServerState;
-use crate::simulation::process::{Identity, Input, Stream};
-use crate::simulation::trace::Level;
+use crate::api::{Answer, Query, Request};
+use crate::network::ServerState;
+use crate::process::{Identity, Input, Stream};
+use crate::trace::Level;
+use vipcast_base::time::Instant;
 
 /// `/readyz` runs the checks `etcd` and `etcd-readiness`, one after the other.
 const ETCD_CHECKS: usize = 2;

@@ -1,13 +1,13 @@
 //! Stores the edits of Services, and carries them to each node through its own watch.
 
 use super::{Event, World};
-use crate::base::time::Instant;
-use crate::simulation::churn::{Edit, Services};
-use crate::simulation::process::{Input, ServiceEvent};
-use crate::simulation::trace::Level;
+use crate::churn::{Edit, Services};
+use crate::process::{Input, ServiceEvent};
+use crate::trace::Level;
+use vipcast_base::time::Instant;
 
 impl World {
-    pub(in crate::simulation) fn add_edit(&mut self, edit: Edit) {
+    pub(crate) fn add_edit(&mut self, edit: Edit) {
         self.schedule(Instant::from_boot(edit.at), Event::Edit(edit.result));
     }
 

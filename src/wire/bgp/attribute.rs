@@ -2,8 +2,8 @@
 
 use super::notification::error;
 use super::{ErrorCode, Notification, Session, header, multiprotocol};
-use crate::wire::hex::Hex;
-use crate::wire::reader::Reader;
+use crate::hex::Hex;
+use crate::reader::Reader;
 
 // Attribute type codes, from the IANA registry "BGP Path Attributes".
 pub(super) const ORIGIN: u8 = 1;

@@ -1,9 +1,9 @@
 //! Capabilities of an OPEN (RFC 5492 §4): code, length, value.
 
 use super::{Capability, Family, header};
-use crate::wire::reader::Reader;
+use crate::reader::Reader;
 
-pub(crate) const MULTIPROTOCOL: u8 = 1;
+pub const MULTIPROTOCOL: u8 = 1;
 const ROUTE_REFRESH: u8 = 2;
 const EXTENDED_NEXT_HOP: u8 = 5;
 const FOUR_OCTET_AS: u8 = 65;

@@ -66,7 +66,7 @@ impl Community {
 
     /// The link bandwidth that gives a path this weight in an ECMP group. It has the transitive form, which also
     /// reaches eBGP peers.
-    pub(crate) fn link_bandwidth(local_as: u32, weight: u32) -> Self {
+    pub fn link_bandwidth(local_as: u32, weight: u32) -> Self {
         let [a, b] = u16::try_from(local_as).unwrap_or(super::open::AS_TRANS).to_be_bytes();
         let weight = u16::try_from(weight).unwrap_or(MAX_WEIGHT).min(MAX_WEIGHT);
         let [c, d, e, f] = (f32::from(weight) * BANDWIDTH_PER_WEIGHT).to_be_bytes();
@@ -83,7 +83,7 @@ impl Community {
     }
 
     /// Whether it is a well-known community that only limits where a route goes, or how much it is preferred.
-    pub(crate) fn only_narrows(self) -> bool {
+    pub fn only_narrows(self) -> bool {
         let mut names = WELL_KNOWN.iter().filter(|(_, number)| self == Self::Standard(*number)).map(|(name, _)| name);
         names.any(|name| NARROWING.contains(name))
     }

@@ -14,7 +14,7 @@ const FORWARDING_PRESERVED: u8 = 0x80;
 
 /// Whether the sender of an OPEN has restarted since its last session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum RestartState {
+pub enum RestartState {
     /// The peer must not wait for the sender's End-of-RIB before it advertises routes.
     Restarted,
     /// Only the session was lost.
@@ -23,7 +23,7 @@ pub(crate) enum RestartState {
 
 impl Open {
     /// Adds the capability, with the forwarding state preserved for every family in this OPEN.
-    pub(crate) fn offer_graceful_restart(&mut self, restart_time: Duration, state: RestartState) {
+    pub fn offer_graceful_restart(&mut self, restart_time: Duration, state: RestartState) {
         let seconds = u16::try_from(restart_time.as_secs()).unwrap_or(u16::MAX).min(MAX_RESTART_TIME);
         let flags = if state == RestartState::Restarted { RESTARTED } else { 0 };
         let mut value = (flags | seconds).to_be_bytes().to_vec();
@@ -38,12 +38,12 @@ impl Open {
     }
 
     /// Whether the sender retains the routes of a restarting peer. It need not list any family for that.
-    pub(crate) fn supports_graceful_restart(&self) -> bool {
+    pub fn supports_graceful_restart(&self) -> bool {
         self.capabilities.iter().any(|capability| matches!(capability, Capability::Other { code: CODE, .. }))
     }
 
     /// The Restart State bit. A sender without the capability counts as running.
-    pub(crate) fn restart_state(&self) -> RestartState {
+    pub fn restart_state(&self) -> RestartState {
         for capability in &self.capabilities {
             if let Capability::Other { code: CODE, value } = capability
                 && let Some(flags) = value.first_chunk()

@@ -13,7 +13,7 @@ mod header;
 mod inbox;
 mod multiprotocol;
 mod next_hop;
-mod notification;
+pub mod notification;
 mod open;
 mod origin;
 mod pack;
@@ -24,18 +24,18 @@ use std::net::Ipv4Addr;
 
 use ipnetwork::IpNetwork;
 
-pub(crate) use capability::MULTIPROTOCOL;
+pub use capability::MULTIPROTOCOL;
 pub use community::{Communities, Community, CommunityError};
-pub(crate) use graceful_restart::RestartState;
+pub use graceful_restart::RestartState;
 pub use header::{HEADER_LEN, MAX_LEN, MessageType, frame_len, message_type};
 pub use inbox::Inbox;
 pub use next_hop::NextHop;
 pub use notification::{ErrorCode, error};
-pub(crate) use open::AS_TRANS;
+pub use open::AS_TRANS;
 pub use origin::Origin;
 pub use pack::Packer;
 
-use crate::wire::reader::Reader;
+use crate::reader::Reader;
 
 // The Address Family Identifiers, and the Subsequent one (RFC 4760).
 const AFI_IPV4: u16 = 1;

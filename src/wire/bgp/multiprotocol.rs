@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use ipnetwork::IpNetwork;
 
 use super::{Family, NextHop, header, prefix};
-use crate::wire::reader::Reader;
+use crate::reader::Reader;
 
 /// A summary of an MP_REACH_NLRI for a supported family.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -2,10 +2,9 @@
 
 use std::fmt;
 
-use super::Notification;
 use super::header::{HEADER_LEN, MAX_LEN, MessageType};
-use super::{Capability, capability};
-use crate::wire::hex::Hex;
+use super::{Capability, Notification, capability};
+use crate::hex::Hex;
 
 /// An error code and subcode from the IANA registry "BGP Error (Notification) Codes".
 pub type ErrorCode = (u8, u8);
@@ -118,7 +117,7 @@ impl Notification {
     }
 
     /// The capabilities in the Data field of an Unsupported Capability error. Empty if the field is malformed.
-    pub(crate) fn capabilities(&self) -> Vec<Capability> {
+    pub fn capabilities(&self) -> Vec<Capability> {
         let mut capabilities = Vec::new();
         capability::decode_all(&self.data, &mut capabilities, usize::MAX).map_or_else(Vec::new, |()| capabilities)
     }

@@ -5,10 +5,10 @@ use std::net::Ipv4Addr;
 
 use super::notification::error;
 use super::{Capability, Notification, Open, capability, header};
-use crate::wire::reader::Reader;
+use crate::reader::Reader;
 
 /// The placeholder for an AS number that does not fit in two octets (RFC 6793 §9).
-pub(crate) const AS_TRANS: u16 = 23456;
+pub const AS_TRANS: u16 = 23456;
 
 const VERSION: u8 = 4;
 const PARAMETER_CAPABILITIES: u8 = 2;

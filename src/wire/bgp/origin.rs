@@ -19,7 +19,7 @@ pub enum Origin {
 
 impl Origin {
     /// The next more preferred value, if there is one. Otherwise the same.
-    pub(crate) const fn better(self) -> Self {
+    pub const fn better(self) -> Self {
         match self {
             Self::Igp | Self::Egp => Self::Igp,
             Self::Incomplete => Self::Egp,
@@ -27,7 +27,7 @@ impl Origin {
     }
 
     /// The next less preferred value, if there is one. Otherwise the same.
-    pub(crate) const fn worse(self) -> Self {
+    pub const fn worse(self) -> Self {
         match self {
             Self::Igp => Self::Egp,
             Self::Egp | Self::Incomplete => Self::Incomplete,

@@ -13,7 +13,7 @@ pub struct Packer<'a> {
     bytes: Vec<u8>,
     partial: Option<PartialMessage>,
     /// The number of messages, including `partial`.
-    messages: u64,
+    pub messages: u64,
 }
 
 /// A message that can still accept prefixes.

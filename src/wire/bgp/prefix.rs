@@ -3,7 +3,7 @@
 use ipnetwork::IpNetwork;
 
 use super::Family;
-use crate::wire::reader::Reader;
+use crate::reader::Reader;
 
 /// Counts the prefixes in a field. Returns `None` if one is truncated or too long for its family (RFC 7606 §5.3).
 pub(super) fn count(field: &[u8], family: Family) -> Option<usize> {

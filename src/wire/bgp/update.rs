@@ -11,7 +11,7 @@ use super::{
     Communities, Community, Family, NextHop, Notification, Outcome, ReceivedUpdate, Route, Session, Update, header,
     multiprotocol, open, prefix,
 };
-use crate::wire::reader::Reader;
+use crate::reader::Reader;
 
 /// The octets of the Withdrawn Routes Length and Total Path Attribute Length fields.
 const LENGTH_FIELDS_LEN: usize = 4;

@@ -7,7 +7,7 @@ use super::{Client, Server, v4, v6};
 
 /// A client message. RFC 2131 §4.3.6 lists the fields that distinguish the four forms of DHCPREQUEST.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Request {
+pub enum Request {
     /// DHCPDISCOVER or Solicit, with the preferred address.
     Discover(Option<IpAddr>),
     /// DHCPREQUEST in SELECTING, or Request.
@@ -24,7 +24,7 @@ pub(crate) enum Request {
 
 impl Request {
     /// `elapsed` is the time since the first transmission of this exchange.
-    pub(crate) fn encode(&self, client: &Client, is_v6: bool, xid: u32, elapsed: Duration) -> Vec<u8> {
+    pub fn encode(&self, client: &Client, is_v6: bool, xid: u32, elapsed: Duration) -> Vec<u8> {
         let encode = if is_v6 { v6::encode } else { v4::encode };
         // dhcproto fails only for values that do not fit their field, and `Client::label` bounds the only free one.
         encode(client, xid, elapsed, self).unwrap_or_default()
@@ -70,15 +70,15 @@ pub enum ReplyKind {
 /// An address with its timers, where `t1 <= t2 <= lifetime`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Grant {
-    pub(crate) address: IpAddr,
-    pub(crate) t1: Duration,
-    pub(crate) t2: Duration,
-    pub(crate) lifetime: Duration,
+    pub address: IpAddr,
+    pub t1: Duration,
+    pub t2: Duration,
+    pub lifetime: Duration,
 }
 
 impl Grant {
     /// Times are in seconds. A timer that is zero or out of order gets the default of RFC 2131 §4.4.5.
-    pub(crate) fn new(address: IpAddr, t1: u32, t2: u32, lifetime: u32) -> Self {
+    pub fn new(address: IpAddr, t1: u32, t2: u32, lifetime: u32) -> Self {
         let [t1, t2, lifetime] = [t1, t2, lifetime].map(|seconds| Duration::from_secs(seconds.into()));
         let is_valid = |timer: Duration| !timer.is_zero() && timer < lifetime;
         let t1 = if is_valid(t1) { t1 } else { lifetime / 2 };

@@ -11,7 +11,7 @@ use dhcproto::{Decodable, Decoder, Encodable as _};
 
 use super::Client;
 use super::message::{Grant, Reply, ReplyKind, Request, is_assignable, printable};
-use crate::wire::reader::Reader;
+use crate::reader::Reader;
 
 /// The prefix of a DUID-LL for Ethernet (RFC 8415 §11.4).
 const DUID_LL: [u8; 4] = [0, 3, 0, 1];

@@ -14,18 +14,18 @@ pub(super) const PROTOCOL_TCP: u8 = 6;
 pub(in crate::parts) mod ipv4 {
     use std::net::IpAddr;
 
-    pub const TOTAL_LENGTH: usize = 2;
-    pub const TTL: usize = 8;
-    pub const PROTOCOL: usize = 9;
-    pub const SOURCE: usize = 12;
-    pub const DESTINATION: usize = 16;
+    pub(in crate::parts) const TOTAL_LENGTH: usize = 2;
+    pub(in crate::parts) const TTL: usize = 8;
+    pub(in crate::parts) const PROTOCOL: usize = 9;
+    pub(in crate::parts) const SOURCE: usize = 12;
+    pub(in crate::parts) const DESTINATION: usize = 16;
 
     /// The length of the header, which the first octet gives in 32-bit words.
-    pub fn header_len(packet: &[u8]) -> Option<usize> {
+    pub(in crate::parts) fn header_len(packet: &[u8]) -> Option<usize> {
         Some(usize::from(packet.first()? & 0x0f) * 4)
     }
 
-    pub fn address(packet: &[u8], at: usize) -> Option<IpAddr> {
+    pub(in crate::parts) fn address(packet: &[u8], at: usize) -> Option<IpAddr> {
         super::read::<4>(packet, at).map(IpAddr::from)
     }
 }
@@ -34,32 +34,32 @@ pub(in crate::parts) mod ipv4 {
 mod ipv6 {
     use std::net::IpAddr;
 
-    pub const PAYLOAD_LENGTH: usize = 4;
-    pub const NEXT_HEADER: usize = 6;
-    pub const SOURCE: usize = 8;
-    pub const DESTINATION: usize = 24;
-    pub const PAYLOAD: usize = 40;
+    pub(super) const PAYLOAD_LENGTH: usize = 4;
+    pub(super) const NEXT_HEADER: usize = 6;
+    pub(super) const SOURCE: usize = 8;
+    pub(super) const DESTINATION: usize = 24;
+    pub(super) const PAYLOAD: usize = 40;
 
-    pub fn address(packet: &[u8], at: usize) -> Option<IpAddr> {
+    pub(super) fn address(packet: &[u8], at: usize) -> Option<IpAddr> {
         super::read::<16>(packet, at).map(IpAddr::from)
     }
 }
 
 /// The TCP header (RFC 9293 §3.1): the offsets of its fields, and its flags.
 pub(super) mod tcp {
-    pub const SOURCE_PORT: usize = 0;
-    pub const DESTINATION_PORT: usize = 2;
-    pub const SEQUENCE: usize = 4;
-    pub const DATA_OFFSET: usize = 12;
-    pub const FLAGS: usize = 13;
+    pub(in crate::parts::capture) const SOURCE_PORT: usize = 0;
+    pub(in crate::parts::capture) const DESTINATION_PORT: usize = 2;
+    pub(in crate::parts::capture) const SEQUENCE: usize = 4;
+    pub(in crate::parts::capture) const DATA_OFFSET: usize = 12;
+    pub(in crate::parts::capture) const FLAGS: usize = 13;
 
-    pub const FIN: u8 = 0x01;
-    pub const SYN: u8 = 0x02;
-    pub const RESET: u8 = 0x04;
-    pub const ACK: u8 = 0x10;
+    pub(in crate::parts::capture) const FIN: u8 = 0x01;
+    pub(in crate::parts::capture) const SYN: u8 = 0x02;
+    pub(in crate::parts::capture) const RESET: u8 = 0x04;
+    pub(in crate::parts::capture) const ACK: u8 = 0x10;
 
     /// The length of the header, which the data offset gives in 32-bit words.
-    pub fn header_len(segment: &[u8]) -> Option<usize> {
+    pub(in crate::parts::capture) fn header_len(segment: &[u8]) -> Option<usize> {
         Some(usize::from(segment.get(DATA_OFFSET)? >> 4) * 4)
     }
 }
@@ -100,14 +100,14 @@ impl<'a> TcpPacket<'a> {
 
 /// A TCP segment with its endpoints.
 pub(super) struct Segment<'a> {
-    pub from: SocketAddr,
-    pub to: SocketAddr,
-    pub sequence: u32,
-    pub flags: u8,
+    pub(in crate::parts::capture) from: SocketAddr,
+    pub(in crate::parts::capture) to: SocketAddr,
+    pub(in crate::parts::capture) sequence: u32,
+    pub(in crate::parts::capture) flags: u8,
     /// The header and the payload.
-    pub bytes: &'a [u8],
+    pub(in crate::parts::capture) bytes: &'a [u8],
     /// The payload alone.
-    pub data: &'a [u8],
+    pub(in crate::parts::capture) data: &'a [u8],
 }
 
 impl<'a> Segment<'a> {

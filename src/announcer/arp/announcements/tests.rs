@@ -1,8 +1,8 @@
 use super::*;
-use crate::base::time::Until;
-use crate::base::vip::GrantKey;
-use crate::host::net::Mac;
-use crate::host::net::lan::ClaimKind;
+use vipcast_base::time::Until;
+use vipcast_base::vip::GrantKey;
+use vipcast_host::net::Mac;
+use vipcast_host::net::lan::ClaimKind;
 
 fn at(millis: u64) -> Instant {
     Instant::from_boot(Duration::from_millis(millis))
@@ -170,7 +170,7 @@ fn the_queue_and_the_status_agree_with_a_pass_over_all_addresses() {
 #[test]
 fn a_secondary_interface_neither_confirms_nor_ends_the_ownership() {
     let mut arp = announcing(&[]);
-    let via = crate::base::vip::Via::Lan(["eth0".into()].into());
+    let via = vipcast_base::vip::Via::Lan(["eth0".into()].into());
     let secondary = Announcement { interface: Interface::Named("eth1".into()), via, ..with_tenure(Tenure::Holdover) };
     arp.insert(at(0), vip(0), &secondary, true);
     assert_eq!(send(&mut arp, 0), [vip(0)]);
@@ -302,7 +302,7 @@ fn a_send_error_is_reported_until_the_retry_a_second_later_succeeds() {
 #[test]
 fn the_primary_interface_answers_an_announcement_of_a_secondary_one() {
     let mut arp = settled();
-    let via = crate::base::vip::Via::Lan(["eth1".into()].into());
+    let via = vipcast_base::vip::Via::Lan(["eth1".into()].into());
     let primary = Announcement { interface: Interface::Named("eth0".into()), via, ..with_tenure(Tenure::Settled) };
     arp.insert(at(3000), vip(0), &primary, true);
     arp.handle_own_claim(at(3000), vip(0), |_| false);

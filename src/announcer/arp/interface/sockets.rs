@@ -5,12 +5,12 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 
 use super::{Announcements, InterfaceKind, LinkAnnouncer, LinkFault};
-use crate::announcer::arp::responders::Responders;
-use crate::base::clock::now;
-use crate::base::keyed::Set;
-use crate::base::time::Instant;
-use crate::base::vip::Vip;
-use crate::host::net::{ArpResponder, Lan, Links, Mac, without_carrier};
+use crate::arp::responders::Responders;
+use vipcast_base::keyed::Set;
+use vipcast_base::time::Instant;
+use vipcast_base::vip::Vip;
+use vipcast_host::net::{ArpResponder, Lan, Links, Mac, without_carrier};
+use vipcast_runtime::clock::now;
 
 /// When a socket that failed is opened again.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -73,7 +73,7 @@ fn find_link(links: &Links, interface: &str, primary_name: &mut String) -> Resul
     Ok((index, mac))
 }
 
-pub(in crate::announcer::arp) fn log_socket_failure(interface: &str, reason: &str) {
+pub(in crate::arp) fn log_socket_failure(interface: &str, reason: &str) {
     tracing::warn!(interface, reason, event = "lan_socket_failed", "ARP/NDP socket failed; retrying");
 }
 

@@ -3,14 +3,14 @@
 use std::net::Ipv4Addr;
 
 use super::*;
-use crate::announcer::tests::node::{ETH0, HOUR, Switch, VIP, current_links, vip};
-use crate::base::captured_log::CapturedLog;
-use crate::base::publish;
-use crate::base::time::Until;
-use crate::base::vip::Tenure;
-use crate::host::namespace::{exhaust_sockets, expect, in_other_thread, ip, run, sysctl, until};
-use crate::host::net::lan::ClaimKind;
-use crate::host::net::{Links, Mac};
+use crate::tests::node::{ETH0, HOUR, Switch, VIP, current_links, vip};
+use vipcast_base::time::Until;
+use vipcast_base::vip::Tenure;
+use vipcast_host::namespace::{exhaust_sockets, expect, in_other_thread, ip, run, sysctl, until};
+use vipcast_host::net::lan::ClaimKind;
+use vipcast_host::net::{Links, Mac};
+use vipcast_runtime::captured_log::CapturedLog;
+use vipcast_runtime::publish;
 
 /// The announcer of eth0, which sees a change of the links only when the test publishes one.
 async fn start(edit: impl FnOnce(&mut ArpSettings)) -> (Switch, LinkAnnouncer, publish::Sender<Links>) {

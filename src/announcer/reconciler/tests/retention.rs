@@ -1,7 +1,7 @@
 //! Addresses that stay bound after their routes have ended.
 
 use super::*;
-use crate::base::vip::{Retention, RetentionPolicy};
+use vipcast_base::vip::{Retention, RetentionPolicy};
 
 const SECOND: Duration = Duration::from_secs(1);
 

@@ -77,7 +77,7 @@ mod tests {
     use crate::commands::cli::args::{self, Action};
     use crate::commands::cli::file::ReadError;
     use crate::commands::cli::manifest;
-    use crate::settings::{HostFacts, RawConfig, check};
+    use vipcast_settings::{HostFacts, RawConfig, check};
 
     fn parse(line: &str) -> Action {
         let words = line.split_whitespace().filter(|word| *word != "\\").map(OsString::from);

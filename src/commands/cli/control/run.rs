@@ -10,15 +10,15 @@ use std::thread::{self, JoinHandle};
 use serde::Serialize;
 
 use super::{ConnectionWait, ControlRequest, Operation};
-use crate::base::findings::summarize;
-use crate::base::text::{escape, escape_json};
 use crate::commands::cli::processes::{SOCKET_OFF, other_sockets};
-use crate::controller::findings::LAST_NODE_DRAINED;
 use crate::daemon::control::client::{self, Connections};
 use crate::daemon::control::protocol::{Command, Request};
 use crate::daemon::status::document::{DrainCheck, NodeStatus};
 use crate::daemon::status::table;
-use crate::settings::options::CONTROL_SOCKET;
+use vipcast_base::findings::summarize;
+use vipcast_base::text::{escape, escape_json};
+use vipcast_controller::findings::LAST_NODE_DRAINED;
+use vipcast_settings::options::CONTROL_SOCKET;
 
 /// The result of a drain that leaves no process of the node serving.
 const NODE_IS_IDLE: &str = "nothing is announced or bound here";
@@ -57,20 +57,20 @@ pub(in crate::commands::cli) enum Error {
 #[derive(Debug, Default)]
 pub(in crate::commands::cli) struct Caller {
     /// The value of `control_socket`. Like `--controlSocket`, it selects one process.
-    pub socket_variable: Option<String>,
+    pub(crate) socket_variable: Option<String>,
     /// Whether it runs in vipcast's container rather than on the host.
-    pub is_in_image: bool,
+    pub(crate) is_in_image: bool,
 }
 
 /// What the command prints.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(in crate::commands::cli) struct Outcome {
     /// The output for stdout.
-    pub text: String,
+    pub(crate) text: String,
     /// The sockets that were skipped, for stderr.
-    pub notes: Vec<String>,
+    pub(crate) notes: Vec<String>,
     /// The failures of single processes. Any of them fails the command.
-    pub errors: Vec<String>,
+    pub(crate) errors: Vec<String>,
 }
 
 /// The response of one process.
@@ -427,10 +427,10 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::base::findings::{Code, Finding, Kind, Severity};
     use crate::commands::cli::processes::tests::Dir;
     use crate::daemon::control::protocol::Response;
     use crate::daemon::status::document::VERSION;
+    use vipcast_base::findings::{Code, Finding, Kind, Severity};
 
     const DRAIN: Operation = Operation::Drain { persistent: false, timeout: Duration::from_secs(5) };
     const JSON: Operation = Operation::Status { json: true, ready: false };

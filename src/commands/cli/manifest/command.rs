@@ -5,7 +5,7 @@ use clap::{Arg, ArgAction, ArgMatches, Command as Clap};
 use super::super::args;
 use super::image::DEFAULT_IMAGE;
 use super::{ManifestKind, ManifestRequest};
-use crate::settings::go_bool;
+use vipcast_settings::go_bool;
 
 const IN_CLUSTER: &str = "inCluster";
 const IMAGE: &str = "image";

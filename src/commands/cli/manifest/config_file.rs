@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use crate::commands::cli::file::ReadError;
-use crate::settings::{ConfigErrors, File, RawConfig};
+use vipcast_settings::{ConfigErrors, File, RawConfig};
 
 /// Returns the text of a file.
 pub(super) type ReadFile<'a> = &'a dyn Fn(&Path) -> Result<String, ReadError>;

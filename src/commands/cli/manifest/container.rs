@@ -14,8 +14,8 @@ use super::requirements::Requirements;
 use super::secrets::Secrets;
 use super::volumes::{self, ADMIN_CONF};
 use super::{environment, probes};
-use crate::settings::ConfigErrors;
-use crate::settings::options::{KUBECONFIG, NODE_NAME};
+use vipcast_settings::ConfigErrors;
+use vipcast_settings::options::{KUBECONFIG, NODE_NAME};
 
 /// The container's name is kube-vip's: `kubectl apply` merges containers by name.
 const CONTAINER: &str = "kube-vip";

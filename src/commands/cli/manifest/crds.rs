@@ -3,7 +3,7 @@
 use clap::Command as Clap;
 
 use super::yaml;
-use crate::controller::metallb;
+use vipcast_controller::metallb;
 
 pub(in crate::commands::cli) const NAME: &str = "crds";
 

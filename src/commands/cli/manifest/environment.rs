@@ -6,12 +6,12 @@ use k8s_openapi::api::core::v1::{EnvVar, EnvVarSource, ObjectFieldSelector};
 
 use super::options::Options;
 use super::secrets::{Secrets, Substitution};
-use crate::settings::options::{
+use vipcast_settings::options::{
     ARP, BGP, CONFIG_FILE, CONTROL_PLANE, ELECTION_TYPE, KUBECONFIG, Kind, LB_METHOD, LB_PORT, LEADER_ELECTION,
     LEASE_DURATION, LEASE_NAME, LOAD_BALANCER, LOCAL_AS, NAMESPACE, NODE_NAME, OPTIONS, PEER_ADDRESS, PEER_AS, PORT,
     RENEW_DEADLINE, RETRY_PERIOD, SERVICES, SERVICES_LEASE, Spec,
 };
-use crate::settings::{go_bool, map_passwords};
+use vipcast_settings::{go_bool, map_passwords};
 
 /// The order of kube-vip v1.2.3, and of v0.3.7 for removed variables. Others follow in option table order.
 const VARIABLE_ORDER: &[&str] = &[
@@ -115,9 +115,9 @@ const DEFAULT_LB_METHOD: &str = "local";
 
 /// The container's environment and arguments.
 pub(super) struct Environment {
-    pub variables: Vec<EnvVar>,
+    pub(crate) variables: Vec<EnvVar>,
     /// Options without a variable.
-    pub arguments: Vec<String>,
+    pub(crate) arguments: Vec<String>,
 }
 
 impl Environment {

@@ -3,11 +3,11 @@
 use std::path::{Component, Path, PathBuf};
 
 use super::options::Options;
-use crate::settings::options::{
+use vipcast_settings::options::{
     BGP_PEER_OPTIONS, CONFIG_FILE, ETCD_CA, ETCD_CERT, ETCD_KEY, HEALTH_CA, HOOK_CA, HOOK_HEADERS, MEMBER_KEY,
     METAL_CA, METAL_KEY_FILE, PEER_PASS_FILE, PROVIDER_CONFIG, Spec,
 };
-use crate::settings::{ConfigErrors, Diagnostic, password_files};
+use vipcast_settings::{ConfigErrors, Diagnostic, password_files};
 
 /// The options that name a certificate or a key.
 static TLS_OPTIONS: [&Spec; 7] = [&HEALTH_CA, &METAL_CA, &ETCD_CA, &ETCD_CERT, &ETCD_KEY, &MEMBER_KEY, &HOOK_CA];
@@ -23,8 +23,8 @@ const DEDICATED_DIRECTORIES: [&str; 3] = ["/etc/vipcast", "/etc/kube-vip", "/etc
 /// A certificate or key file.
 pub(super) struct TlsFile<'a> {
     /// The flag that names it.
-    pub flag: &'static str,
-    pub path: &'a str,
+    pub(crate) flag: &'static str,
+    pub(crate) path: &'a str,
 }
 
 pub(super) fn tls_files<'a>(options: &'a Options<'_>) -> Vec<TlsFile<'a>> {

@@ -5,8 +5,8 @@
 use super::ManifestKind;
 use super::options::Options;
 use crate::commands::cli::args::Flags;
-use crate::settings::options::{KUBECONFIG, NAMESPACE, Spec};
-use crate::settings::{Origin, shortened};
+use vipcast_settings::options::{KUBECONFIG, NAMESPACE, Spec};
+use vipcast_settings::{Origin, shortened};
 
 /// The notes for a Pod or a DaemonSet.
 pub(super) fn in_workload(options: &Options<'_>) -> Vec<String> {

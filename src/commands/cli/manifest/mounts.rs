@@ -32,8 +32,8 @@ impl HostPathType {
 
 /// A volume and where the container mounts it.
 pub(super) struct MountedVolume {
-    pub volume: Volume,
-    pub mount: VolumeMount,
+    pub(crate) volume: Volume,
+    pub(crate) mount: VolumeMount,
 }
 
 /// The volumes in the order in which they were added. Mount paths and names are unique.

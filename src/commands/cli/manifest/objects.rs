@@ -11,22 +11,22 @@ use super::options::Options;
 
 /// The names of a DaemonSet and its objects. A Role's binding has the name of the Role.
 pub(super) struct Names {
-    pub daemon_set: &'static str,
+    pub(crate) daemon_set: &'static str,
     /// The ConfigMap with the configuration file.
-    pub configuration: &'static str,
+    pub(crate) configuration: &'static str,
     /// The service account, and its Roles with `--role`.
-    pub account: &'static str,
-    pub cluster_role: &'static str,
-    pub cluster_binding: &'static str,
+    pub(crate) account: &'static str,
+    pub(crate) cluster_role: &'static str,
+    pub(crate) cluster_binding: &'static str,
     /// The Role in MetalLB's namespace.
-    pub metallb_role: &'static str,
+    pub(crate) metallb_role: &'static str,
     /// The Role in each namespace with Leases, and the FlowSchema.
-    pub lease_access: &'static str,
+    pub(crate) lease_access: &'static str,
 }
 
 impl Names {
     /// Applying objects with these names replaces an installation of kube-vip.
-    pub const KUBE_VIP: Self = Self {
+    pub(crate) const KUBE_VIP: Self = Self {
         daemon_set: "kube-vip-ds",
         configuration: "vipcast",
         account: "kube-vip",
@@ -36,7 +36,7 @@ impl Names {
         lease_access: "kube-vip-leases",
     };
     /// Those of `manifest services`, and of the chart with `servicesOnly`.
-    pub const SERVICES: Self = Self {
+    pub(crate) const SERVICES: Self = Self {
         daemon_set: "vipcast-services",
         configuration: "vipcast-services",
         account: "vipcast-services",

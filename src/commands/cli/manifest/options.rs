@@ -11,11 +11,11 @@ use super::objects::Names;
 use super::{ManifestKind, ManifestRequest, option_error, services};
 use crate::commands::cli::args::Flags;
 use crate::commands::cli::processes::SERVICES_SOCKET;
-use crate::settings::options::{
+use vipcast_settings::options::{
     ADDRESS, ANNOTATIONS, BGP, CONFIG_FILE, CONTROL_PLANE, CONTROL_SOCKET, HTTP, Kind, METAL, METALLB_NAMESPACE,
     OPTIONS, SERVICES, SERVICES_NAMESPACE, Spec, Support, VIP,
 };
-use crate::settings::{ConfigErrors, Origin, RawConfig, go_bool};
+use vipcast_settings::{ConfigErrors, Origin, RawConfig, go_bool};
 
 /// The metrics address of a Services-only instance.
 const SERVICES_HTTP: &str = ":2113";
@@ -24,25 +24,25 @@ const DEFAULT_NAMESPACE: &str = "kube-system";
 
 /// All options of one manifest.
 pub(super) struct Options<'a> {
-    pub request: &'a ManifestRequest,
-    pub image: Image,
+    pub(crate) request: &'a ManifestRequest,
+    pub(crate) image: Image,
     /// Flags and variables, without the configuration file.
-    pub raw: RawConfig,
+    pub(crate) raw: RawConfig,
     /// `raw` combined with the configuration file, once per override; empty if no file was read.
     variants: Vec<RawConfig>,
     /// Set if reading the configuration file failed.
-    pub file_warning: Option<String>,
+    pub(crate) file_warning: Option<String>,
 }
 
 impl<'a> Options<'a> {
     /// Collects the flags and variables.
-    pub fn new(request: &'a ManifestRequest, flags: Flags, variables: Vec<(String, String)>) -> Self {
+    pub(crate) fn new(request: &'a ManifestRequest, flags: Flags, variables: Vec<(String, String)>) -> Self {
         let image = Image::new(request.image.as_deref());
         Self { request, image, raw: RawConfig::new(flags, variables), variants: Vec::new(), file_warning: None }
     }
 
     /// Adds the settings of the configuration file. kube-vip interprets files differently, so its image gets none.
-    pub fn with_file(mut self, read: ReadFile<'_>) -> Self {
+    pub(crate) fn with_file(mut self, read: ReadFile<'_>) -> Self {
         if let Some(path) = self.raw.file_path()
             && self.is_vipcast()
         {
@@ -65,7 +65,7 @@ impl<'a> Options<'a> {
     ///
     /// # Errors
     /// If a boolean is invalid, or the control plane has no VIP. Neither vipcast nor kube-vip would start.
-    pub fn for_workload(
+    pub(crate) fn for_workload(
         request: &'a ManifestRequest,
         mut flags: Flags,
         variables: Vec<(String, String)>,
@@ -128,76 +128,76 @@ impl<'a> Options<'a> {
     }
 
     /// Whether the command is `manifest services`.
-    pub const fn is_services_bundle(&self) -> bool {
+    pub(crate) const fn is_services_bundle(&self) -> bool {
         matches!(self.request.what, ManifestKind::Services { .. })
     }
 
-    pub const fn names(&self) -> &'static Names {
+    pub(crate) const fn names(&self) -> &'static Names {
         if self.is_services_bundle() { &Names::SERVICES } else { &Names::KUBE_VIP }
     }
 
     /// Whether the pods leave the BGP sessions of control-plane nodes to the process that serves their VIP.
-    pub fn avoids_control_plane(&self) -> bool {
+    pub(crate) fn avoids_control_plane(&self) -> bool {
         self.is_services_bundle() && self.is_on(&BGP) && !self.request.taint
     }
 
     /// Every configuration that a pod may run with.
-    pub fn configurations(&self) -> &[RawConfig] {
+    pub(crate) fn configurations(&self) -> &[RawConfig] {
         if self.has_read_file() { &self.variants } else { std::slice::from_ref(&self.raw) }
     }
 
     /// Whether a flag or a variable sets the option. The configuration file does not count.
-    pub fn is_set_by_flag_or_variable(&self, spec: &'static Spec) -> bool {
+    pub(crate) fn is_set_by_flag_or_variable(&self, spec: &'static Spec) -> bool {
         self.raw.get(spec).origin != Origin::Default
     }
 
     /// Whether the flag, variable or default is non-empty. The configuration file does not count.
-    pub fn has_value(&self, spec: &'static Spec) -> bool {
+    pub(crate) fn has_value(&self, spec: &'static Spec) -> bool {
         !self.raw.get(spec).text.is_empty()
     }
 
     /// The explicit values of an option on all nodes, including those from the file.
-    pub fn values(&self, spec: &'static Spec) -> Vec<&str> {
+    pub(crate) fn values(&self, spec: &'static Spec) -> Vec<&str> {
         let values = self.configurations().iter().map(|raw| raw.get(spec));
         values.filter(|value| value.origin != Origin::Default).map(|value| value.text).collect()
     }
 
     /// The first of [`Self::values`]. A value that is set for all nodes precedes those of overrides.
-    pub fn first_value(&self, spec: &'static Spec) -> Option<&str> {
+    pub(crate) fn first_value(&self, spec: &'static Spec) -> Option<&str> {
         self.values(spec).first().copied()
     }
 
     /// The value or default of an option on each node.
-    pub fn values_or_default(&self, spec: &'static Spec) -> BTreeSet<&str> {
+    pub(crate) fn values_or_default(&self, spec: &'static Spec) -> BTreeSet<&str> {
         self.configurations().iter().map(|raw| raw.get(spec).text).collect()
     }
 
     /// Whether a switch is enabled on any node, including by the configuration file.
-    pub fn is_on(&self, spec: &'static Spec) -> bool {
+    pub(crate) fn is_on(&self, spec: &'static Spec) -> bool {
         self.configurations().iter().any(|raw| go_bool(raw.get(spec).text) == Some(true))
     }
 
     /// Whether the pods run vipcast rather than kube-vip.
-    pub fn is_vipcast(&self) -> bool {
+    pub(crate) fn is_vipcast(&self) -> bool {
         self.image.is_vipcast()
     }
 
-    pub fn has_config_file(&self) -> bool {
+    pub(crate) fn has_config_file(&self) -> bool {
         self.is_set_by_flag_or_variable(&CONFIG_FILE)
     }
 
     /// Whether the settings of the configuration file are known.
-    pub fn has_read_file(&self) -> bool {
+    pub(crate) fn has_read_file(&self) -> bool {
         !self.variants.is_empty()
     }
 
     /// Whether vipcast will use a configuration file that could not be read or parsed here.
-    pub fn has_unread_file(&self) -> bool {
+    pub(crate) fn has_unread_file(&self) -> bool {
         self.file_warning.is_some()
     }
 
     /// The switch of an enabled kube-vip mode that vipcast does not support.
-    pub fn unsupported_mode(&self) -> Option<&'static Spec> {
+    pub(crate) fn unsupported_mode(&self) -> Option<&'static Spec> {
         // This class marks the switches that turn on such a mode.
         let mut unsupported_switches =
             OPTIONS.iter().copied().filter(|spec| matches!(spec.support, Support::EnablesUnsupported(_)));
@@ -205,31 +205,31 @@ impl<'a> Options<'a> {
     }
 
     /// Whether the pods run vipcast in a mode that it supports, so that its validation and its RBAC rules apply.
-    pub fn runs_supported_mode(&self) -> bool {
+    pub(crate) fn runs_supported_mode(&self) -> bool {
         self.is_vipcast() && self.unsupported_mode().is_none()
     }
 
-    pub fn has_services(&self) -> bool {
+    pub(crate) fn has_services(&self) -> bool {
         self.is_on(&SERVICES) || self.has_metallb()
     }
 
     /// Whether any node reads MetalLB's objects.
-    pub fn has_metallb(&self) -> bool {
+    pub(crate) fn has_metallb(&self) -> bool {
         !self.metallb_namespaces().is_empty()
     }
 
     /// The namespaces from which the nodes read MetalLB's objects.
-    pub fn metallb_namespaces(&self) -> BTreeSet<&str> {
+    pub(crate) fn metallb_namespaces(&self) -> BTreeSet<&str> {
         self.values(&METALLB_NAMESPACE).into_iter().filter(|name| !name.is_empty()).collect()
     }
 
     /// Whether Node annotations or Equinix Metal supply the BGP settings at run time.
-    pub fn has_provider(&self) -> bool {
+    pub(crate) fn has_provider(&self) -> bool {
         self.first_value(&ANNOTATIONS).is_some() || self.is_on(&METAL)
     }
 
     /// The namespace of the generated objects. As in kube-vip, it is the one that is watched for Services.
-    pub fn namespace(&self) -> &str {
+    pub(crate) fn namespace(&self) -> &str {
         // Never from the file: moving the pod would move its Lease.
         if self.has_value(&SERVICES_NAMESPACE) { self.raw.get(&SERVICES_NAMESPACE).text } else { DEFAULT_NAMESPACE }
     }

@@ -5,7 +5,7 @@ use k8s_openapi::api::core::v1::{ExecAction, Probe};
 use super::options::Options;
 use super::to_strings;
 use crate::commands::cli::processes::SOCKET_OFF;
-use crate::settings::options::CONTROL_SOCKET;
+use vipcast_settings::options::CONTROL_SOCKET;
 
 /// Longer than the 5 s for which `status` waits for the daemon, so that a failed probe shows that command's error.
 const PROBE_TIMEOUT_SECONDS: i32 = 6;

@@ -17,9 +17,9 @@ use self::rules::{
 };
 use super::options::Options;
 use super::{Manifest, to_strings, yaml};
-use crate::controller::metallb::Kind;
 use crate::daemon::checks::cilium;
-use crate::settings::options::{SERVICES_NAMESPACE, SERVICES_POOL};
+use vipcast_controller::metallb::Kind;
+use vipcast_settings::options::{SERVICES_NAMESPACE, SERVICES_POOL};
 
 const RBAC: &str = "rbac.authorization.k8s.io";
 

@@ -7,8 +7,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::options::Options;
-use crate::settings::options::{ARP, DDNS, LB_METHOD, SERVICES};
-use crate::settings::{
+use vipcast_settings::options::{ARP, DDNS, LB_METHOD, SERVICES};
+use vipcast_settings::{
     Checked, Command, Config, ConfigErrors, Diagnostic, GRACE_PERIOD, HostFacts, LeaseStoreKind, SHUTDOWN_ALLOWANCE,
     check, shutdown,
 };
@@ -21,17 +21,17 @@ const MAX_GRACEFUL_SHUTDOWN: Duration = Duration::from_secs(60);
 /// What the pod must provide so that vipcast works on every node.
 pub(super) struct Requirements {
     /// The Linux capabilities to add.
-    pub capabilities: BTreeSet<&'static str>,
+    pub(crate) capabilities: BTreeSet<&'static str>,
     /// Whether to mount a kubeconfig. A pod that does not use Kubernetes must not wait for that file.
-    pub needs_kubeconfig: bool,
+    pub(crate) needs_kubeconfig: bool,
     /// Whether to run privileged, because kube-vip's masquerading writes to /proc/sys.
-    pub is_privileged: bool,
+    pub(crate) is_privileged: bool,
     /// `terminationGracePeriodSeconds`.
-    pub grace_seconds: u64,
+    pub(crate) grace_seconds: u64,
     /// The findings of the validation that do not prevent a manifest.
-    pub warnings: Vec<String>,
+    pub(crate) warnings: Vec<String>,
     /// The options without effect. `None` if no configuration has been validated.
-    pub notes: Option<Vec<Diagnostic>>,
+    pub(crate) notes: Option<Vec<Diagnostic>>,
 }
 
 impl Requirements {
@@ -39,7 +39,7 @@ impl Requirements {
     ///
     /// # Errors
     /// If vipcast would reject the options on every node.
-    pub fn derive(options: &Options<'_>) -> Result<Self, ConfigErrors> {
+    pub(crate) fn derive(options: &Options<'_>) -> Result<Self, ConfigErrors> {
         let mut requirements = Self {
             capabilities: ["NET_ADMIN"].into(),
             needs_kubeconfig: true,

@@ -9,11 +9,11 @@ use serde::Serialize;
 use super::image::Image;
 use super::options::Options;
 use super::{Manifest, ManifestRequest, option_error, to_strings, yaml};
-use crate::settings::options::{
+use vipcast_settings::options::{
     ADD_PEERS, ARP, INTERFACE, LB_BACKENDS, LB_BIND, LB_NAME, LB_PORT, LB_TYPE, LOCAL_PEER, MEMBER_KEY, REMOTE_PEERS,
     SINGLE_NODE, START_AS_LEADER, Spec, VIP,
 };
-use crate::settings::{ConfigErrors, listed};
+use vipcast_settings::{ConfigErrors, listed};
 
 /// The configuration file's path, on the node and in the pod.
 const CONFIG: &str = "/etc/kube-vip/config.yaml";

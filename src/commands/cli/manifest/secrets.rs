@@ -10,13 +10,13 @@ use super::files::{dedicated_directory, operator_secret_files};
 use super::image::Image;
 use super::options::Options;
 use super::{ManifestKind, option_error};
-use crate::settings::hooks::Url;
-use crate::settings::options::{
+use vipcast_settings::hooks::Url;
+use vipcast_settings::options::{
     BGP_PEER_OPTIONS, BGP_PEERS, GAIN_BODY, GAIN_COMMAND, GAIN_URL, HEALTH_COMMAND, Kind, LOSS_BODY, LOSS_COMMAND,
     LOSS_URL, METAL, METAL_AUTH_TOKEN, METAL_KEY, METAL_KEY_FILE, METAL_PROJECT_ID, OPTIONS, PEER_ADDRESS, PEER_PASS,
     PEER_PASS_FILE, PROVIDER_CONFIG, Spec,
 };
-use crate::settings::{ConfigErrors, with_password_file, without_passwords};
+use vipcast_settings::{ConfigErrors, with_password_file, without_passwords};
 
 /// The directory of the secret files, on the node and in the container.
 pub(in crate::commands) const SECRET_DIRECTORY: &str = "/etc/kubernetes/vipcast";
@@ -47,7 +47,7 @@ pub(super) struct Secrets {
     /// The changes to the options, by flag.
     substitutions: BTreeMap<&'static str, Substitution>,
     /// The files that the operator must create in [`SECRET_DIRECTORY`]: a description of the content, by file name.
-    pub files: BTreeMap<String, String>,
+    pub(crate) files: BTreeMap<String, String>,
     /// The paths of the files that options already name, by file name. A DaemonSet mounts them from the same Secret.
     operator_files: BTreeMap<String, String>,
     /// The options whose secrets stay in the manifest on request.
@@ -59,7 +59,7 @@ impl Secrets {
     ///
     /// # Errors
     /// If the peer list is invalid, or the image cannot read password files.
-    pub fn extract(options: &Options<'_>) -> Result<Self, ConfigErrors> {
+    pub(crate) fn extract(options: &Options<'_>) -> Result<Self, ConfigErrors> {
         let mut secrets = Self::default();
         if options.request.password_in_manifest == Some(true) {
             let with_secret = OPTIONS.iter().filter(|spec| holds_secret(options, spec));
@@ -101,7 +101,7 @@ impl Secrets {
     ///
     /// # Errors
     /// If two files would have the same key.
-    pub fn add_operator_files(&mut self, options: &Options<'_>) -> Result<(), ConfigErrors> {
+    pub(crate) fn add_operator_files(&mut self, options: &Options<'_>) -> Result<(), ConfigErrors> {
         // A static pod mounts them from the node.
         if options.request.what == ManifestKind::Pod {
             return Ok(());
@@ -128,7 +128,7 @@ impl Secrets {
         Ok(())
     }
 
-    pub fn substitution(&self, spec: &Spec) -> Option<&Substitution> {
+    pub(crate) fn substitution(&self, spec: &Spec) -> Option<&Substitution> {
         self.substitutions.get(spec.flag)
     }
 
@@ -201,7 +201,7 @@ impl Secrets {
     }
 
     /// The notes and warnings for the operator. They contain no secrets.
-    pub fn notes(&self, options: &Options<'_>) -> Vec<String> {
+    pub(crate) fn notes(&self, options: &Options<'_>) -> Vec<String> {
         let mut notes = self.instructions(options);
         if !self.files.is_empty() {
             notes.push(format!(

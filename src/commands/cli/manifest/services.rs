@@ -7,12 +7,12 @@ use k8s_openapi::api::core::v1::ConfigMap;
 use super::options::Options;
 use super::rbac::{self, Scope, object_meta};
 use super::{Manifest, generate_workload, option_error, yaml};
-use crate::controller::pools::config_map::{Pool, entries};
-use crate::controller::pools::model::range::{RangeError, size_warning};
-use crate::settings::options::{
+use vipcast_controller::pools::config_map::{Pool, entries};
+use vipcast_controller::pools::model::range::{RangeError, size_warning};
+use vipcast_settings::options::{
     ARP, BGP, CONTROL_PLANE, INTERFACE, METALLB_NAMESPACE, SERVICES, SERVICES_INTERFACE, SERVICES_POOL, Spec, TABLE,
 };
-use crate::settings::{ConfigErrors, Diagnostic, PoolName};
+use vipcast_settings::{ConfigErrors, Diagnostic, PoolName};
 
 /// It differs from `kubevip`, which the operator may have written for kube-vip-cloud-provider.
 const DEFAULT_POOL: &str = "vipcast-pool";

@@ -5,8 +5,8 @@ use serde_json::{Value, json};
 use super::{Manifest, generate};
 use crate::commands::cli::args::{Action, parse};
 use crate::commands::cli::file::ReadError;
-use crate::settings::ConfigErrors;
-use crate::settings::options::{Kind, OPTIONS};
+use vipcast_settings::ConfigErrors;
+use vipcast_settings::options::{Kind, OPTIONS};
 
 /// The output or the errors for a command line.
 fn generated(line: &[&str], variables: &[(&str, &str)]) -> Result<Manifest, ConfigErrors> {

@@ -4,7 +4,7 @@ use clap::{Arg, ArgAction, ArgMatches, Command as Clap};
 use serde_json::{Value, json};
 
 use super::yaml;
-use crate::settings::{PoolName, is_dns_subdomain};
+use vipcast_settings::{PoolName, is_dns_subdomain};
 
 pub(in crate::commands::cli) const NAME: &str = "viewer";
 /// The name of every generated object, and of the default group.

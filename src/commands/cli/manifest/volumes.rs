@@ -16,10 +16,10 @@ use super::secrets::{OBJECT_NAME, SECRET_DIRECTORY, Secrets};
 use super::{ManifestKind, option_error};
 use crate::commands::cli::file::ReadError;
 use crate::commands::cli::processes::SOCKET_OFF;
-use crate::integrations::kube::RANCHER_KUBECONFIGS;
-use crate::settings::ConfigErrors;
-use crate::settings::hooks::Program;
-use crate::settings::options::{
+use vipcast_integrations::kube::RANCHER_KUBECONFIGS;
+use vipcast_settings::ConfigErrors;
+use vipcast_settings::hooks::Program;
+use vipcast_settings::options::{
     CONFIG_FILE, CONTROL_SOCKET, GAIN_COMMAND, HEALTH_COMMAND, KUBECONFIG, LOSS_COMMAND, PROVIDER_CONFIG, Spec,
 };
 

@@ -2,7 +2,7 @@
 
 use serde::Serialize;
 
-use crate::base::text::escape;
+use vipcast_base::text::escape;
 
 /// Serializes one document with a trailing newline. Ambiguous strings ("off", "6443", "1e3") are quoted, and long ones
 /// are not folded.

@@ -3,9 +3,9 @@ use std::fs;
 use super::*;
 use crate::commands::preflight::Verdict;
 use crate::daemon::status::document::Vip;
-use crate::settings::options::OPTIONS;
-use crate::settings::testing::facts;
-use crate::settings::{Command, RawConfig, check};
+use vipcast_settings::options::OPTIONS;
+use vipcast_settings::testing::facts;
+use vipcast_settings::{Command, RawConfig, check};
 
 const VIP: &str = "192.0.2.40";
 const TYPO: &str = "192.0.2.4";

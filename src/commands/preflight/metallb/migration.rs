@@ -7,14 +7,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 
-use crate::base::annotations::INTERFACE;
-use crate::base::inventory::Inventory;
-use crate::base::vip::ObjectName;
 use crate::commands::preflight::{Check, Verdict};
-use crate::controller::metallb::Object;
-use crate::controller::metallb::forecast::{self, Forecast, Outcome, Protocol, Rejection, Snapshot};
-use crate::controller::pools::node_addresses::PORTS_ANNOTATION;
-use crate::settings::{Config, ServicesConfig, go_bool, shortened};
+use vipcast_base::annotations::INTERFACE;
+use vipcast_base::inventory::Inventory;
+use vipcast_base::vip::ObjectName;
+use vipcast_controller::metallb::Object;
+use vipcast_controller::metallb::forecast::{self, Forecast, Outcome, Protocol, Rejection, Snapshot};
+use vipcast_controller::pools::node_addresses::PORTS_ANNOTATION;
+use vipcast_settings::{Config, ServicesConfig, go_bool, shortened};
 
 const MAX_NAMED_NODES: usize = 5;
 const EXCLUDED: &str = "the label node.kubernetes.io/exclude-from-external-load-balancers applies";

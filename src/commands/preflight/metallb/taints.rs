@@ -6,8 +6,8 @@ use serde_json::Value;
 
 use super::migration::Present;
 use crate::commands::preflight::Check;
-use crate::controller::metallb::Object;
-use crate::settings::options::{CONFIG_FILE, METALLB_NAMESPACE};
+use vipcast_controller::metallb::Object;
+use vipcast_settings::options::{CONFIG_FILE, METALLB_NAMESPACE};
 
 /// Selects the DaemonSets of the generated manifests and of the chart.
 pub(super) const DAEMON_SETS: &str =

@@ -2,8 +2,8 @@ use serde_json::json;
 
 use super::*;
 use crate::commands::preflight::Verdict;
-use crate::settings::options::OPTIONS;
-use crate::settings::{Command, HostFacts, RawConfig, check};
+use vipcast_settings::options::OPTIONS;
+use vipcast_settings::{Command, HostFacts, RawConfig, check};
 
 const IGNORE_LABEL: (&str, &str) = ("servicesHonorExcludeLabel", "false");
 const KEPT: &str = "ok: with vipcast on every node, 1 addresses are kept and 1 announced";

@@ -8,12 +8,12 @@ use std::time::Duration;
 use tokio::task::{block_in_place, spawn_blocking};
 
 use super::ledger::Routing;
-use crate::base::clock::{now, timeout_at};
-use crate::base::time::Instant;
-use crate::host::net::relay::{Connection, Plan, Probe, Relay, prompt};
-use crate::host::net::vxlan::Hop;
-use crate::host::net::{StepError, conntrack};
-use crate::ownership::placement::plan::Node;
+use vipcast_base::time::Instant;
+use vipcast_host::net::relay::{Connection, Plan, Probe, Relay, prompt};
+use vipcast_host::net::vxlan::Hop;
+use vipcast_host::net::{StepError, conntrack};
+use vipcast_ownership_core::placement::plan::Node;
+use vipcast_runtime::clock::{now, timeout_at};
 
 pub(super) const PROBE_INTERVAL: Duration = Duration::from_millis(200);
 /// A carrier is gone after this many probes without a reply. They are counted, so a stall of this process ends nothing.

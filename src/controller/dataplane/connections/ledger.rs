@@ -8,10 +8,10 @@ use std::time::Duration;
 use ipnetwork::IpNetwork;
 use serde::{Deserialize, Serialize};
 
-use crate::base::keyed::Map;
-use crate::host::net::relay::{Plan, Start};
-use crate::host::net::vxlan::Hop;
-use crate::ownership::placement::plan::{Entry, Node};
+use vipcast_base::keyed::Map;
+use vipcast_host::net::relay::{Plan, Start};
+use vipcast_host::net::vxlan::Hop;
+use vipcast_ownership_core::placement::plan::{Entry, Node};
 
 /// The number of carriers of one address that a segment visits.
 pub(super) const MAX_CARRIERS: usize = 16;

@@ -12,15 +12,15 @@ use kube::ResourceExt as _;
 use serde::{Deserialize, Serialize};
 
 use super::ledger::Carried;
-use crate::base::call::CallError;
-use crate::base::clock::{now, sleep_until};
-use crate::base::publish;
-use crate::base::vip::ObjectName;
-use crate::controller::inputs::reservations::write_record;
-use crate::controller::writer::service_api::REQUEST_TIMEOUT;
-use crate::integrations::kube::follow::ListError;
-use crate::integrations::kube::{Endpoints, Selector, WatchScope, WatchUpdate, Watcher};
-use crate::ownership::election::store::LeaseStore;
+use crate::inputs::reservations::write_record;
+use crate::writer::service_api::REQUEST_TIMEOUT;
+use vipcast_base::call::CallError;
+use vipcast_base::vip::ObjectName;
+use vipcast_integrations::kube::follow::ListError;
+use vipcast_integrations::kube::{Endpoints, Selector, WatchScope, WatchUpdate, Watcher};
+use vipcast_ownership::election::store::LeaseStore;
+use vipcast_runtime::clock::{now, sleep_until};
+use vipcast_runtime::publish;
 
 /// The label of these Leases, and the annotation with their [`Record`].
 const CONNECTIONS: &str = "vipcast.io/connections";

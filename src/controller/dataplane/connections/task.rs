@@ -16,27 +16,27 @@ use super::kernel::{Kernel, PROBE_INTERVAL};
 use super::ledger::{Announcement, Carried, Kept, Ledger, MAX_CARRIERS, Routing, WallTime};
 use super::records::{self, Desired, Record, Records};
 use super::{Lifecycle, Moves};
-use crate::base::clock::{Timer, now, wall};
-use crate::base::findings::{Code, Finding, Findings, Kind};
-use crate::base::inventory::Inventory;
-use crate::base::keyed::Map;
-use crate::base::observed::AnnouncerState;
-use crate::base::publish::{self, Receiver, Sender};
-use crate::base::publisher::Publisher;
-use crate::base::tasks::Tasks;
-use crate::base::time::Instant;
-use crate::base::vip::{Nodes, ObjectName, Vip};
-use crate::controller::dataplane::effects::{Effects, OpenConnections};
-use crate::controller::reconcile::{Reconciled, ServiceVerdict};
-use crate::controller::request::KeepConnections;
-use crate::host::net::relay::{self, Plan};
-use crate::host::net::vxlan::Hop;
-use crate::host::net::{Keeper, Link, Links, Ruleset, StepError, conntrack};
-use crate::integrations::kube::Endpoints;
-use crate::integrations::kube::nodes::NodeAddresses;
-use crate::ownership::election::store::SharedStore;
-use crate::protocols::bgp::{PeerKey, PeerStatus};
-use crate::settings::KeepConnectionsConfig;
+use crate::dataplane::effects::{Effects, OpenConnections};
+use crate::reconcile::{Reconciled, ServiceVerdict};
+use crate::request::KeepConnections;
+use vipcast_base::findings::{Code, Finding, Findings, Kind};
+use vipcast_base::inventory::Inventory;
+use vipcast_base::keyed::Map;
+use vipcast_base::observed::AnnouncerState;
+use vipcast_base::time::Instant;
+use vipcast_base::vip::{Nodes, ObjectName, Vip};
+use vipcast_host::net::relay::{self, Plan};
+use vipcast_host::net::vxlan::Hop;
+use vipcast_host::net::{Keeper, Link, Links, Ruleset, StepError, conntrack};
+use vipcast_integrations::kube::Endpoints;
+use vipcast_integrations::kube::nodes::NodeAddresses;
+use vipcast_ownership::election::store::SharedStore;
+use vipcast_protocols::bgp::{PeerKey, PeerStatus};
+use vipcast_runtime::clock::{Timer, now, wall};
+use vipcast_runtime::publish::{self, Receiver, Sender};
+use vipcast_runtime::publisher::Publisher;
+use vipcast_runtime::tasks::Tasks;
+use vipcast_settings::KeepConnectionsConfig;
 
 const UNREACHABLE: Code = Code::new("connections_unreachable");
 const FAILED: Code = Code::new("connections_not_kept");
@@ -48,25 +48,25 @@ const COUNT_INTERVAL: Duration = Duration::from_secs(1);
 const COUNT_REST_FACTOR: u32 = 20;
 
 /// What the task is built from.
-pub(in crate::controller) struct Inputs {
-    pub(in crate::controller) config: KeepConnectionsConfig,
+pub(crate) struct Inputs {
+    pub(crate) config: KeepConnectionsConfig,
     /// Whether replies depend on the rules of `--symmetricReturnPath`, which end with the process.
-    pub(in crate::controller) has_return_path: bool,
-    pub(in crate::controller) node: String,
-    pub(in crate::controller) api: Endpoints,
+    pub(crate) has_return_path: bool,
+    pub(crate) node: String,
+    pub(crate) api: Endpoints,
     /// The Lease with this node's record.
-    pub(in crate::controller) lease: ObjectName,
-    pub(in crate::controller) store: SharedStore,
-    pub(in crate::controller) reconciled: Receiver<Reconciled>,
-    pub(in crate::controller) announcer: Receiver<AnnouncerState>,
-    pub(in crate::controller) peers: Receiver<BTreeMap<PeerKey, PeerStatus>>,
-    pub(in crate::controller) links: Receiver<Links>,
-    pub(in crate::controller) nodes: Receiver<NodeAddresses>,
-    pub(in crate::controller) inventory: Receiver<Option<Arc<Inventory>>>,
-    pub(in crate::controller) effects: Sender<Effects>,
+    pub(crate) lease: ObjectName,
+    pub(crate) store: SharedStore,
+    pub(crate) reconciled: Receiver<Reconciled>,
+    pub(crate) announcer: Receiver<AnnouncerState>,
+    pub(crate) peers: Receiver<BTreeMap<PeerKey, PeerStatus>>,
+    pub(crate) links: Receiver<Links>,
+    pub(crate) nodes: Receiver<NodeAddresses>,
+    pub(crate) inventory: Receiver<Option<Arc<Inventory>>>,
+    pub(crate) effects: Sender<Effects>,
     /// The addresses that have left this node, but whose replies it still sends.
-    pub(in crate::controller) carried: Sender<BTreeSet<IpAddr>>,
-    pub(in crate::controller) findings: Sender<Findings>,
+    pub(crate) carried: Sender<BTreeSet<IpAddr>>,
+    pub(crate) findings: Sender<Findings>,
 }
 
 /// The result of counting this node's connections.

@@ -9,14 +9,14 @@ use std::net::IpAddr;
 
 use ipnetwork::IpNetwork;
 
-use crate::base::annotations::ALL_NODES;
-use crate::base::message::Message;
-use crate::controller::dataplane::effects::{EgressState, Problem, Treatment};
-use crate::controller::dataplane::locator::Location;
-use crate::controller::request::egress::{Assignment, Pods};
-use crate::controller::request::needs::{Holder, ServiceRef};
-use crate::host::net::egress::{Hop, Peer, Plan, Policy, Route};
-use crate::settings::EgressConfig;
+use crate::dataplane::effects::{EgressState, Problem, Treatment};
+use crate::dataplane::locator::Location;
+use crate::request::egress::{Assignment, Pods};
+use crate::request::needs::{Holder, ServiceRef};
+use vipcast_base::annotations::ALL_NODES;
+use vipcast_base::message::Message;
+use vipcast_host::net::egress::{Hop, Peer, Plan, Policy, Route};
+use vipcast_settings::EgressConfig;
 
 /// Link-local, multicast and broadcast destinations.
 const UNROUTED: [&str; 5] = ["169.254.0.0/16", "224.0.0.0/4", "255.255.255.255/32", "fe80::/10", "ff00::/8"];
@@ -308,9 +308,9 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::base::vip::ObjectName;
-    use crate::controller::request::egress::EgressRequest;
-    use crate::controller::request::needs::Target;
+    use crate::request::egress::EgressRequest;
+    use crate::request::needs::Target;
+    use vipcast_base::vip::ObjectName;
 
     const VIP: &str = "10.0.0.80";
     const PODS: [(&str, &str); 2] = [("10.244.1.5", "n1"), ("10.244.2.5", "n2")];

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::base::time::Instant;
+use vipcast_base::time::Instant;
 
 /// How often the tunnel is probed.
 pub(super) const PROBE_INTERVAL: Duration = Duration::from_secs(1);

@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use crate::base::keyed::Set;
-use crate::base::vip::Vip;
-use crate::controller::index::Index;
-use crate::controller::reconcile::{DesiredServices, ServiceVerdict};
-use crate::host::net::Allowed;
+use crate::index::Index;
+use crate::reconcile::{DesiredServices, ServiceVerdict};
+use vipcast_base::keyed::Set;
+use vipcast_base::vip::Vip;
+use vipcast_host::net::Allowed;
 
 /// The accepted ports of each address. An address without any is not filtered.
 ///
@@ -95,8 +95,8 @@ impl OpenPorts {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::controller::reconcile::tests::{host, name, object, services};
-    use crate::settings::Election;
+    use crate::reconcile::tests::{host, name, object, services};
+    use vipcast_settings::Election;
 
     #[test]
     fn ports_follow_the_services_of_an_address_and_stay_until_it_is_unbound() {
@@ -105,7 +105,7 @@ mod tests {
         let mut cache = services(Election::None, &objects, &[("web", &["n1"]), ("ssh", &["n1"])]);
         let bound = Set::from([Vip::new([10, 0, 0, 1].into())]);
         let mut ports = OpenPorts::default();
-        let mut numbers = |cache: &mut crate::controller::reconcile::ServiceCache, bound: &Set<Vip>| -> Vec<u16> {
+        let mut numbers = |cache: &mut crate::reconcile::ServiceCache, bound: &Set<Vip>| -> Vec<u16> {
             ports.update(&cache.reconcile(&host()).desired, bound);
             ports.allowed().iter().map(|allowed| allowed.port).collect()
         };

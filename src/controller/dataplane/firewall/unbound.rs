@@ -11,18 +11,20 @@ use std::time::Duration;
 
 use ipnetwork::IpNetwork;
 
-use crate::base::clock::{LazyTimer, now};
-use crate::base::findings::Findings;
-use crate::base::keyed::Set;
-use crate::base::observed::AnnouncerState;
-use crate::base::publish;
-use crate::base::time::Instant;
-use crate::base::vip::{Claim, Interface, Nodes, Owner, Role, Vip};
-use crate::controller::inputs::host::GATEWAY_POLL_INTERVAL;
-use crate::controller::reconcile::DesiredServices;
-use crate::host::net::tcp_sockets::{self, Selector, TcpSocket, TcpState};
-use crate::host::net::{Keeper, Link, Links, LoopLinks, Pings, Ruleset, index_of, is_routable, links_towards, uplinks};
-use crate::protocols::bgp::{BGP_PORT, PeerHost, PeerKey, PeerStatus};
+use crate::inputs::host::GATEWAY_POLL_INTERVAL;
+use crate::reconcile::DesiredServices;
+use vipcast_base::findings::Findings;
+use vipcast_base::keyed::Set;
+use vipcast_base::observed::AnnouncerState;
+use vipcast_base::time::Instant;
+use vipcast_base::vip::{Claim, Interface, Nodes, Owner, Role, Vip};
+use vipcast_host::net::tcp_sockets::{self, Selector, TcpSocket, TcpState};
+use vipcast_host::net::{
+    Keeper, Link, Links, LoopLinks, Pings, Ruleset, index_of, is_routable, links_towards, uplinks,
+};
+use vipcast_protocols::bgp::{BGP_PORT, PeerHost, PeerKey, PeerStatus};
+use vipcast_runtime::clock::{LazyTimer, now};
+use vipcast_runtime::publish;
 
 /// The least time between two updates, so that a burst of changes takes few transactions.
 const UPDATE_INTERVAL: Duration = Duration::from_millis(500);
@@ -31,18 +33,18 @@ const UPDATE_INTERVAL: Duration = Duration::from_millis(500);
 type Clients = BTreeSet<IpNetwork>;
 
 /// The task that keeps the rules in step with the addresses, and its inputs.
-pub(in crate::controller) struct UnboundTask {
-    pub(in crate::controller) answers_ping: bool,
-    pub(in crate::controller) desired: publish::Receiver<DesiredServices>,
-    pub(in crate::controller) announcer: publish::Receiver<AnnouncerState>,
-    pub(in crate::controller) links: publish::Receiver<Links>,
-    pub(in crate::controller) control_plane: publish::Receiver<Vec<IpAddr>>,
-    pub(in crate::controller) peers: publish::Receiver<BTreeMap<PeerKey, PeerStatus>>,
-    pub(in crate::controller) findings: publish::Sender<Findings>,
+pub(crate) struct UnboundTask {
+    pub(crate) answers_ping: bool,
+    pub(crate) desired: publish::Receiver<DesiredServices>,
+    pub(crate) announcer: publish::Receiver<AnnouncerState>,
+    pub(crate) links: publish::Receiver<Links>,
+    pub(crate) control_plane: publish::Receiver<Vec<IpAddr>>,
+    pub(crate) peers: publish::Receiver<BTreeMap<PeerKey, PeerStatus>>,
+    pub(crate) findings: publish::Sender<Findings>,
 }
 
 impl UnboundTask {
-    pub(in crate::controller) async fn run(mut self) {
+    pub(crate) async fn run(mut self) {
         // The tables are separate, so that a kernel without NAT still stops the loop.
         let guard = Keeper::start(&self.findings);
         let ping = Keeper::start(&self.findings);
@@ -327,9 +329,9 @@ fn ping_targets(links: &Links) -> Vec<IpAddr> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::vip::{Assignment, Via};
-    use crate::controller::reconcile::tests::{host, object, services};
-    use crate::settings::Election;
+    use crate::reconcile::tests::{host, object, services};
+    use vipcast_base::vip::{Assignment, Via};
+    use vipcast_settings::Election;
 
     fn networks(texts: &[&str]) -> Vec<IpNetwork> {
         texts.iter().map(|text| text.parse().unwrap()).collect()

@@ -9,17 +9,17 @@ use std::time::Duration;
 
 use futures::future::OptionFuture;
 
-use crate::base::clock::{now, sleep_until};
-use crate::base::keyed::{Map, Set};
-use crate::base::publish;
-use crate::base::schedule::Schedule;
-use crate::base::time::LogThrottle;
-use crate::base::vip::ObjectName;
-use crate::controller::index::AddressIndex;
-use crate::controller::reconcile::admission::ClusterReserved;
-use crate::controller::writer::view::View;
-use crate::controller::writer::watch::ViewWatch;
-use crate::host::net::{Error, Lan, Link, Links, Mac};
+use crate::index::AddressIndex;
+use crate::reconcile::admission::ClusterReserved;
+use crate::writer::view::View;
+use crate::writer::watch::ViewWatch;
+use vipcast_base::keyed::{Map, Set};
+use vipcast_base::schedule::Schedule;
+use vipcast_base::time::LogThrottle;
+use vipcast_base::vip::ObjectName;
+use vipcast_host::net::{Error, Lan, Link, Links, Mac};
+use vipcast_runtime::clock::{now, sleep_until};
+use vipcast_runtime::publish;
 
 /// The endpoints of a Service whose pods are running arrive within this time, which saves the probe.
 const FIRST_DELAY: Duration = Duration::from_millis(500);
@@ -32,7 +32,7 @@ const VACANT_INTERVAL: Duration = Duration::from_secs(60);
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 pub(crate) struct Prober {
-    pub(in crate::controller) inputs: ViewWatch,
+    pub(crate) inputs: ViewWatch,
     pub(crate) links: publish::Receiver<Links>,
     pub(crate) cluster: publish::Receiver<Option<ClusterReserved>>,
     /// The ARP packets per second that an interface may send.

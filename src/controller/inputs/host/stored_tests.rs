@@ -7,10 +7,10 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
 use k8s_openapi::jiff::Timestamp;
 use kube::client::Body;
 
-use crate::controller::inputs::reservations::{lease_name, list};
-use crate::controller::reconcile::ReservedBy;
-use crate::controller::reconcile::admission::ClusterReserved;
-use crate::settings::testing::config;
+use crate::inputs::reservations::{lease_name, list};
+use crate::reconcile::ReservedBy;
+use crate::reconcile::admission::ClusterReserved;
+use vipcast_settings::testing::config;
 
 #[tokio::test]
 async fn stored_reservations_are_read_whole() {

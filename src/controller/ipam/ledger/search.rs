@@ -4,14 +4,14 @@ use std::borrow::Cow;
 use std::net::IpAddr;
 
 use super::{Ledger, sharing_key_of};
-use crate::controller::pools::choice::{Applicant, Occupancy, choose};
-use crate::controller::pools::config_map::{AddressUsers, Allocation, Pool, PoolError, SearchOrder};
-use crate::controller::pools::model::Model;
-use crate::controller::pools::node_addresses::{NodePorts, NodeRefusal};
-use crate::controller::pools::renumbering::{Obstacle, Renumbering};
-use crate::controller::pools::{Pools, node_addresses};
-use crate::controller::reconcile::{ReservedBy, ServiceVerdict};
-use crate::controller::request::{AddressSource, ServiceRequest, has_family};
+use crate::pools::choice::{Applicant, Occupancy, choose};
+use crate::pools::config_map::{AddressUsers, Allocation, Pool, PoolError, SearchOrder};
+use crate::pools::model::Model;
+use crate::pools::node_addresses::{NodePorts, NodeRefusal};
+use crate::pools::renumbering::{Obstacle, Renumbering};
+use crate::pools::{Pools, node_addresses};
+use crate::reconcile::{ReservedBy, ServiceVerdict};
+use crate::request::{AddressSource, ServiceRequest, has_family};
 
 impl Ledger {
     /// `None` if the Service has its allocation already.

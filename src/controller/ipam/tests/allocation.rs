@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use super::*;
-use crate::base::annotations::{ADDRESSES, ALLOCATED, ALLOCATED_FROM, REPLACED, VIP_HOST};
-use crate::controller::ipam::Allocator;
-use crate::controller::ipam::ledger::PoolErrors;
-use crate::controller::ipam::source::PoolSource;
-use crate::controller::pools::model::Model;
-use crate::controller::pools::model::tests::pool;
-use crate::ownership::election::record::RESUMED;
+use crate::ipam::Allocator;
+use crate::ipam::ledger::PoolErrors;
+use crate::ipam::source::PoolSource;
+use crate::pools::model::Model;
+use crate::pools::model::tests::pool;
+use vipcast_base::annotations::{ADDRESSES, ALLOCATED, ALLOCATED_FROM, REPLACED, VIP_HOST};
+use vipcast_ownership_core::election::record::RESUMED;
 
 /// How long after a takeover a write of the previous holder can still be stored.
 const LATE_WRITE: Duration = Duration::from_millis(5500);

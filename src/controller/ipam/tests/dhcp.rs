@@ -8,12 +8,12 @@ use dhcproto::{Decodable as _, Encodable as _};
 use tokio::net::UdpSocket;
 
 use super::*;
-use crate::base::annotations::{
+use crate::ipam::DhcpLeaser;
+use vipcast_base::annotations::{
     ADDRESSES, DHCP_HOSTNAME, INTERFACE, LEASED_IPV4, LEASED_IPV6, MAC_ADDRESS, REQUESTED_IP,
 };
-use crate::base::time::Instant;
-use crate::controller::ipam::DhcpLeaser;
-use crate::host::namespace::{Neighbor, isolate};
+use vipcast_base::time::Instant;
+use vipcast_host::namespace::{Neighbor, isolate};
 
 /// What the server offers unless the client asks for another address.
 const OFFERED: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 100);

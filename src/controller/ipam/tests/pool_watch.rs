@@ -1,9 +1,9 @@
 //! What follows from each state of the pool ConfigMap.
 
 use super::*;
-use crate::base::findings::Findings;
-use crate::base::publisher::Publisher;
-use crate::controller::ipam::source::{not_found, watch_pool};
+use crate::ipam::source::{not_found, watch_pool};
+use vipcast_base::findings::Findings;
+use vipcast_runtime::publisher::Publisher;
 
 /// The pool after the first list with this response, its findings and its Events. The pool had a range before.
 async fn first_result(response: (u16, Value)) -> (Pool, Findings, Vec<&'static str>) {

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use super::*;
-use crate::base::annotations::{ADDRESSES, ALLOCATED, ALLOCATED_FROM, INTERFACE, PINNED, VIP_HOST};
-use crate::controller::ipam::recording::{AllocationWrite, WriteOutcome};
-use crate::controller::pools::config_map::Allocation;
-use crate::controller::pools::model::Model;
-use crate::controller::pools::model::tests::pool;
+use crate::ipam::recording::{AllocationWrite, WriteOutcome};
+use crate::pools::config_map::Allocation;
+use crate::pools::model::Model;
+use crate::pools::model::tests::pool;
+use vipcast_base::annotations::{ADDRESSES, ALLOCATED, ALLOCATED_FROM, INTERFACE, PINNED, VIP_HOST};
 
 fn config_map() -> Pools {
     Pools::ConfigMap(Arc::new(range("10.0.0.1-10.0.0.9")))

@@ -1,11 +1,11 @@
 //! The metrics of the pools follow the pools, the Services and the lease.
 
 use super::*;
-use crate::controller::ipam::source::PoolSource;
-use crate::controller::ipam::usage;
-use crate::controller::pools::model::Model;
-use crate::controller::pools::model::tests::pool;
-use crate::host::namespace::until;
+use crate::ipam::source::PoolSource;
+use crate::ipam::usage;
+use crate::pools::model::Model;
+use crate::pools::model::tests::pool;
+use vipcast_host::namespace::until;
 
 /// The sum of a gauge over all pools. `None` if it has no series.
 fn gauge(name: &str) -> Option<f64> {

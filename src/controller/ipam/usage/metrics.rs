@@ -1,10 +1,10 @@
-//! Exports the usage of the pools, under vipcast's metric names and under MetalLB's.
+//! Exports the usage of the pools, under vipcast's metric names and under MetalLB's. Pure.
 
 use prometheus::{GaugeVec, Opts, Registry};
 
 use super::Usages;
-use crate::base::ip_version::IpVersion;
-use crate::base::keyed::Change;
+use vipcast_base::ip_version::IpVersion;
+use vipcast_base::keyed::Change;
 
 /// The size of each pool and the number of its assigned addresses.
 struct Gauges {

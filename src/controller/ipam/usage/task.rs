@@ -4,14 +4,14 @@ use std::io;
 
 use super::metrics::PoolMetrics;
 use super::{UsageTracker, Usages};
-use crate::base::publish;
-use crate::base::vip::{Nodes, ObjectName};
-use crate::controller::ipam::source::PoolSource;
-use crate::controller::pools::Pools;
-use crate::controller::writer::ServiceWriter;
+use crate::ipam::source::PoolSource;
+use crate::pools::Pools;
+use crate::writer::ServiceWriter;
+use vipcast_base::vip::{Nodes, ObjectName};
+use vipcast_runtime::publish;
 
 /// Follows the pools and the Services until the process exits. `lease` is that of the allocator.
-pub(in crate::controller) async fn run(
+pub(crate) async fn run(
     mut source: PoolSource,
     writer: ServiceWriter,
     lease: ObjectName,

@@ -1,4 +1,4 @@
-//! One rendering: finds the addresses and Services whose inputs have changed, and computes each of them again.
+//! One rendering: finds the addresses and Services whose inputs have changed, and computes each of them again. Pure.
 //!
 //! Without an election, every node advertises every address, and routers spread the traffic by ECMP. A node *withholds*
 //! an address if the Service does not select it, or if it is unhealthy while another node that can serve it is not.
@@ -13,16 +13,16 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use super::{Context, InputTables, Output, RenderMode, RenderedService, ServiceOwner};
-use crate::base::annotations::NODE_SELECTOR;
-use crate::base::inventory::Inventory;
-use crate::base::vip::{Assignment, Claim, Nodes, ObjectName, Owner, Role, Vip};
-use crate::controller::findings::NO_ELIGIBLE_NODE;
-use crate::controller::reconcile::{ServiceVerdict, UnservedReason};
-use crate::ownership::placement::agent::Agent;
-use crate::ownership::placement::demand::Demand;
-use crate::ownership::placement::eligibility::{Candidate, Obstacle, explain};
-use crate::ownership::placement::plan::{Entry, Node, Phase};
-use crate::ownership::placement::report::Profile;
+use crate::findings::NO_ELIGIBLE_NODE;
+use crate::reconcile::{ServiceVerdict, UnservedReason};
+use vipcast_base::annotations::NODE_SELECTOR;
+use vipcast_base::inventory::Inventory;
+use vipcast_base::vip::{Assignment, Claim, Nodes, ObjectName, Owner, Role, Vip};
+use vipcast_ownership_core::placement::agent::Agent;
+use vipcast_ownership_core::placement::demand::Demand;
+use vipcast_ownership_core::placement::eligibility::{Candidate, Obstacle, explain};
+use vipcast_ownership_core::placement::plan::{Entry, Node, Phase};
+use vipcast_ownership_core::placement::report::Profile;
 
 /// The keys to render again.
 #[derive(Debug, Default)]

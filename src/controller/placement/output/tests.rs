@@ -6,19 +6,19 @@ use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 
 use super::*;
-use crate::base::annotations::{ADDRESSES, NODE_SELECTOR};
-use crate::base::inventory::NodeInfo;
-use crate::base::time::Instant;
-use crate::base::vip::FenceAttributes;
-use crate::controller::reconcile::ServiceCache;
-use crate::controller::reconcile::tests::{config, host, name, numbered_services, object, services};
-use crate::controller::request::Readiness;
-use crate::ownership::liveness::AnnounceMode;
-use crate::ownership::placement::agent::AgentSettings;
-use crate::ownership::placement::plan::Phase;
-use crate::ownership::placement::storage::StorageLimits;
-use crate::ownership::session::Fences;
-use crate::settings::Election;
+use crate::reconcile::ServiceCache;
+use crate::reconcile::tests::{config, host, name, numbered_services, object, services};
+use crate::request::Readiness;
+use vipcast_base::annotations::{ADDRESSES, NODE_SELECTOR};
+use vipcast_base::inventory::NodeInfo;
+use vipcast_base::time::Instant;
+use vipcast_base::vip::FenceAttributes;
+use vipcast_ownership_core::liveness::AnnounceMode;
+use vipcast_ownership_core::placement::agent::AgentSettings;
+use vipcast_ownership_core::placement::plan::Phase;
+use vipcast_ownership_core::placement::storage::StorageLimits;
+use vipcast_ownership_core::session::Fences;
+use vipcast_settings::Election;
 
 const PLAN: RenderMode = RenderMode::Plan { is_known: true, has_lease_follower: false };
 

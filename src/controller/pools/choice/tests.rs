@@ -1,9 +1,9 @@
 use std::sync::Arc;
 
 use super::*;
-use crate::controller::pools::model::PoolScope;
-use crate::controller::pools::model::tests::pool;
-use crate::controller::request::Port;
+use crate::pools::model::PoolScope;
+use crate::pools::model::tests::pool;
+use crate::request::Port;
 
 /// A Service in the namespace `shop`.
 #[derive(Clone)]

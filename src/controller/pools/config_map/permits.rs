@@ -9,9 +9,9 @@ use std::net::IpAddr;
 use serde_json::json;
 
 use super::{GLOBAL, Pool, entries};
-use crate::base::vip::ObjectName;
-use crate::settings::{PoolName, listed};
-use crate::wire::bgp::Community;
+use vipcast_base::vip::ObjectName;
+use vipcast_settings::{PoolName, listed};
+use vipcast_wire::bgp::Community;
 
 /// Stands for all VLANs, or all route options.
 const ANY: &str = "*";

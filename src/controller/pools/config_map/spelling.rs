@@ -1,16 +1,16 @@
-//! Names the entries of the pool ConfigMap that were probably meant for vipcast, but do not work as intended.
+//! Names the entries of the pool ConfigMap that were probably meant for vipcast, but do not work as intended. Pure.
 
 use super::permits::Permit;
 use super::{
     ALLOW_SHARE, CIDR, GLOBAL, INTERFACE, NODE_PORTS, Pool, PoolError, RANGE, RENUMBER, SEARCH_ORDER, SKIP_ENDS,
     STRICT, entries, is_pool_key,
 };
-use crate::base::findings::{Finding, Kind, Severity};
-use crate::base::message::Message;
-use crate::controller::findings::{INVALID_OBJECT, MAX_TYPO_DISTANCE, POOL_MISSING, from_message, similar};
-use crate::controller::pools::model::range::size_warning;
-use crate::controller::pools::node_addresses::ports_warning;
-use crate::settings::{PoolName, distance, shortened};
+use crate::findings::{INVALID_OBJECT, MAX_TYPO_DISTANCE, POOL_MISSING, from_message, similar};
+use crate::pools::model::range::size_warning;
+use crate::pools::node_addresses::ports_warning;
+use vipcast_base::findings::{Finding, Kind, Severity};
+use vipcast_base::message::Message;
+use vipcast_settings::{PoolName, distance, shortened};
 
 /// The keys that apply to all namespaces, with their valid values. Any value of `strict` has an effect.
 const GLOBAL_SETTINGS: [(&str, &[&str]); 3] =
@@ -36,7 +36,7 @@ const MAX_WARNINGS: usize = 8;
 
 impl Pool {
     /// What is wrong with the ConfigMap `name`, which has this data.
-    pub(crate) fn findings(&self, PoolName { namespace, name }: &PoolName) -> Vec<Finding> {
+    pub fn findings(&self, PoolName { namespace, name }: &PoolName) -> Vec<Finding> {
         let object = Kind::Pool.named(format!("{namespace}/{name}"));
         let mut findings = Vec::new();
         for (key, text) in self.data.iter().filter(|(key, _)| is_pool_key(key)) {
@@ -59,7 +59,7 @@ impl Pool {
     }
 
     /// The warnings that any tenant may read. The key of a permit can name a Service of another namespace.
-    pub(in crate::controller) fn warnings(&self) -> &[Message] {
+    pub(crate) fn warnings(&self) -> &[Message] {
         self.warnings.get_or_init(|| {
             let names_service = |key: &str| key.to_ascii_lowercase().starts_with("allow") && key.contains('.');
             let entries = self.data.iter().filter(|(key, _)| !names_service(key));
@@ -108,7 +108,7 @@ impl Pool {
     }
 
     /// Why the ConfigMap `name`, which has this data, has no pool for a namespace.
-    pub(in crate::controller) fn explain_missing(&self, name: &PoolName, namespace: &str) -> Message {
+    pub(crate) fn explain_missing(&self, name: &PoolName, namespace: &str) -> Message {
         let config_map = format!("ConfigMap {}/{}", name.namespace, name.name);
         if self.data.is_empty() {
             return Message::new(

@@ -1,16 +1,16 @@
-//! Parses ranges of addresses as people write them, and warns of those that are larger than they look.
+//! Parses ranges of addresses as people write them, and warns of those that are larger than they look. Pure.
 
 use std::net::IpAddr;
 
 use super::Range;
-use crate::base::message::Message;
+use vipcast_base::message::Message;
 
 /// The hyphens and dashes that word processors and web pages put in place of `-`.
 pub(crate) const DASHES: [char; 6] = ['\u{2010}', '\u{2011}', '\u{2012}', '\u{2013}', '\u{2014}', '\u{2212}'];
 
 /// Why a text is no range. The message follows the quoted text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum RangeError {
+pub enum RangeError {
     Malformed,
     Swapped { first: IpAddr, last: IpAddr },
 }
@@ -55,7 +55,7 @@ fn parse_last(first: IpAddr, text: &str) -> Option<IpAddr> {
 }
 
 /// Warns of a valid entry of a pool that probably has more addresses than intended.
-pub(crate) fn size_warning(entry: &str) -> Option<Message> {
+pub fn size_warning(entry: &str) -> Option<Message> {
     host_bits_warning(entry).or_else(|| span_warning(entry))
 }
 

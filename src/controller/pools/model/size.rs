@@ -1,14 +1,14 @@
-//! Counts the addresses of a pool without visiting them. The ranges of a ConfigMap's pool may overlap.
+//! Counts the addresses of a pool without visiting them. The ranges of a ConfigMap's pool may overlap. Pure.
 
 use super::{AddressPool, Range, number};
-use crate::base::ip_version::IpVersion;
+use vipcast_base::ip_version::IpVersion;
 
 /// The size of a /24.
 const BLOCK: u128 = 256;
 
 impl AddressPool {
     /// The number of addresses of a family.
-    pub(crate) fn size(&self, family: IpVersion) -> u128 {
+    pub fn size(&self, family: IpVersion) -> u128 {
         let ranges = merged(self.ranges_of(family).collect());
         ranges.into_iter().fold(0, |size, range| size.saturating_add(self.size_of(range)))
     }
@@ -45,7 +45,7 @@ fn merged(mut all: Vec<Range>) -> Vec<Range> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::controller::pools::model::tests::pool;
+    use crate::pools::model::tests::pool;
 
     #[test]
     fn the_size_is_the_number_of_addresses_that_a_search_finds() {

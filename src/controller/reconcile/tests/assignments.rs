@@ -1,8 +1,8 @@
 //! Tests that assigned addresses survive edits, and that new ones are validated.
 
 use super::*;
-use crate::base::annotations::{ALLOCATED, PINNED};
-use crate::controller::pools::config_map::AddressUsers;
+use crate::pools::config_map::AddressUsers;
+use vipcast_base::annotations::{ALLOCATED, PINNED};
 
 pub(super) fn pool(data: &[(&str, &str)]) -> Pool {
     Pool::new(data.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect())

@@ -2,8 +2,8 @@
 
 use super::assignments::{assigned, pool};
 use super::*;
-use crate::base::annotations::ALLOCATED;
-use crate::controller::request::{Ingress, LEASED};
+use crate::request::{Ingress, LEASED};
+use vipcast_base::annotations::ALLOCATED;
 
 /// A Service that vipcast serves at 10.0.0.`last`, and whose annotation now has `text`.
 fn edited(name: &str, last: u8, text: &str) -> ServiceObject {

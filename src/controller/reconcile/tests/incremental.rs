@@ -4,10 +4,10 @@ use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 
 use super::*;
-use crate::base::annotations::{ALLOCATED, EGRESS, FLUSH, VIP_HOST, VLAN};
-use crate::controller::reconcile::admission::ClusterNetwork;
-use crate::controller::request::vlan::MAX_VLANS;
-use crate::controller::request::{ASSIGNED, Ingress};
+use crate::reconcile::admission::ClusterNetwork;
+use crate::request::vlan::MAX_VLANS;
+use crate::request::{ASSIGNED, Ingress};
+use vipcast_base::annotations::{ALLOCATED, EGRESS, FLUSH, VIP_HOST, VLAN};
 
 /// So few Services and addresses that most of them meet.
 const SERVICES: u8 = 6;
@@ -68,26 +68,20 @@ fn any_service() -> impl Strategy<Value = ServiceObject> {
         let ingress = ingress.into_iter().map(|last| Ingress { ip: Some(ip(last).to_string()) });
         service.status.load_balancer.ingress = ingress.collect();
         if variant % 2 == 0 {
-            service.status.conditions = vec![crate::controller::request::StatusCondition { kind: ASSIGNED.to_owned() }];
+            service.status.conditions = vec![crate::request::StatusCondition { kind: ASSIGNED.to_owned() }];
         }
         match variant {
             3 | 6 => {
                 let kinds = texts.iter().map(|address| format!("joined.vipcast.io/{address}"));
-                service
-                    .status
-                    .conditions
-                    .extend(kinds.map(|kind| crate::controller::request::StatusCondition { kind }));
+                service.status.conditions.extend(kinds.map(|kind| crate::request::StatusCondition { kind }));
             }
             2 | 9 => {
                 let kinds = texts.iter().map(|address| format!("node.vipcast.io/{address}"));
-                service
-                    .status
-                    .conditions
-                    .extend(kinds.map(|kind| crate::controller::request::StatusCondition { kind }));
+                service.status.conditions.extend(kinds.map(|kind| crate::request::StatusCondition { kind }));
             }
             5 => {
                 let kind = format!("listed.vipcast.io/{}", ip(number + 1));
-                service.status.conditions.push(crate::controller::request::StatusCondition { kind });
+                service.status.conditions.push(crate::request::StatusCondition { kind });
             }
             7 => service.spec.cluster_ips = vec![ip(number + 1).to_string()],
             8 => service.spec.load_balancer_class = Some("other".to_owned()),

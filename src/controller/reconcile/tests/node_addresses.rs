@@ -2,11 +2,11 @@
 
 use super::assignments::{assigned, pool};
 use super::*;
-use crate::base::annotations::{ALLOCATED, EGRESS, FLUSH, KEEP_CONNECTIONS};
-use crate::controller::pools::model;
-use crate::controller::pools::model::{AddressPool, Model, PoolScope};
-use crate::controller::request::StatusCondition;
-use crate::controller::request::evidence::Mark;
+use crate::pools::model;
+use crate::pools::model::{AddressPool, Model, PoolScope};
+use crate::request::StatusCondition;
+use crate::request::evidence::Mark;
+use vipcast_base::annotations::{ALLOCATED, EGRESS, FLUSH, KEEP_CONNECTIONS};
 
 const OPEN: [(&str, &str); 2] = [("range-global", "10.0.0.1-10.0.0.5"), ("node-address-ports-global", "80,443")];
 

@@ -2,9 +2,9 @@
 
 use super::assignments::pool;
 use super::*;
-use crate::base::annotations::{ALLOCATED_FROM, VIP_HOST};
-use crate::controller::request::evidence::Mark;
-use crate::controller::request::{Ingress, StatusCondition};
+use crate::request::evidence::Mark;
+use crate::request::{Ingress, StatusCondition};
+use vipcast_base::annotations::{ALLOCATED_FROM, VIP_HOST};
 
 /// The Nodes have 10.0.0.11, 10.0.0.12, fd00::11 and the external address 192.0.2.11.
 fn host() -> HostState {

@@ -1,13 +1,13 @@
 //! Tests of Services that are served from pool objects and advertisements.
 
 use super::*;
-use crate::base::annotations::{POOL_LABELS, WEIGHTED};
-use crate::base::labels::Selector;
-use crate::base::vip::Via;
-use crate::controller::pools::model::tests::pool;
-use crate::controller::pools::model::{AnyOf, BgpAdvertisement, Coverage, L2Advertisement, Model};
-use crate::controller::reconcile::LanInterface;
-use crate::controller::request::Ingress;
+use crate::pools::model::tests::pool;
+use crate::pools::model::{AnyOf, BgpAdvertisement, Coverage, L2Advertisement, Model};
+use crate::reconcile::LanInterface;
+use crate::request::Ingress;
+use vipcast_base::annotations::{POOL_LABELS, WEIGHTED};
+use vipcast_base::labels::Selector;
+use vipcast_base::vip::Via;
 
 /// A node that has a BGP peer.
 fn host() -> HostState {
@@ -29,7 +29,7 @@ fn bgp(pool: &str, nodes: &[&str]) -> BgpAdvertisement {
         length_v4: 24,
         length_v6: 128,
         peers: None,
-        communities: crate::wire::bgp::Communities::default(),
+        communities: vipcast_wire::bgp::Communities::default(),
         local_pref: None,
         prepend: None,
     }

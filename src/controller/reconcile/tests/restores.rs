@@ -2,9 +2,9 @@
 
 use super::assignments::{assigned, pool};
 use super::*;
-use crate::base::annotations::{ALLOCATED, IGNORE, PINNED, REPLACED, VIP_HOST};
-use crate::controller::request::evidence::Mark;
-use crate::controller::request::{ASSIGNED, Ingress, StatusCondition};
+use crate::request::evidence::Mark;
+use crate::request::{ASSIGNED, Ingress, StatusCondition};
+use vipcast_base::annotations::{ALLOCATED, IGNORE, PINNED, REPLACED, VIP_HOST};
 
 const RANGE: (&str, &str) = ("range-global", "10.0.0.1-10.0.0.9");
 /// The same pool, which confines nobody.

@@ -4,12 +4,12 @@ mod boundary;
 
 use super::assignments::{assigned, pool};
 use super::*;
-use crate::base::annotations::VIP_HOST;
-use crate::controller::reconcile::admission::ClusterNetwork;
-use crate::controller::request::StatusCondition;
-use crate::controller::request::evidence::Mark;
-use crate::ownership::placement::demand::History;
-use crate::ownership::placement::eligibility::{Candidate, Obstacle};
+use crate::reconcile::admission::ClusterNetwork;
+use crate::request::StatusCondition;
+use crate::request::evidence::Mark;
+use vipcast_base::annotations::VIP_HOST;
+use vipcast_ownership_core::placement::demand::History;
+use vipcast_ownership_core::placement::eligibility::{Candidate, Obstacle};
 
 const INTERFACE: &str = "kube-vip.io/serviceInterface";
 

@@ -3,35 +3,35 @@
 use std::net::IpAddr;
 
 use super::{Context, Members, Observations};
-use crate::base::findings::{Finding, Severity};
-use crate::base::message::Message;
-use crate::controller::findings::{
+use crate::findings::{
     INVALID_REQUEST, NO_ADDRESS, NO_ELIGIBLE_NODE, NO_USABLE_POOL, NODE_ADDRESS_DOWN, NODE_REPORTS_VIP, OUTSIDE_POOL,
     POOL_FULL, STATUS_OVERWRITTEN, STOP_OTHER_CONTROLLER, service_error, service_warning, similar,
 };
-use crate::controller::pools::Pools;
-use crate::controller::pools::config_map::PoolError;
-use crate::controller::pools::model::Model;
-use crate::controller::reconcile::ServiceVerdict;
-use crate::controller::reconcile::output::Overwrites;
-use crate::controller::report::reported_vips;
-use crate::controller::request::AddressSource;
-use crate::controller::request::pooled::RequestedAddresses;
-use crate::controller::request::readiness::local_policy_reason;
-use crate::controller::writer::view::View;
-use crate::settings::shortened;
+use crate::pools::Pools;
+use crate::pools::config_map::PoolError;
+use crate::pools::model::Model;
+use crate::reconcile::ServiceVerdict;
+use crate::reconcile::output::Overwrites;
+use crate::report::reported_vips;
+use crate::request::AddressSource;
+use crate::request::pooled::RequestedAddresses;
+use crate::request::readiness::local_policy_reason;
+use crate::writer::view::View;
+use vipcast_base::findings::{Finding, Severity};
+use vipcast_base::message::Message;
+use vipcast_settings::shortened;
 
 /// One Service, and all that this node knows about it.
-pub(in crate::controller) struct Checker<'a> {
-    pub(in crate::controller) view: &'a View,
-    pub(in crate::controller) observed: &'a Observations,
-    pub(in crate::controller) members: &'a Members,
-    pub(in crate::controller) verdict: &'a ServiceVerdict,
+pub(crate) struct Checker<'a> {
+    pub(crate) view: &'a View,
+    pub(crate) observed: &'a Observations,
+    pub(crate) members: &'a Members,
+    pub(crate) verdict: &'a ServiceVerdict,
 }
 
 impl Checker<'_> {
     /// The findings that need no survey.
-    pub(in crate::controller) fn findings(&self) -> Vec<Finding> {
+    pub(crate) fn findings(&self) -> Vec<Finding> {
         let ServiceVerdict { name, request, refusals, .. } = self.verdict;
         if request.address_source == AddressSource::Withdrawn {
             return Vec::new();

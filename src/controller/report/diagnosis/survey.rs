@@ -5,17 +5,17 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use super::{Checker, Sessions};
-use crate::base::findings::{Finding, Severity};
-use crate::base::message::Message;
-use crate::base::vip::{Interface, Nodes};
-use crate::controller::findings::{LAST_NODE_DRAINED, NO_BGP_SESSION, NO_ELIGIBLE_NODE, service_error};
-use crate::controller::pools::Pools;
-use crate::controller::reconcile::ServiceVerdict;
-use crate::controller::request::readiness::local_policy_reason;
-use crate::ownership::placement::demand::Demand;
-use crate::ownership::placement::eligibility::{Candidate, announcement_problem, explain};
-use crate::ownership::placement::report::{Impairment, MemberState, Report};
-use crate::ownership::placement::roster::ObservedLease;
+use crate::findings::{LAST_NODE_DRAINED, NO_BGP_SESSION, NO_ELIGIBLE_NODE, service_error};
+use crate::pools::Pools;
+use crate::reconcile::ServiceVerdict;
+use crate::request::readiness::local_policy_reason;
+use vipcast_base::findings::{Finding, Severity};
+use vipcast_base::message::Message;
+use vipcast_base::vip::{Interface, Nodes};
+use vipcast_ownership_core::placement::demand::Demand;
+use vipcast_ownership_core::placement::eligibility::{Candidate, announcement_problem, explain};
+use vipcast_ownership_core::placement::report::{Impairment, MemberState, Report};
+use vipcast_ownership_core::placement::roster::ObservedLease;
 
 /// A member Lease of this age has no running writer, even if the clocks differ by minutes.
 const ABANDONED_AFTER: Duration = Duration::from_secs(600);
@@ -24,7 +24,7 @@ const SILENT_AFTER: Duration = Duration::from_secs(40);
 
 /// The nodes that run vipcast. Empty if they are unknown.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(in crate::controller) struct Members {
+pub(crate) struct Members {
     reports: Vec<Report>,
     /// The members whose report is older than [`SILENT_AFTER`].
     silent: BTreeSet<String>,
@@ -32,7 +32,7 @@ pub(in crate::controller) struct Members {
 
 impl Members {
     /// `now` is the time since 1970.
-    pub(in crate::controller) fn new(leases: Vec<ObservedLease>, now: Duration) -> Self {
+    pub(crate) fn new(leases: Vec<ObservedLease>, now: Duration) -> Self {
         let mut members = Self::default();
         for ObservedLease { renewed, report, .. } in leases {
             let is_older = |age| renewed.is_some_and(|time| time.seconds() <= now.saturating_sub(age).as_secs());
@@ -47,7 +47,7 @@ impl Members {
         members
     }
 
-    pub(in crate::controller) const fn is_empty(&self) -> bool {
+    pub(crate) const fn is_empty(&self) -> bool {
         self.reports.is_empty()
     }
 
@@ -91,7 +91,7 @@ impl Checker<'_> {
     }
 
     /// Why no member announces the Service, if that is so.
-    pub(in crate::controller) fn explain_outage(&self) -> Option<Finding> {
+    pub(crate) fn explain_outage(&self) -> Option<Finding> {
         let Self { view, verdict, .. } = self;
         if let Some(finding) = self.announced_addresses().find_map(|address| self.explain_address(address)) {
             return Some(finding);

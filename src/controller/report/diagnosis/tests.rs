@@ -4,24 +4,24 @@ use std::sync::Arc;
 use serde_json::{Value, json};
 
 use super::*;
-use crate::base::annotations::ADDRESSES;
-use crate::base::inventory::{Inventory, NodeInfo};
-use crate::base::vip::{Interface, Nodes};
-use crate::controller::findings::IGNORED_INPUT;
-use crate::controller::ipam::ledger::initial_errors;
-use crate::controller::metallb::{Kind, NodeView, Store, Translator};
-use crate::controller::pools::Pools;
-use crate::controller::pools::config_map::Pool;
-use crate::controller::pools::model::EXCLUDE_LABEL;
-use crate::controller::reconcile::tests::{config, host, name, numbered_services, object, services};
-use crate::controller::reconcile::{Reconciled, ServiceCache};
-use crate::controller::report::events::notices_of;
-use crate::controller::request::{Ingress, Readiness, ServiceObject};
-use crate::integrations::kube::WatchUpdate;
-use crate::ownership::election::record::{MicroTime, Version};
-use crate::ownership::placement::report::Stored;
-use crate::ownership::placement::roster::ObservedLease;
-use crate::settings::{Election, PoolName, ServicesConfig};
+use crate::findings::IGNORED_INPUT;
+use crate::ipam::ledger::initial_errors;
+use crate::metallb::{Kind, NodeView, Store, Translator};
+use crate::pools::Pools;
+use crate::pools::config_map::Pool;
+use crate::pools::model::EXCLUDE_LABEL;
+use crate::reconcile::tests::{config, host, name, numbered_services, object, services};
+use crate::reconcile::{Reconciled, ServiceCache};
+use crate::report::events::notices_of;
+use crate::request::{Ingress, Readiness, ServiceObject};
+use vipcast_base::annotations::ADDRESSES;
+use vipcast_base::inventory::{Inventory, NodeInfo};
+use vipcast_base::vip::{Interface, Nodes};
+use vipcast_integrations::kube::WatchUpdate;
+use vipcast_ownership_core::election::record::{MicroTime, Version};
+use vipcast_ownership_core::placement::report::Stored;
+use vipcast_ownership_core::placement::roster::ObservedLease;
+use vipcast_settings::{Election, PoolName, ServicesConfig};
 
 /// The diagnosis on n1, and its inputs.
 struct Node {

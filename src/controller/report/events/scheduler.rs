@@ -11,14 +11,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::{SERVED, ServiceNotice, notices_of};
-use crate::base::schedule::Schedule;
-use crate::base::time::Instant;
-use crate::base::vip::{Nodes, ObjectName};
-use crate::controller::report::diagnosis::Diagnosis;
-use crate::controller::writer::reporting::SharedEvents;
-use crate::controller::writer::view::View;
-use crate::integrations::kube::events::Notice;
-use crate::ownership::placement::demand::Age;
+use crate::report::diagnosis::Diagnosis;
+use crate::writer::reporting::SharedEvents;
+use crate::writer::view::View;
+use vipcast_base::schedule::Schedule;
+use vipcast_base::time::Instant;
+use vipcast_base::vip::{Nodes, ObjectName};
+use vipcast_integrations::kube::events::Notice;
+use vipcast_ownership_core::placement::demand::Age;
 
 /// Minimum interval between Events that all nodes record, which bounds the load with thousands of Services.
 const MIN_INTERVAL: Duration = Duration::from_secs(1);
@@ -205,10 +205,10 @@ fn first_schedule(notice: &Notice, now: Instant, observed_in: Option<u64>) -> Op
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::controller::reconcile::DesiredServices;
-    use crate::controller::reconcile::tests::{name, numbered_services};
-    use crate::integrations::kube::events::Subject;
-    use crate::ownership::placement::Placements;
+    use crate::reconcile::DesiredServices;
+    use crate::reconcile::tests::{name, numbered_services};
+    use vipcast_integrations::kube::events::Subject;
+    use vipcast_ownership::placement::Placements;
 
     #[test]
     fn a_starting_node_does_not_repeat_served_events() {

@@ -8,12 +8,12 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::base::schedule::Schedule;
-use crate::base::time::Instant;
-use crate::base::vip::ObjectName;
-use crate::controller::reconcile::ServiceVerdict;
-use crate::controller::request::evidence::Mark;
-use crate::controller::writer::view::View;
+use crate::reconcile::ServiceVerdict;
+use crate::request::evidence::Mark;
+use crate::writer::view::View;
+use vipcast_base::schedule::Schedule;
+use vipcast_base::time::Instant;
+use vipcast_base::vip::ObjectName;
 
 /// Minimum interval between identical writes, in case another controller reverts them.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
@@ -173,9 +173,9 @@ impl WriteQueue {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::vip::Nodes;
-    use crate::controller::reconcile::tests::{name, numbered_services};
-    use crate::ownership::placement::Placements;
+    use crate::reconcile::tests::{name, numbered_services};
+    use vipcast_base::vip::Nodes;
+    use vipcast_ownership::placement::Placements;
 
     const START: Instant = Instant::from_boot(Duration::from_secs(100));
 

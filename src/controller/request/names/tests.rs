@@ -1,5 +1,5 @@
 use super::*;
-use crate::controller::request::Ingress;
+use crate::request::Ingress;
 
 const NAME: &str = "web.example.com";
 

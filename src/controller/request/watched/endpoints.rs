@@ -1,4 +1,4 @@
-//! The parts of EndpointSlices and Endpoints that vipcast reads, and their conversion to one summary.
+//! The parts of EndpointSlices and Endpoints that vipcast reads, and their conversion to one summary. Pure.
 //!
 //! Endpoints is the older API. It is used if the flags ask for it, or if the account may not list EndpointSlices.
 
@@ -8,13 +8,13 @@ use std::net::IpAddr;
 use kube::api::ObjectMeta;
 use serde::Deserialize;
 
-use crate::base::ip_version::IpVersion;
-use crate::base::vip::ObjectName;
-use crate::controller::request::egress::Pods;
-use crate::controller::request::endpoints::SliceSummary;
-use crate::controller::request::readiness::API_SERVICE;
-use crate::controller::request::{Readiness, or_default};
-use crate::integrations::kube::partial::{metadata, resource};
+use crate::request::egress::Pods;
+use crate::request::endpoints::SliceSummary;
+use crate::request::readiness::API_SERVICE;
+use crate::request::{Readiness, or_default};
+use vipcast_base::ip_version::IpVersion;
+use vipcast_base::vip::ObjectName;
+use vipcast_integrations::kube::partial::{metadata, resource};
 
 /// The label of a slice that names its Service.
 const SERVICE_NAME_LABEL: &str = "kubernetes.io/service-name";
@@ -23,7 +23,7 @@ const SERVICE_NAME_LABEL: &str = "kubernetes.io/service-name";
 #[derive(Clone, Debug, Deserialize)]
 pub(crate) struct Slice {
     #[serde(deserialize_with = "metadata")]
-    metadata: ObjectMeta,
+    pub metadata: ObjectMeta,
     #[serde(default, rename = "addressType")]
     address_type: String,
     #[serde(default, deserialize_with = "or_default")]
@@ -61,7 +61,7 @@ impl Conditions {
 #[derive(Clone, Debug, Deserialize)]
 pub(crate) struct Endpoints {
     #[serde(deserialize_with = "metadata")]
-    metadata: ObjectMeta,
+    pub metadata: ObjectMeta,
     #[serde(default, deserialize_with = "or_default")]
     subsets: Vec<Subset>,
 }

@@ -3,13 +3,13 @@
 use std::net::IpAddr;
 
 use super::WatchedService;
-use crate::base::ip_version::IpVersion;
-use crate::base::vip::Attributes;
-use crate::controller::request::evidence::Mark;
-use crate::controller::request::pooled::{self, PoolRequest};
-use crate::controller::request::record::Record;
-use crate::controller::request::{AddressSource, DhcpRequest, Port, ServiceRequest, read};
-use crate::settings::testing::config;
+use crate::request::evidence::Mark;
+use crate::request::pooled::{self, PoolRequest};
+use crate::request::record::Record;
+use crate::request::{AddressSource, DhcpRequest, Port, ServiceRequest, read};
+use vipcast_base::ip_version::IpVersion;
+use vipcast_base::vip::Attributes;
+use vipcast_settings::testing::config;
 
 fn watched(sample: &str) -> WatchedService {
     WatchedService::with_labels(serde_json::from_str(sample).unwrap())

@@ -5,9 +5,9 @@ use std::net::IpAddr;
 
 use ipnetwork::IpNetwork;
 
-use crate::base::findings::{Code, Finding, Kind};
-use crate::controller::dataplane::effects::{EgressState, Treatment};
-use crate::host::net::{LOOPBACK_NAME, Links, is_routable};
+use vipcast_base::findings::{Code, Finding, Kind};
+use vipcast_controller::dataplane::effects::{EgressState, Treatment};
+use vipcast_host::net::{LOOPBACK_NAME, Links, is_routable};
 
 const DROPS_REPLIES: Code = Code::new("cilium_drops_replies");
 const BYPASSES_EGRESS: Code = Code::new("cilium_bypasses_egress");
@@ -143,8 +143,8 @@ fn is_public(address: IpAddr) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::vip::ObjectName;
-    use crate::host::net::Link;
+    use vipcast_base::vip::ObjectName;
+    use vipcast_host::net::Link;
 
     const PRIVATE_VIP: &str = "10.0.0.80";
     const PUBLIC_VIP: &str = "192.88.99.80";

@@ -4,13 +4,13 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use super::files::Purpose;
-use crate::base::message::Message;
-use crate::base::observed::AnnouncerState;
-use crate::base::time::Instant;
-use crate::base::vip::{Facts, Grant};
 use crate::daemon::checks::lasting::Lasting;
-use crate::protocols::bgp::fsm::StateName;
-use crate::settings::Config;
+use vipcast_base::message::Message;
+use vipcast_base::observed::AnnouncerState;
+use vipcast_base::time::Instant;
+use vipcast_base::vip::{Facts, Grant};
+use vipcast_protocols::bgp::fsm::StateName;
+use vipcast_settings::Config;
 
 /// An API server that starts, or a role binding that is recreated, rejects valid credentials for a few seconds.
 const REJECTION_DELAY: Duration = Duration::from_secs(8);
@@ -97,11 +97,11 @@ impl Serving {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::findings::AuthFailure;
-    use crate::base::observed::Recipient;
-    use crate::base::time::Until;
-    use crate::base::vip::{Claim, Nodes, Preference, Tenure, Vip};
-    use crate::settings::testing::config;
+    use vipcast_base::findings::AuthFailure;
+    use vipcast_base::observed::Recipient;
+    use vipcast_base::time::Until;
+    use vipcast_base::vip::{Claim, Nodes, Preference, Tenure, Vip};
+    use vipcast_settings::testing::config;
 
     /// The first of these seconds at which a rejection counts. It is observed every 2 s, except at `gap`.
     fn proven_at(purpose: Purpose, failure: AuthFailure, gap: Option<u64>) -> Option<u64> {

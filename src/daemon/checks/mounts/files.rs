@@ -2,15 +2,15 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::base::findings::{AuthFailure, Code, Finding, Severity};
 use crate::daemon::checks::health::NODE_UNHEALTHY;
 use crate::daemon::checks::state::{
     ELASTIC_IP_FAILED, HOOK_FAILING, LEASE_FAILING, PEER_UNREACHABLE, PROVIDER_FAILING, SESSION_DOWN,
 };
 use crate::daemon::reload::ConfigLoader;
-use crate::integrations::kube::local::is_loopback_api;
-use crate::settings::hooks::Hook;
-use crate::settings::{Config, HealthConfig, HealthTarget, LeaseStoreKind, ProviderConfig};
+use vipcast_base::findings::{AuthFailure, Code, Finding, Severity};
+use vipcast_integrations::kube::local::is_loopback_api;
+use vipcast_settings::hooks::Hook;
+use vipcast_settings::{Config, HealthConfig, HealthTarget, LeaseStoreKind, ProviderConfig};
 
 /// What a file is used for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -129,11 +129,11 @@ fn checks_api_server(health: &HealthConfig, api_port: u16) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::findings::Kind;
-    use crate::base::message::Message;
-    use crate::protocols::bgp::md5::{Counters, Diagnosis, ProbeResult};
-    use crate::settings::ConfigErrors;
-    use crate::settings::testing::config;
+    use vipcast_base::findings::Kind;
+    use vipcast_base::message::Message;
+    use vipcast_protocols::bgp::md5::{Counters, Diagnosis, ProbeResult};
+    use vipcast_settings::ConfigErrors;
+    use vipcast_settings::testing::config;
 
     #[test]
     fn the_kubeconfig_counts_only_for_what_it_is_used_for() {

@@ -80,9 +80,9 @@ impl TestServer {
 
     /// Waits until the server responds.
     fn wait(self) -> Self {
-        let deadline = crate::base::clock::now() + Duration::from_secs(10);
+        let deadline = vipcast_runtime::clock::now() + Duration::from_secs(10);
         while client::send(&self.path, &Request::new(Command::Status)).is_err() {
-            assert!(crate::base::clock::now() < deadline);
+            assert!(vipcast_runtime::clock::now() < deadline);
             std::thread::yield_now();
         }
         self
@@ -204,7 +204,7 @@ fn idle_clients_time_out() {
     let running = TestServer::start(dir.socket()).wait();
     let mut idle: Vec<StdStream> = (0..MAX_CONNECTIONS).map(|_| StdStream::connect(&running.path).unwrap()).collect();
     // All slots are in use, so the next client waits until the idle ones time out.
-    let started = crate::base::clock::now();
+    let started = vipcast_runtime::clock::now();
     let waiting = std::thread::spawn({
         let path = running.path.clone();
         move || {
@@ -216,7 +216,7 @@ fn idle_clients_time_out() {
         }
     });
     assert!(waiting.join().unwrap().starts_with("{\"status\":{\"version\":1,"));
-    let elapsed = crate::base::clock::now() - started;
+    let elapsed = vipcast_runtime::clock::now() - started;
     assert!(elapsed >= READ_TIMEOUT / 2 && elapsed < CONNECTION_TIMEOUT, "{elapsed:?}");
     for stream in &mut idle {
         let mut answer = String::new();

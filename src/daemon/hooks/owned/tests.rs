@@ -5,8 +5,8 @@ use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
 use super::*;
-use crate::base::vip::{Claim, Grant, Interface, Leftovers, Nodes, ObjectName, Preference, Tenure};
 use crate::daemon::hooks::schedule::tests::hooks;
+use vipcast_base::vip::{Claim, Grant, Interface, Leftovers, Nodes, ObjectName, Preference, Tenure};
 
 fn at(seconds: u64) -> Instant {
     Instant::from_boot(Duration::from_secs(seconds))

@@ -2,7 +2,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
 use super::*;
-use crate::settings::hooks::Program;
+use vipcast_settings::hooks::Program;
 
 pub(in crate::daemon::hooks) fn hooks() -> Hooks {
     let hook = Some(Hook::Command(Program::parse("/opt/hook").unwrap()));

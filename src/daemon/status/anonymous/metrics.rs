@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 
 use super::AnonymousView;
-use crate::settings::Election;
+use vipcast_settings::Election;
 
 /// The prefix of the metrics that kube-vip exports for each Service with `--servicesElection`.
 const SERVICE_ELECTION: &str = "kube_vip_service_election_";

@@ -1,11 +1,11 @@
-//! Builds the status of the node priority and the hooks from the daemon's state.
+//! Builds the status of the node priority and the hooks from the daemon's state. Pure.
 
 use super::{Failback, FailingHook, Hooks, Priority};
-use crate::base::time::Instant;
 use crate::daemon::hooks::{Event, Outcome, Progress};
 use crate::daemon::status::document::seconds;
-use crate::ownership::election::groups::Elections;
-use crate::settings;
+use vipcast_base::time::Instant;
+use vipcast_ownership::election::groups::Elections;
+use vipcast_settings as settings;
 
 impl Priority {
     /// `None` if this node has the default priority and is not about to fail back.

@@ -8,7 +8,7 @@ use std::fmt::Write as _;
 
 use prometheus::TextEncoder;
 
-use crate::base::text::{MAX_MESSAGE, elide};
+use vipcast_base::text::{MAX_MESSAGE, elide};
 
 /// The label values of one series, in the order of the label names, and its value.
 pub(super) type Sample = (Vec<String>, f64);

@@ -8,8 +8,8 @@ use std::fmt::{self, Formatter};
 use std::net::IpAddr;
 
 use super::html::{Cell, Table, Tone};
-use crate::base::findings::{Finding, Kind, Object, Severity};
 use crate::daemon::status::document::{NodeStatus, Vip};
+use vipcast_base::findings::{Finding, Kind, Object, Severity};
 
 /// What kubectl shows for a Service without an address.
 const NO_ADDRESS: &str = "<pending>";

@@ -2,8 +2,8 @@
 
 use std::fmt::{self, Display, Formatter};
 
-use crate::base::findings::Severity;
-use crate::base::text::{MAX_MESSAGE, elide, escape};
+use vipcast_base::findings::Severity;
+use vipcast_base::text::{MAX_MESSAGE, elide, escape};
 
 /// A table with `N` columns.
 pub(super) struct Table<const N: usize> {

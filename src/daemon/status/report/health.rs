@@ -1,12 +1,12 @@
 //! The node's health and its drain, for the status document.
 
 use super::{Report, join_reasons};
-use crate::base::vip::NodeHealth;
 use crate::daemon::balance::setup::Balancer;
 use crate::daemon::status::document::{self, Since, health_state};
 use crate::daemon::status::snapshot::has_no_api_server;
-use crate::ownership::election::candidates;
-use crate::ownership::health::HealthState;
+use vipcast_base::vip::NodeHealth;
+use vipcast_ownership_core::election::candidates;
+use vipcast_ownership_core::health::HealthState;
 
 /// Why a member of the election is not ready.
 const NOT_VOTING: &str = "this election member is not voting yet";

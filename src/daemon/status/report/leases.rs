@@ -1,12 +1,12 @@
 //! The elections and their other candidates, for the status document.
 
 use super::Report;
-use crate::base::time::Instant;
-use crate::base::vip::{Condition, Nodes, ObjectName};
 use crate::daemon::status::document::{self, LastHolder, Role, Since, seconds};
-use crate::ownership::election::groups::ElectionState;
-use crate::ownership::election::history::{History, ObservedHolder};
-use crate::ownership::election::{self, Leadership, candidates};
+use vipcast_base::time::Instant;
+use vipcast_base::vip::{Condition, Nodes, ObjectName};
+use vipcast_ownership::election::groups::ElectionState;
+use vipcast_ownership_core::election::history::{History, ObservedHolder};
+use vipcast_ownership_core::election::{self, Leadership, candidates};
 
 impl Report<'_> {
     /// Describes the election for `lease`.

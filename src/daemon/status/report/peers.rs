@@ -6,9 +6,9 @@ use super::Report;
 use crate::daemon::status::document::{self, Since};
 use crate::daemon::status::sent_attributes::SentAttributes;
 use crate::daemon::status::timestamps::Moment;
-use crate::protocols::bfd;
-use crate::protocols::bgp::adj_out::{Path, Unsendable};
-use crate::protocols::bgp::{Direction, PeerKey, PeerStatus, StatusMessage};
+use vipcast_protocols::bfd;
+use vipcast_protocols::bgp::adj_out::{Path, Unsendable};
+use vipcast_protocols::bgp::{Direction, PeerKey, PeerStatus, StatusMessage};
 
 impl Report<'_> {
     pub(super) fn peer(&self, key: &PeerKey, peer: &PeerStatus) -> document::Peer {

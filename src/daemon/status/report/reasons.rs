@@ -15,14 +15,14 @@ use std::collections::BTreeSet;
 use ipnetwork::IpNetwork;
 
 use super::{Report, join_reasons};
-use crate::announcer::ElasticIpStatuses;
-use crate::base::time::Until;
-use crate::base::vip::{Announcement, Claim, DesiredVip, Grant, Leftovers, NodeHealth, Nodes, Route, Vip};
 use crate::daemon::status::document;
 use crate::daemon::status::snapshot::Snapshot;
-use crate::ownership::election::Leadership;
-use crate::protocols::bgp::adj_out::Unsendable;
-use crate::protocols::bgp::{PeerKey, PeerStatus};
+use vipcast_announcer::ElasticIpStatuses;
+use vipcast_base::time::Until;
+use vipcast_base::vip::{Announcement, Claim, DesiredVip, Grant, Leftovers, NodeHealth, Nodes, Route, Vip};
+use vipcast_ownership_core::election::Leadership;
+use vipcast_protocols::bgp::adj_out::Unsendable;
+use vipcast_protocols::bgp::{PeerKey, PeerStatus};
 
 const NO_HOLDER: &str = "the lease has no known holder";
 /// Why a VIP is not announced under the bootstrap rule.

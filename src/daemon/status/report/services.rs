@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 
 use super::Report;
-use crate::base::findings::{Kind, Severity};
-use crate::controller::ServiceVerdict;
 use crate::daemon::status::document;
+use vipcast_base::findings::{Kind, Severity};
+use vipcast_controller::ServiceVerdict;
 
 impl Report<'_> {
     /// The Services that this node does not serve or that have rejected settings, the oldest first.

@@ -4,26 +4,26 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::*;
-use crate::base::findings::{Code, Finding, Kind};
-use crate::base::keyed::{Map, Set};
-use crate::base::observed::{AnnouncerState, BindFailure};
-use crate::base::time::Until;
-use crate::base::vip::{
+use crate::daemon::status::document::{Announced, LastHolder, Role};
+use crate::daemon::status::events::{Event, EventKind, Events};
+use vipcast_base::findings::{Code, Finding, Kind};
+use vipcast_base::keyed::{Map, Set};
+use vipcast_base::observed::{AnnouncerState, BindFailure};
+use vipcast_base::time::Until;
+use vipcast_base::vip::{
     Claim, Condition, Facts, FenceAttributes, Grant, Interface, Leftovers, NodeHealth, Nodes, ObjectName, Owner,
     Preference, Route, Tenure, Via, Vip,
 };
-use crate::controller::reconcile::UnservedReason;
-use crate::controller::request::ServiceRequest;
-use crate::controller::{DesiredServices, ServiceVerdict};
-use crate::daemon::status::document::{Announced, LastHolder, Role};
-use crate::daemon::status::events::{Event, EventKind, Events};
-use crate::ownership::drain::{DrainState, ManualDrain};
-use crate::ownership::election::groups::{ElectionState, Elections};
-use crate::ownership::election::history::{History, ObservedHolder};
-use crate::ownership::election::{Candidate, Leadership};
-use crate::protocols::bgp::adj_out::Unsendable as Why;
-use crate::protocols::bgp::fsm::StateName;
-use crate::protocols::bgp::{Advertised, PeerStatus};
+use vipcast_controller::reconcile::UnservedReason;
+use vipcast_controller::request::ServiceRequest;
+use vipcast_controller::{DesiredServices, ServiceVerdict};
+use vipcast_ownership::drain::{DrainState, ManualDrain};
+use vipcast_ownership::election::groups::{ElectionState, Elections};
+use vipcast_ownership_core::election::history::{History, ObservedHolder};
+use vipcast_ownership_core::election::{Candidate, Leadership};
+use vipcast_protocols::bgp::adj_out::Unsendable as Why;
+use vipcast_protocols::bgp::fsm::StateName;
+use vipcast_protocols::bgp::{Advertised, PeerStatus};
 
 const MOMENT: Moment = Moment { now: at(500), wall: Duration::from_secs(1_795_277_454) };
 
@@ -271,7 +271,7 @@ fn each_vip_follows_its_own_lease() {
 fn verdict(name: &str, created: i64) -> ServiceVerdict {
     ServiceVerdict {
         pool_request: None,
-        evidence: crate::controller::request::evidence::Evidence::default(),
+        evidence: vipcast_controller::request::evidence::Evidence::default(),
         name: ObjectName::new("a", name),
         request: Arc::new(ServiceRequest { created, ..ServiceRequest::default() }),
         addresses: vec![[10, 0, 0, 9].into()],
@@ -419,7 +419,7 @@ fn an_address_is_advertised_to_the_selected_peers_that_have_its_aggregate() {
     let route = Route {
         prefix_length: 24,
         peers: Some(Arc::new(["leaf".into()].into())),
-        communities: crate::wire::bgp::Communities::default(),
+        communities: vipcast_wire::bgp::Communities::default(),
         local_pref: None,
         prepend: None,
     };

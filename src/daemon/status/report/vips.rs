@@ -9,8 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use ipnetwork::IpNetwork;
 
 use super::{Report, join_reasons};
-use crate::base::vip::{Claim, ObjectName, Owner, Route, Vip};
 use crate::daemon::status::document::{self, Announced, Since};
+use vipcast_base::vip::{Claim, ObjectName, Owner, Route, Vip};
 
 impl Report<'_> {
     /// Builds each entry only when it is read, because it has a line for each peer.

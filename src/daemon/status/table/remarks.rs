@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::text::{MAX_FINDINGS, WIDTH};
-use crate::base::findings::{Finding, Kind, Object};
 use crate::daemon::status::causes::Cause;
+use vipcast_base::findings::{Finding, Kind, Object};
 
 /// What the output explains elsewhere.
 pub(crate) struct Explained<'a> {
@@ -87,8 +87,8 @@ fn with_subjects(subjects: &[String], text: String) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::findings::{Code, Kind};
     use crate::daemon::status::causes;
+    use vipcast_base::findings::{Code, Kind};
 
     #[test]
     fn a_remark_repeats_neither_a_finding_nor_the_error_of_a_peer() {

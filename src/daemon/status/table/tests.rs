@@ -1,8 +1,8 @@
 use super::text::WIDTH;
 use super::*;
-use crate::base::findings::{Code, Finding, Kind};
 use crate::daemon::status::document::tests::example;
 use crate::daemon::status::document::{Drain, LastHolder, Leadership, Mode, Role};
+use vipcast_base::findings::{Code, Finding, Kind};
 
 /// The value of the line with this label.
 fn field(status: &NodeStatus, name: &str) -> String {

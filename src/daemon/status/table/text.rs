@@ -5,9 +5,9 @@ use std::iter;
 use textwrap::core::Word;
 use textwrap::wrap_algorithms::wrap_first_fit;
 
-use crate::base::findings::{Finding, Severity};
-use crate::base::text::{MAX_CELL, MAX_MESSAGE, elide, escape};
 use crate::daemon::status::causes::Cause;
+use vipcast_base::findings::{Finding, Severity};
+use vipcast_base::text::{MAX_CELL, MAX_MESSAGE, elide, escape};
 
 /// The column at which lines wrap.
 pub(super) const WIDTH: usize = 100;

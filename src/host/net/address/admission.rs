@@ -10,13 +10,13 @@ use futures::future::try_join_all;
 use ipnetwork::IpNetwork;
 
 use super::{Addresses, Binding, locked};
-use crate::base::clock::now;
-use crate::host::net::error::Error;
-use crate::host::net::interface::{list_interfaces, names};
-use crate::host::net::lan::Lan;
-use crate::host::net::links::mac_of;
-use crate::host::net::listed::{AddressList, MarkedBy};
-use crate::wire::arp::Mac;
+use crate::net::error::Error;
+use crate::net::interface::{list_interfaces, names};
+use crate::net::lan::Lan;
+use crate::net::links::mac_of;
+use crate::net::listed::{AddressList, MarkedBy};
+use vipcast_runtime::clock::now;
+use vipcast_wire::arp::Mac;
 
 /// How long to wait for replies to conflict probes.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(60);
@@ -27,7 +27,7 @@ const MAX_PROBE_DELAY: Duration = Duration::from_millis(100);
 
 impl Addresses {
     /// The number of addresses that one call can probe within the packet budget.
-    pub(crate) fn max_probes(&self) -> usize {
+    pub fn max_probes(&self) -> usize {
         self.pacer.packets_in(MAX_PROBE_DELAY / PROBE_COUNT).max(1)
     }
 
@@ -45,7 +45,7 @@ impl Addresses {
 
     /// Probes for addresses that will not be bound. Each has consecutive `bindings`, one per interface, and one result.
     /// Only its first interface must exist.
-    pub(crate) async fn probe(&self, bindings: &[Binding]) -> Result<Vec<Result<bool, Error>>, Error> {
+    pub async fn probe(&self, bindings: &[Binding]) -> Result<Vec<Result<bool, Error>>, Error> {
         let addresses = bindings.iter().map(|binding| binding.address).collect();
         let host_addresses = self.list_entries(&addresses).await?;
         let results = self.reopened()?.check(bindings, &host_addresses).await?;

@@ -11,14 +11,14 @@ use ipnetwork::IpNetwork;
 use super::placement::{Placement, Topology};
 use super::verification::LOCAL_ROUTE_TIMEOUT;
 use super::{Addresses, Binding, BoundAddress, locked};
-use crate::base::clock;
-use crate::base::ip_version::IpVersion;
-use crate::base::time::{FOREVER, LATE, Until, lifetime};
-use crate::host::net::error::Error;
-use crate::host::net::interface::LOOPBACK;
-use crate::host::net::listed::{AddressEntry, AddressList, MarkedBy, entry_on};
-use crate::host::net::mark::{host_prefix_length, mark};
-use crate::host::net::routing::Uplinks;
+use crate::net::error::Error;
+use crate::net::interface::LOOPBACK;
+use crate::net::listed::{AddressEntry, AddressList, MarkedBy, entry_on};
+use crate::net::mark::{host_prefix_length, mark};
+use crate::net::routing::Uplinks;
+use vipcast_base::ip_version::IpVersion;
+use vipcast_base::time::{FOREVER, LATE, Until, lifetime};
+use vipcast_runtime::clock;
 
 const IPV4_HOST_LENGTH: u8 = IpVersion::V4.host_prefix_length();
 

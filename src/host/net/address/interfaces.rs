@@ -8,14 +8,14 @@ use rtnetlink::packet_route::AddressFamily;
 use rtnetlink::packet_route::link::LinkMessage;
 
 use super::Addresses;
-use crate::host::net::dump;
-use crate::host::net::error::{ENODEV, Error};
-use crate::host::net::interface::{link_lookup, list_interfaces, names};
-use crate::host::net::mark::address_of;
+use crate::net::dump;
+use crate::net::error::{ENODEV, Error};
+use crate::net::interface::{link_lookup, list_interfaces, names};
+use crate::net::mark::address_of;
 
 impl Addresses {
     /// The interface's index now.
-    pub(in crate::host::net) async fn index(&self) -> Result<u32, Error> {
+    pub(in crate::net) async fn index(&self) -> Result<u32, Error> {
         if let Some(index) = self.index_of(&self.name).await? {
             return Ok(index);
         }

@@ -7,12 +7,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use super::{Addresses, Binding, locked};
-use crate::host::net::address_cache::{self, AddressCache, Record};
-use crate::host::net::error::Error;
-use crate::host::net::interface::{LOOPBACK, list_interfaces, name_of};
-use crate::host::net::links;
-use crate::host::net::listed::{AddressEntry, AddressList, MarkedBy};
-use crate::host::net::owner::Owner;
+use crate::net::address_cache::{self, AddressCache, Record};
+use crate::net::error::Error;
+use crate::net::interface::{LOOPBACK, list_interfaces, name_of};
+use crate::net::links;
+use crate::net::listed::{AddressEntry, AddressList, MarkedBy};
+use crate::net::owner::Owner;
 
 /// Caches which owners are running, because one owner may have thousands of addresses.
 #[derive(Default)]
@@ -26,14 +26,14 @@ impl OwnerCache {
 
 /// The addresses that other vipcast processes on this host have bound.
 #[derive(Debug, Default)]
-pub(crate) struct BoundByOthers {
-    pub(crate) running: BTreeSet<IpAddr>,
-    pub(crate) exited: BTreeSet<IpAddr>,
+pub struct BoundByOthers {
+    pub running: BTreeSet<IpAddr>,
+    pub exited: BTreeSet<IpAddr>,
 }
 
 impl Addresses {
     /// Those of `addresses` that another vipcast has bound. Before Linux 5.18, only running ones are recognized.
-    pub(crate) async fn bound_by_others(&self, addresses: &BTreeSet<IpAddr>) -> Result<BoundByOthers, Error> {
+    pub async fn bound_by_others(&self, addresses: &BTreeSet<IpAddr>) -> Result<BoundByOthers, Error> {
         let mut bound = BoundByOthers::default();
         if addresses.is_empty() {
             return Ok(bound);
@@ -65,7 +65,7 @@ impl Addresses {
     }
 
     /// Like [`Self::leftovers`], but considers only `configured`.
-    pub(crate) async fn leftovers_among(&self, configured: &BTreeSet<IpAddr>) -> Result<BTreeSet<IpAddr>, Error> {
+    pub async fn leftovers_among(&self, configured: &BTreeSet<IpAddr>) -> Result<BTreeSet<IpAddr>, Error> {
         let mut records = self.records(configured).await?;
         records.retain(|record| configured.contains(&record.address));
         if records.is_empty() {
@@ -201,7 +201,7 @@ mod tests {
     use rtnetlink::packet_route::address::{AddressAttribute, AddressHeaderFlags, AddressMessage, CacheInfo};
 
     use super::*;
-    use crate::host::net::Form;
+    use crate::net::Form;
 
     // Interface indexes.
     const ETH: u32 = 2;

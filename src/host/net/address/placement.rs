@@ -13,10 +13,10 @@ use std::net::IpAddr;
 
 use rtnetlink::packet_route::address::AddressScope;
 
-use crate::base::ip_version::IpVersion;
-use crate::host::net::interface::LOOPBACK;
-use crate::host::net::listed::AddressEntry;
-use crate::host::net::routing::Uplinks;
+use crate::net::interface::LOOPBACK;
+use crate::net::listed::AddressEntry;
+use crate::net::routing::Uplinks;
+use vipcast_base::ip_version::IpVersion;
 
 /// Where and how a VIP is bound.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -10,12 +10,12 @@ use rtnetlink::packet_route::address::AddressMessage;
 use rtnetlink::sys::protocols::NETLINK_ROUTE;
 
 use super::{Addresses, Binding, BoundAddress, locked};
-use crate::base::clock::now;
-use crate::base::time::{LATE, Until, lifetime};
-use crate::host::net::mark::{host_prefix_length, mark};
-use crate::host::net::netlink::Socket;
-use crate::host::net::owner::Owner;
-use crate::host::net::{ANCHOR, Error};
+use crate::net::mark::{host_prefix_length, mark};
+use crate::net::netlink::Socket;
+use crate::net::owner::Owner;
+use crate::net::{ANCHOR, Error};
+use vipcast_base::time::{LATE, Until, lifetime};
+use vipcast_runtime::clock::now;
 
 impl Addresses {
     /// Extends the lifetime of bound addresses. Results are as for [`Self::bind`]. The first binding may be the
@@ -36,7 +36,7 @@ impl Addresses {
 
     /// Gives bound addresses a lifetime, whatever their form, until they are bound again. Each result is `false` if
     /// this process has not bound the address.
-    pub(crate) async fn limit_lifetimes(&self, bindings: &[Binding]) -> Result<Vec<Result<bool, Error>>, Error> {
+    pub async fn limit_lifetimes(&self, bindings: &[Binding]) -> Result<Vec<Result<bool, Error>>, Error> {
         let addresses = self.reopened()?;
         let mut outcomes = Vec::new();
         for binding in bindings {

@@ -13,13 +13,13 @@ use rtnetlink::packet_route::link::{InfoPortKind, LinkAttribute, LinkInfo};
 use rtnetlink::sys::protocols::NETLINK_ROUTE;
 
 use super::{Addresses, Binding, MAX_IN_FLIGHT, locked};
-use crate::base::publish;
-use crate::base::time::{Instant, Until};
-use crate::host::net::anchor::{Anchor, AnchorDeadline};
-use crate::host::net::error::{Error, refused};
-use crate::host::net::listed::{AddressEntry, AddressList};
-use crate::host::net::local_route::LocalRoute;
-use crate::host::net::netlink::{Socket, blocking};
+use crate::net::anchor::{Anchor, AnchorDeadline};
+use crate::net::error::{Error, refused};
+use crate::net::listed::{AddressEntry, AddressList};
+use crate::net::local_route::LocalRoute;
+use crate::net::netlink::{Socket, blocking};
+use vipcast_base::time::{Instant, Until};
+use vipcast_runtime::publish;
 
 /// For each address, whether it was added.
 type Outcomes = BTreeMap<IpAddr, Result<bool, Error>>;
@@ -53,11 +53,7 @@ enum AnchorInterface {
 impl Addresses {
     /// Like [`Self::bind`], but the addresses become routes. All routes of this process then expire by `until`, which
     /// must not be later than any of their deadlines. An address that cannot be a route is bound as usual.
-    pub(crate) async fn bind_shared(
-        &self,
-        bindings: &[Binding],
-        until: Until,
-    ) -> Result<Vec<Result<bool, Error>>, Error> {
+    pub async fn bind_shared(&self, bindings: &[Binding], until: Until) -> Result<Vec<Result<bool, Error>>, Error> {
         let Some(anchor) = self.ensure_anchor().await? else { return self.bind(bindings).await };
         let vrf_ports = self.vrf_ports(bindings).await?;
         // A VRF does not use the `local` table, so the VIPs on its ports remain addresses.
@@ -78,13 +74,13 @@ impl Addresses {
     }
 
     /// Whether the address is bound as a route.
-    pub(crate) fn is_shared(&self, address: IpAddr) -> bool {
+    pub fn is_shared(&self, address: IpAddr) -> bool {
         locked(&self.shared).routed.contains(&address)
     }
 
     /// The channel on which the caller publishes the earliest deadline of all routes, including those being added. It
     /// takes precedence over the deadline that an operation began with.
-    pub(crate) fn shared_deadline(&self) -> publish::Sender<Option<Instant>> {
+    pub fn shared_deadline(&self) -> publish::Sender<Option<Instant>> {
         self.shared_deadline.clone()
     }
 

@@ -12,13 +12,13 @@ use rtnetlink::packet_route::AddressFamily;
 use rtnetlink::packet_route::address::{AddressAttribute, AddressMessage};
 
 use super::{Addresses, MAX_IN_FLIGHT, locked};
-use crate::base::clock::now;
-use crate::base::publish;
-use crate::base::time::Until;
-use crate::host::net::connections;
-use crate::host::net::error::{EADDRNOTAVAIL, ENODEV, ESRCH, Error};
-use crate::host::net::listed::{AddressEntry, AddressList};
-use crate::host::net::local_route::LocalRoute;
+use crate::net::connections;
+use crate::net::error::{EADDRNOTAVAIL, ENODEV, ESRCH, Error};
+use crate::net::listed::{AddressEntry, AddressList};
+use crate::net::local_route::LocalRoute;
+use vipcast_base::time::Until;
+use vipcast_runtime::clock::now;
+use vipcast_runtime::publish;
 
 /// How long after the end of a fence an address may take to be bound again. Its connections survive until then.
 const FENCE_GRACE: Duration = Duration::from_secs(3);
@@ -54,7 +54,7 @@ impl DeferredResets {
 impl Addresses {
     /// The channel on which the caller publishes when the last fence ended. The value is `None` before the first fence,
     /// and `Forever` during one.
-    pub(crate) fn fenced(&self) -> publish::Sender<Option<Until>> {
+    pub fn fenced(&self) -> publish::Sender<Option<Until>> {
         self.fenced.clone()
     }
 

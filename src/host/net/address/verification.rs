@@ -10,12 +10,12 @@ use futures::{StreamExt, TryStreamExt, stream};
 use rtnetlink::packet_route::route::RouteType;
 
 use super::{Addresses, Binding, MAX_IN_FLIGHT};
-use crate::base::clock;
-use crate::base::time::Instant;
-use crate::host::net::error::Error;
-use crate::host::net::listed::{AddressList, entry_on};
-use crate::host::net::mark::PROTOCOL;
-use crate::host::net::routing::route_lookup;
+use crate::net::error::Error;
+use crate::net::listed::{AddressList, entry_on};
+use crate::net::mark::PROTOCOL;
+use crate::net::routing::route_lookup;
+use vipcast_base::time::Instant;
+use vipcast_runtime::clock;
 
 /// How long to wait for the local route of a new address.
 pub(super) const LOCAL_ROUTE_TIMEOUT: Duration = Duration::from_secs(1);

@@ -7,53 +7,53 @@ use std::net::IpAddr;
 
 use ipnetwork::IpNetwork;
 
-use crate::host::net::conntrack::Flow;
-use crate::host::net::vxlan::Hop;
+use crate::net::conntrack::Flow;
+use crate::net::vxlan::Hop;
 
 /// The desired state on this node. The default is no state at all.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Plan {
+pub struct Plan {
     /// The first policy that matches a connection applies.
-    pub(crate) policies: Vec<Policy>,
+    pub policies: Vec<Policy>,
     /// Destinations that are never translated.
-    pub(crate) exempt: BTreeSet<IpNetwork>,
+    pub exempt: BTreeSet<IpNetwork>,
     /// The pod and Service networks.
-    pub(crate) cluster: BTreeSet<IpNetwork>,
+    pub cluster: BTreeSet<IpNetwork>,
     /// The UDP port of the tunnel, if any Service uses it.
-    pub(crate) tunnel_port: Option<u16>,
+    pub tunnel_port: Option<u16>,
     /// The addresses that may send into the tunnel.
-    pub(crate) nodes: BTreeSet<IpAddr>,
+    pub nodes: BTreeSet<IpAddr>,
     /// The addresses whose connections can continue on another owner, each with the protocols and ports of its Services.
-    pub(crate) service_ports: BTreeMap<IpAddr, BTreeSet<(u8, u16)>>,
+    pub service_ports: BTreeMap<IpAddr, BTreeSet<(u8, u16)>>,
     /// Whether IPVS implements Services on this node.
-    pub(crate) has_ipvs: bool,
+    pub has_ipvs: bool,
 }
 
 /// The connections that leave with one address.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Policy {
+pub struct Policy {
     /// The source address that the connections get.
-    pub(crate) address: IpAddr,
-    pub(crate) route: Route,
+    pub address: IpAddr,
+    pub route: Route,
     /// Whether the connections must not leave with any other address.
-    pub(crate) is_guarded: bool,
+    pub is_guarded: bool,
     /// The selected pods on this node.
-    pub(crate) local_pods: BTreeSet<IpAddr>,
+    pub local_pods: BTreeSet<IpAddr>,
     /// The pods whose nodes forward to this one.
-    pub(crate) remote_pods: BTreeMap<IpAddr, Hop>,
+    pub remote_pods: BTreeMap<IpAddr, Hop>,
     /// Destination networks of both families. An empty list allows all.
-    pub(crate) allowed: BTreeSet<IpNetwork>,
+    pub allowed: BTreeSet<IpNetwork>,
     /// Destination networks that are excluded, even if `allowed` contains them.
-    pub(crate) denied: BTreeSet<IpNetwork>,
+    pub denied: BTreeSet<IpNetwork>,
     /// Protocol numbers with destination ports. An empty list allows all.
-    pub(crate) ports: BTreeSet<(u8, u16)>,
+    pub ports: BTreeSet<(u8, u16)>,
     /// Whether connections to pods and Services are translated too.
-    pub(crate) includes_cluster: bool,
+    pub includes_cluster: bool,
 }
 
 /// Which node owns an egress address, as seen from this one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Route {
+pub enum Route {
     /// This node owns it.
     Here,
     /// Another node owns it, and this one forwards its pods' packets through the tunnel.
@@ -66,12 +66,12 @@ pub(crate) enum Route {
 
 /// A node that this one exchanges tunnelled packets with.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Peer {
-    pub(crate) hop: Hop,
+pub struct Peer {
+    pub hop: Hop,
     /// The addresses of its Node. It may send from any of them.
-    pub(crate) addresses: Vec<IpAddr>,
+    pub addresses: Vec<IpAddr>,
     /// Whether this node forwards pods to it.
-    pub(crate) is_owner: bool,
+    pub is_owner: bool,
 }
 
 impl Plan {
@@ -142,7 +142,7 @@ impl Plan {
 
 impl Policy {
     /// Whether this node translates, forwards or drops the connections.
-    pub(in crate::host::net) fn has_rules(&self) -> bool {
+    pub(in crate::net) fn has_rules(&self) -> bool {
         self.is_guarded || self.route == Route::Here
     }
 
@@ -170,7 +170,7 @@ mod tests {
     use std::net::SocketAddr;
 
     use super::*;
-    use crate::wire::udp::UDP;
+    use vipcast_wire::udp::UDP;
 
     const POD: &str = "10.244.0.5";
     const NODE: &str = "10.0.0.1";

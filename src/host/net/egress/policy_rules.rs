@@ -8,11 +8,11 @@ use rtnetlink::packet_route::RouteNetlinkMessage::{DelRule, GetRule, NewRule};
 use rtnetlink::packet_route::route::RouteProtocol;
 use rtnetlink::packet_route::rule::{RuleAction, RuleAttribute, RuleMessage};
 
-use crate::base::ip_version::IpVersion;
-use crate::host::net::fwmark::{EgressMark, Fwmark, MarkMask};
-use crate::host::net::mark::{PROTOCOL, host_prefix_length};
-use crate::host::net::netlink::{Socket, kernel_family};
-use crate::host::net::step::{StepError, ignore_missing};
+use crate::net::fwmark::{EgressMark, Fwmark, MarkMask};
+use crate::net::mark::{PROTOCOL, host_prefix_length};
+use crate::net::netlink::{Socket, kernel_family};
+use crate::net::step::{StepError, ignore_missing};
+use vipcast_base::ip_version::IpVersion;
 
 /// The table with a route to each remote pod. The tables of forwarded addresses follow it.
 pub(super) const REPLY_TABLE: u32 = 118_000;

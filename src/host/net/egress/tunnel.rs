@@ -11,16 +11,16 @@ use rtnetlink::sys::protocols::NETLINK_ROUTE;
 
 use super::policy_rules::{self, REPLY_TABLE};
 use super::{Hop, NAME, Plan, Route};
-use crate::base::ip_version::IpVersion;
-use crate::host::net::MarkMask;
-use crate::host::net::netlink::Socket;
-use crate::host::net::routing::DEFAULT_ROUTE_PREFIX_LENGTH;
-use crate::host::net::step::{StepError, ignore_missing};
-use crate::host::net::vxlan::{Device, REQUIRES, RouteKey, encapsulated_route, path_mtu, selector};
+use crate::net::MarkMask;
+use crate::net::netlink::Socket;
+use crate::net::routing::DEFAULT_ROUTE_PREFIX_LENGTH;
+use crate::net::step::{StepError, ignore_missing};
+use crate::net::vxlan::{Device, REQUIRES, RouteKey, encapsulated_route, path_mtu, selector};
+use vipcast_base::ip_version::IpVersion;
 
 /// Below this MTU the kernel disables IPv6 on an interface.
 pub(super) const MIN_MTU: u16 = 1280;
-pub(in crate::host::net) const ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 118, 0, 2);
+pub(in crate::net) const ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 118, 0, 2);
 const DEVICE: Device = Device { name: NAME, address: ADDRESS };
 
 /// What this process has installed of the tunnel. All methods block.

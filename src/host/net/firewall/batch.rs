@@ -13,8 +13,8 @@ use netlink_packet_netfilter::none::ControlMessage;
 use netlink_packet_netfilter::{NetfilterHeader, NetfilterMessage, NetfilterProtoFamily, NetfilterSubsystem};
 use rtnetlink::packet_core::{NLM_F_APPEND, NLM_F_CREATE, NLM_F_REQUEST, NetlinkMessage};
 
-use crate::base::ip_version::IpVersion;
-use crate::host::net::netlink::SEQUENCE;
+use crate::net::netlink::SEQUENCE;
+use vipcast_base::ip_version::IpVersion;
 
 const NFNETLINK_V0: u8 = 0;
 /// Keeps the element list below the 64 KiB limit of a netlink attribute.

@@ -25,10 +25,10 @@ use super::port_filter::accept_allowed_ports;
 use super::sets::{add_addresses, add_networks, add_ports, family_set_name};
 use super::tunnel::{ACCEPTED, add_gate_chains, admit, drop_forwarded, to_tunnel_port};
 use super::{AFTER_DNAT, Allowed, Firewall, POSTROUTING, PREROUTING};
-use crate::base::ip_version::IpVersion;
-use crate::host::net::egress::{GUARD_LIFETIME, NAME, Plan, Policy, Route, SENDER_LIFETIME};
-use crate::host::net::fwmark::{EgressMark, MarkMask};
-use crate::host::net::netlink::Socket;
+use crate::net::egress::{GUARD_LIFETIME, NAME, Plan, Policy, Route, SENDER_LIFETIME};
+use crate::net::fwmark::{EgressMark, MarkMask};
+use crate::net::netlink::Socket;
+use vipcast_base::ip_version::IpVersion;
 
 /// The first NAT chain that translates a connection wins, and CNI plugins masquerade at the standard priority.
 const BEFORE_MASQUERADING: i32 = libc::NF_IP_PRI_NAT_SRC - 10;
@@ -52,7 +52,7 @@ const IPVS: &str = "ipvs";
 
 impl Firewall {
     /// Translates, marks or drops the connections of the plan's pods. `mtu` is that of the tunnel.
-    pub(in crate::host::net) fn translate_egress(&mut self, plan: &Plan, mask: MarkMask, mtu: u16) -> io::Result<()> {
+    pub(in crate::net) fn translate_egress(&mut self, plan: &Plan, mask: MarkMask, mtu: u16) -> io::Result<()> {
         self.replace(|batch| {
             let selectors = SelectorBuilder::new(batch, plan, mask, Table::Translation);
             batch.add_chain(POSTROUTING, ChainType::Nat, PostRouting, BEFORE_MASQUERADING);
@@ -80,7 +80,7 @@ impl Firewall {
     }
 
     /// Whether a tunnel packet from one of these addresses has passed the host's firewall within [`SENDER_LIFETIME`].
-    pub(in crate::host::net) fn has_tunnel_sender(&self, addresses: &[IpAddr]) -> io::Result<bool> {
+    pub(in crate::net) fn has_tunnel_sender(&self, addresses: &[IpAddr]) -> io::Result<bool> {
         let mut socket = Socket::open(NETLINK_NETFILTER)?;
         for address in addresses {
             let lookup =
@@ -95,7 +95,7 @@ impl Firewall {
     }
 
     /// Sends a rule with the expressions that egress depends on, in a transaction that is never committed.
-    pub(in crate::host::net) fn check_egress() -> io::Result<()> {
+    pub(in crate::net) fn check_egress() -> io::Result<()> {
         let firewall = Self::new()?;
         let mut batch = Batch::begin(&firewall.name);
         batch.add_table();
@@ -107,16 +107,16 @@ impl Firewall {
 
     /// Replaces the guard. It drops what would leave with another address than the Service's, and what comes out of the
     /// tunnel without having been admitted. No socket owns the table, so its pods expire instead.
-    pub(in crate::host::net) fn guard_egress(plan: &Plan, mask: MarkMask) -> io::Result<()> {
+    pub(in crate::net) fn guard_egress(plan: &Plan, mask: MarkMask) -> io::Result<()> {
         Self::replace_persistent(NAME, |batch| add_guard(batch, plan, mask))
     }
 
-    pub(in crate::host::net) fn remove_egress_guard() -> io::Result<()> {
+    pub(in crate::net) fn remove_egress_guard() -> io::Result<()> {
         Self::remove_table(NetfilterProtoFamily::Inet, NAME)
     }
 
     /// Removes kube-vip's egress tables, whose names start with `prefix`.
-    pub(in crate::host::net) fn remove_kube_vip_tables(prefix: &str) -> io::Result<()> {
+    pub(in crate::net) fn remove_kube_vip_tables(prefix: &str) -> io::Result<()> {
         Self::remove_table(NetfilterProtoFamily::IPv4, &format!("{prefix}_v4"))?;
         Self::remove_table(NetfilterProtoFamily::IPv6, &format!("{prefix}_v6"))
     }

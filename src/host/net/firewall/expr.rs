@@ -12,8 +12,8 @@ use netlink_packet_netfilter::nftables::{
 };
 use rtnetlink::packet_core::DefaultNla;
 
-use crate::base::ip_version::IpVersion;
-use crate::host::net::fwmark::Fwmark;
+use crate::net::fwmark::Fwmark;
+use vipcast_base::ip_version::IpVersion;
 
 pub(super) const IPPROTO_TCP: u8 = 6;
 

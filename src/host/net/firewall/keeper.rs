@@ -7,9 +7,9 @@ use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 use super::{Firewall, Ruleset};
-use crate::base::findings::{Code, Finding, Findings, Kind, Severity};
-use crate::base::publish;
-use crate::base::publisher::Publisher;
+use vipcast_base::findings::{Code, Finding, Findings, Kind, Severity};
+use vipcast_runtime::publish;
+use vipcast_runtime::publisher::Publisher;
 
 const NFTABLES_FAILED: Code = Code::new("nftables_failed");
 
@@ -19,11 +19,11 @@ const MAX_RETRY_DELAY: Duration = Duration::from_secs(30);
 
 /// The handle of one table. Dropping it removes the table.
 #[derive(Debug)]
-pub(crate) struct Keeper(publish::Sender<Option<Ruleset>>);
+pub struct Keeper(publish::Sender<Option<Ruleset>>);
 
 impl Keeper {
     /// Starts without a table. Must be called inside a tokio runtime.
-    pub(crate) fn start(findings: &publish::Sender<Findings>) -> Self {
+    pub fn start(findings: &publish::Sender<Findings>) -> Self {
         let (sender, desired) = publish::channel(None);
         let mut table = Table::default();
         tokio::spawn(keep(desired, Publisher::new(findings), move |rules| table.apply(rules)));
@@ -31,7 +31,7 @@ impl Keeper {
     }
 
     /// Requests these contents, or no table. An edited copy of the last ones costs only as much as has changed.
-    pub(crate) fn set(&self, rules: Option<Ruleset>) {
+    pub fn set(&self, rules: Option<Ruleset>) {
         self.0.set(rules);
     }
 }
@@ -186,7 +186,7 @@ fn log_failure(rules: &Ruleset, error: &io::Error, finding: &Finding) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::keyed::Set;
+    use vipcast_base::keyed::Set;
 
     #[tokio::test]
     async fn a_failure_is_a_finding_until_a_retry_succeeds() {

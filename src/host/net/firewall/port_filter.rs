@@ -17,12 +17,12 @@ use super::keeper::{Failures, Table};
 use super::rules::{BEFORE_KUBE_PROXY, icmp};
 use super::sets::{add_addresses, family_set_name, port_key, put_address};
 use super::{Allowed, Firewall, Ruleset};
-use crate::base::clock::now;
-use crate::base::findings::Severity;
-use crate::base::ip_version::IpVersion;
-use crate::base::keyed::Set;
-use crate::base::publisher::Publisher;
-use crate::base::time::Instant;
+use vipcast_base::findings::Severity;
+use vipcast_base::ip_version::IpVersion;
+use vipcast_base::keyed::Set;
+use vipcast_base::time::Instant;
+use vipcast_runtime::clock::now;
+use vipcast_runtime::publisher::Publisher;
 
 const CHAIN: &str = "services";
 // The sets.
@@ -35,7 +35,7 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The table that outlasts the process. All methods block.
 #[derive(Debug)]
-pub(crate) struct Guard {
+pub struct Guard {
     name: String,
     /// After this time without a refresh, it filters nothing. A program that takes vipcast's place would not update it.
     lifetime: Option<Duration>,
@@ -44,12 +44,12 @@ pub(crate) struct Guard {
 impl Guard {
     /// The next process of the same `instance` takes the table over. It filters for at least `outlasts` after an exit,
     /// or forever.
-    pub(crate) fn new(instance: u64, outlasts: Option<Duration>) -> Self {
+    pub fn new(instance: u64, outlasts: Option<Duration>) -> Self {
         let name = format!("vipcast-ports-{:08x}", instance >> u32::BITS);
         Self { name, lifetime: outlasts.map(|time| time + REFRESH_INTERVAL) }
     }
 
-    pub(crate) fn remove(&self) {
+    pub fn remove(&self) {
         // Without nftables this fails, and there is nothing to remove.
         if let Err(error) = Firewall::remove_table(NetfilterProtoFamily::Inet, &self.name) {
             tracing::debug!(event = "port_filter_cleanup_failed", "failed to remove the table {}: {error}", self.name);
@@ -68,7 +68,7 @@ impl Guard {
 }
 
 /// Both tables. All methods block. A failed update is a finding until a retry succeeds.
-pub(crate) struct FilterTables {
+pub struct FilterTables {
     own: Table,
     guard: Guard,
     severity: Severity,
@@ -83,23 +83,23 @@ pub(crate) struct FilterTables {
 
 impl FilterTables {
     /// `severity` is that of a failed update.
-    pub(crate) fn new(guard: Guard, severity: Severity, findings: Publisher) -> Self {
+    pub fn new(guard: Guard, severity: Severity, findings: Publisher) -> Self {
         let failures = Failures::new(findings);
         Self { own: Table::default(), guard, severity, failures, requested: None, refresh_at: None, is_inherited: true }
     }
 
     /// When [`Self::apply`] has work without a change.
-    pub(crate) const fn deadline(&self) -> Option<Instant> {
+    pub const fn deadline(&self) -> Option<Instant> {
         self.refresh_at
     }
 
     /// Whether [`Self::apply`] would do anything. Does not block.
-    pub(crate) fn is_outdated(&self, allowed: Option<&Set<Allowed>>) -> bool {
+    pub fn is_outdated(&self, allowed: Option<&Set<Allowed>>) -> bool {
         self.is_inherited || self.is_due() || self.requested.as_ref() != allowed
     }
 
     /// Gives the tables these contents, or removes them.
-    pub(crate) fn apply(&mut self, allowed: Option<&Set<Allowed>>) {
+    pub fn apply(&mut self, allowed: Option<&Set<Allowed>>) {
         let previous = std::mem::replace(&mut self.requested, allowed.cloned());
         self.is_inherited = false;
         let rules = allowed.map(|allowed| Ruleset::PortFilter { allowed: allowed.clone(), severity: self.severity });
@@ -136,7 +136,7 @@ impl FilterTables {
     }
 
     /// Prepares for the exit of the process. The guard stays only if it has an address that stays bound.
-    pub(crate) fn leave(&mut self, stays_bound: impl Fn(IpAddr) -> bool) {
+    pub fn leave(&mut self, stays_bound: impl Fn(IpAddr) -> bool) {
         let Some(allowed) = self.requested.clone() else { return };
         if allowed.iter().any(|entry| stays_bound(entry.address)) {
             self.refresh_at = Some(now());
@@ -209,9 +209,9 @@ fn allowed_key(entry: &Allowed) -> Vec<u8> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::findings::Findings;
-    use crate::base::publish;
-    use crate::host::namespace::{isolate, run, until};
+    use crate::namespace::{isolate, run, until};
+    use vipcast_base::findings::Findings;
+    use vipcast_runtime::publish;
 
     const GUARD: &str = "table inet vipcast-ports-00000007";
 

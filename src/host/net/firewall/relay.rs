@@ -19,11 +19,11 @@ use super::Firewall;
 use super::batch::{Batch, element_dump};
 use super::expr::{Field, Statement, duplicate_to, in_set, nfproto, reset};
 use super::sets::add_addresses;
-use crate::base::ip_version::IpVersion;
-use crate::host::net::conntrack::HEADER_LENGTH;
-use crate::host::net::netlink::{Socket, nested_attribute};
-use crate::host::net::relay::{Connection, NAME, Plan};
-use crate::host::net::step::ignore_missing;
+use crate::net::conntrack::HEADER_LENGTH;
+use crate::net::netlink::{Socket, nested_attribute};
+use crate::net::relay::{Connection, NAME, Plan};
+use crate::net::step::ignore_missing;
+use vipcast_base::ip_version::IpVersion;
 
 /// How long the sender works without a process, which would notice a dead node.
 const RESTART_TIME: Duration = Duration::from_secs(60);
@@ -36,7 +36,7 @@ const ELEMENT_KEY: [u16; 2] = [1, 1];
 
 impl Firewall {
     /// Replaces the rules. `port` is that of the tunnel.
-    pub(in crate::host::net) fn relay(&self, plan: &Plan, port: u16) -> io::Result<()> {
+    pub(in crate::net) fn relay(&self, plan: &Plan, port: u16) -> io::Result<()> {
         IpVersion::ALL.into_iter().try_for_each(|family| self.commit(self.relay_batch(family, plan, port)))
     }
 
@@ -52,7 +52,7 @@ impl Firewall {
     /// Leaves a copy of the rules for the time until the next process. The tunnel closes after `retention`.
     ///
     /// That includes the sender, because an address without another eligible node stays here.
-    pub(in crate::host::net) fn leave_relay(&self, plan: &Plan, port: u16, retention: Duration) -> io::Result<()> {
+    pub(in crate::net) fn leave_relay(&self, plan: &Plan, port: u16, retention: Duration) -> io::Result<()> {
         const ADDRESSES: &str = "addresses";
         const NODES: &str = "nodes";
         let addresses = Vec::from_iter(matches::addresses(&plan.received));
@@ -68,7 +68,7 @@ impl Firewall {
     }
 
     /// Removes the tables that an earlier process has left.
-    pub(in crate::host::net) fn remove_left_relay(&self) -> io::Result<()> {
+    pub(in crate::net) fn remove_left_relay(&self) -> io::Result<()> {
         for name in [LEGACY_TABLE, NAME] {
             for family in IpVersion::ALL {
                 let mut batch = Batch::begin_in(nfproto(family).into(), name);
@@ -80,7 +80,7 @@ impl Firewall {
     }
 
     /// Sends the expressions that the relay depends on, in a transaction that is never committed.
-    pub(in crate::host::net) fn check_relay(&self) -> io::Result<()> {
+    pub(in crate::net) fn check_relay(&self) -> io::Result<()> {
         IpVersion::ALL.into_iter().try_for_each(|family| {
             let mut batch = self.relay_batch(family, &Plan::default(), 0);
             batch.add_rule(receiver::CHAIN, [duplicate_to(family.unspecified()), reset()]);
@@ -90,7 +90,7 @@ impl Firewall {
     }
 
     /// The connections that have recently sent a segment into the tunnel.
-    pub(in crate::host::net) fn relayed_connections(&self) -> io::Result<Vec<Connection>> {
+    pub(in crate::net) fn relayed_connections(&self) -> io::Result<Vec<Connection>> {
         let mut socket = Socket::open(NETLINK_NETFILTER)?;
         let mut connections = Vec::new();
         for family in IpVersion::ALL {

@@ -12,9 +12,9 @@ use super::expr::{
 };
 use super::sets::{add_addresses, family_set_name};
 use super::{AFTER_DNAT, Firewall, OUTPUT, POSTROUTING, PREROUTING};
-use crate::base::ip_version::IpVersion;
-use crate::host::net::fwmark::{Fwmark, MarkMask};
-use crate::host::net::return_path::{Network, Slot};
+use crate::net::fwmark::{Fwmark, MarkMask};
+use crate::net::return_path::{Network, Slot};
+use vipcast_base::ip_version::IpVersion;
 
 /// Runs after rules at the `mangle` priority, which may overwrite the whole mark.
 const AFTER_MANGLE: i32 = libc::NF_IP_PRI_MANGLE + 10;
@@ -24,7 +24,7 @@ const VIPS: &str = "vips";
 
 impl Firewall {
     /// Marks the connections to `vips` that arrive on one of `networks` while the route to the client leads elsewhere.
-    pub(in crate::host::net) fn mark_return_path(
+    pub(in crate::net) fn mark_return_path(
         &mut self,
         mask: MarkMask,
         networks: &[(Slot, Network)],

@@ -8,7 +8,7 @@ use netlink_packet_netfilter::nftables::InetHookNumber::{LocalIn, LocalOut, PreR
 use super::batch::{Batch, ChainType};
 use super::expr::{Field, IP_CT_DIR_ORIGINAL, IPPROTO_TCP, Statement, dnat_to_port, in_family, octets, set_tcp_port};
 use super::{OUTPUT, PREROUTING};
-use crate::base::ip_version::IpVersion;
+use vipcast_base::ip_version::IpVersion;
 
 /// Runs before kube-proxy's DNAT changes the destination.
 pub(super) const BEFORE_KUBE_PROXY: i32 = libc::NF_IP_PRI_MANGLE;

@@ -7,12 +7,12 @@ use super::batch::Batch;
 use super::tunnel::add_tunnel_guard;
 use super::unbound::{self, LoopLinks, Pings};
 use super::{Allowed, port_filter, rules};
-use crate::base::findings::Severity;
-use crate::base::keyed::Set;
+use vipcast_base::findings::Severity;
+use vipcast_base::keyed::Set;
 
 /// The contents of one table.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Ruleset {
+pub enum Ruleset {
     /// Drops all traffic to the listed addresses except ICMP, the listed ports and replies.
     PortFilter {
         allowed: Set<Allowed>,

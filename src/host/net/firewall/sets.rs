@@ -8,7 +8,7 @@ use ipnetwork::IpNetwork;
 
 use super::batch::{Batch, Interval, KeyType};
 use super::expr::octets;
-use crate::base::ip_version::IpVersion;
+use vipcast_base::ip_version::IpVersion;
 
 /// The name of a set that exists once per family, such as `nodes4`.
 pub(super) fn family_set_name(name: &str, family: IpVersion) -> String {

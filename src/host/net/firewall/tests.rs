@@ -11,10 +11,10 @@ use netlink_packet_netfilter::nftables::{
 use rtnetlink::packet_core::{Emitable, NlasIterator};
 
 use super::*;
-use crate::base::findings::Severity;
-use crate::base::keyed::Set;
-use crate::host::net::MarkMask;
-use crate::host::net::egress::{Plan, Policy, Route};
+use crate::net::MarkMask;
+use crate::net::egress::{Plan, Policy, Route};
+use vipcast_base::findings::Severity;
+use vipcast_base::keyed::Set;
 
 fn decode(fill: impl FnOnce(&mut Batch)) -> Vec<NfTablesMessage> {
     let mut batch = Batch::begin("t");

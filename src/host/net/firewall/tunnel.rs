@@ -8,9 +8,9 @@ use netlink_packet_netfilter::nftables::InetHookNumber::{Forward, LocalIn, PreRo
 use super::batch::{Batch, ChainType};
 use super::expr::{Field, Statement, in_family, in_set, set_packet_mark, verdict};
 use super::sets::{add_addresses, family_set_name};
-use crate::base::ip_version::IpVersion;
-use crate::host::net::vxlan::ADMITTED;
-use crate::wire::udp::UDP;
+use crate::net::vxlan::ADMITTED;
+use vipcast_base::ip_version::IpVersion;
+use vipcast_wire::udp::UDP;
 
 /// The chain that sees only the packets that every filter has accepted.
 pub(super) const ACCEPTED: &str = "accepted";

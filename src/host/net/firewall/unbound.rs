@@ -11,9 +11,9 @@ use super::expr::{Field, dnat_to, in_family, in_set, verdict};
 use super::rules::{BEFORE_KUBE_PROXY, icmp};
 use super::sets::{add_addresses, add_networks, family_set_name, put_address};
 use super::{OUTPUT, PREROUTING};
-use crate::base::ip_version::IpVersion;
-use crate::base::keyed::Set;
-use crate::host::net::relay::echo_request;
+use crate::net::relay::echo_request;
+use vipcast_base::ip_version::IpVersion;
+use vipcast_base::keyed::Set;
 
 const LOOP_GUARD: &str = "loop-guard";
 /// The sets of the loop guard.
@@ -23,22 +23,22 @@ const INITIAL_TTLS: [u8; 3] = [64, 128, 255];
 
 /// The names of the interfaces that a looping packet passes.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct LoopLinks {
+pub struct LoopLinks {
     /// Those on which routers deliver packets.
-    pub(crate) inputs: Vec<String>,
+    pub inputs: Vec<String>,
     /// Those that may lead to routers or to pods. A packet passes if it comes straight from its sender.
-    pub(crate) transit_inputs: Vec<String>,
+    pub transit_inputs: Vec<String>,
     /// Those of the default routes.
-    pub(crate) outputs: Vec<String>,
+    pub outputs: Vec<String>,
 }
 
 /// Translates echo requests to an address of the node, so that its kernel answers them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Pings {
+pub struct Pings {
     /// The addresses by the networks that may ping them. No networks stand for all clients.
-    pub(crate) by_clients: BTreeMap<BTreeSet<IpNetwork>, Set<IpAddr>>,
+    pub by_clients: BTreeMap<BTreeSet<IpNetwork>, Set<IpAddr>>,
     /// At most one address of the node for each family.
-    pub(crate) targets: Vec<IpAddr>,
+    pub targets: Vec<IpAddr>,
 }
 
 impl Pings {

@@ -6,7 +6,7 @@
 use std::net::IpAddr;
 
 use super::{Address, Link, Rank, is_routable};
-use crate::base::vip::KubeVipMasks;
+use vipcast_base::vip::KubeVipMasks;
 
 impl Link {
     /// The addresses that kube-vip may have left with a shorter prefix than a host's.
@@ -16,7 +16,7 @@ impl Link {
 
     /// Those of them that a Service may take. No administrator has named such an address as a VIP, and one outside the
     /// link's subnets may be the node's own in a second subnet.
-    pub(crate) fn kube_vip_service_leftovers(&self, masks: &KubeVipMasks) -> impl Iterator<Item = IpAddr> {
+    pub fn kube_vip_service_leftovers(&self, masks: &KubeVipMasks) -> impl Iterator<Item = IpAddr> {
         let is_certain = |address: &&Address| self.is_local_only() || self.preferred_beside(address).next().is_some();
         self.leftovers(masks).filter(is_certain).map(|address| address.network.ip())
     }

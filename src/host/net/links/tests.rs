@@ -3,7 +3,7 @@ use rtnetlink::packet_route::link::{InfoKind, LinkAttribute, LinkFlags, LinkInfo
 use rtnetlink::packet_route::{AddressFamily, RouteNetlinkMessage};
 
 use super::*;
-use crate::base::vip::KubeVipMasks;
+use vipcast_base::vip::KubeVipMasks;
 
 fn message(family: AddressFamily, has_carrier: bool) -> LinkMessage {
     let mut message = LinkMessage::default();

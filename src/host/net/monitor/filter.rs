@@ -5,9 +5,9 @@
 use libc::RTM_DELROUTE;
 use socket2::SockFilter;
 
-use crate::host::net::bpf::{ACCEPT, DROP, load_attribute_u8, load_u8, load_u16, load_u32, skip_unless_equal};
-use crate::host::net::mark::PROTOCOL;
-use crate::host::net::netlink::SEQUENCE;
+use crate::net::bpf::{ACCEPT, DROP, load_attribute_u8, load_u8, load_u16, load_u32, skip_unless_equal};
+use crate::net::mark::PROTOCOL;
+use crate::net::netlink::SEQUENCE;
 
 // Offsets in `struct nlmsghdr`, and in the `struct rtmsg` that follows it.
 const TYPE: u32 = 4;
@@ -20,25 +20,25 @@ const IFA_PROTO: u32 = 11;
 
 /// A kind of notification.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::host::net) struct Match {
+pub(in crate::net) struct Match {
     message_type: u16,
     field: Option<Field>,
 }
 
 impl Match {
-    pub(in crate::host::net) const fn any(message_type: u16) -> Self {
+    pub(in crate::net) const fn any(message_type: u16) -> Self {
         Self { message_type, field: None }
     }
 
-    pub(in crate::host::net) const fn removed_route(protocol: u8) -> Self {
+    pub(in crate::net) const fn removed_route(protocol: u8) -> Self {
         Self::route(RTM_DELROUTE, protocol)
     }
 
-    pub(in crate::host::net) const fn route(message_type: u16, protocol: u8) -> Self {
+    pub(in crate::net) const fn route(message_type: u16, protocol: u8) -> Self {
         Self { message_type, field: Some(Field { offset: ROUTE_PROTOCOL, value: protocol }) }
     }
 
-    pub(in crate::host::net) const fn default_route(message_type: u16) -> Self {
+    pub(in crate::net) const fn default_route(message_type: u16) -> Self {
         Self { message_type, field: Some(Field { offset: ROUTE_PREFIX_LENGTH, value: 0 }) }
     }
 
@@ -68,7 +68,7 @@ struct Field {
 }
 
 /// Accepts the notifications that fit one of `matches`.
-pub(in crate::host::net) fn filter_accepting(matches: &[Match]) -> Vec<SockFilter> {
+pub(in crate::net) fn filter_accepting(matches: &[Match]) -> Vec<SockFilter> {
     matches.iter().flat_map(|kind| kind.instructions()).chain([DROP]).collect()
 }
 
@@ -81,7 +81,7 @@ pub(super) fn foreign_change_filter(matches: &[Match]) -> Vec<SockFilter> {
 }
 
 /// Drops the additions and renewals of addresses with vipcast's mark, and runs `program` for other notifications.
-pub(in crate::host::net) fn ignoring_bound_vips(program: Vec<SockFilter>) -> Vec<SockFilter> {
+pub(in crate::net) fn ignoring_bound_vips(program: Vec<SockFilter>) -> Vec<SockFilter> {
     let if_new_address = [load_u16(TYPE), skip_unless_equal(libc::RTM_NEWADDR.to_be().into(), 8)];
     let load_protocol = load_attribute_u8(ADDRESS_ATTRIBUTES, IFA_PROTO);
     let drop_if_marked = [skip_unless_equal(PROTOCOL.into(), 1), DROP];

@@ -7,9 +7,9 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use socket2::{Domain, Protocol, Socket, Type};
 
 use super::{LAST_TTL, Oversize, gateway};
-use crate::base::ip_version::IpVersion;
-use crate::host::net::vxlan::Hop;
-use crate::wire::udp::{checksum, octets};
+use crate::net::vxlan::Hop;
+use vipcast_base::ip_version::IpVersion;
+use vipcast_wire::udp::{checksum, octets};
 
 /// The identifier and sequence number of a probe, and the start of its data.
 const SIGNATURE: &[u8] = b"vipcast relay probe.";
@@ -30,7 +30,7 @@ const PROBE_PORT: u16 = 49_152;
 
 /// Tests the path to a node. The other node's kernel replies, even while its process restarts.
 #[derive(Debug)]
-pub(crate) struct Probe {
+pub struct Probe {
     hop: Hop,
     /// Receives the replies, which do not use the tunnel.
     socket: Socket,
@@ -38,7 +38,7 @@ pub(crate) struct Probe {
 }
 
 impl Probe {
-    pub(crate) fn open(hop: Hop) -> io::Result<Self> {
+    pub fn open(hop: Hop) -> io::Result<Self> {
         let socket = raw_socket(hop.from, icmp(hop.from))?;
         socket.connect(&SocketAddr::new(hop.to, 0).into())?;
         Ok(Self { hop, socket, was_answered: false })
@@ -47,7 +47,7 @@ impl Probe {
     /// Sends a segment like a client's to each of the `services`, and then an ICMP echo request.
     ///
     /// A segment gets no reply, but sending it fails if this node's firewall drops it. There is no request then.
-    pub(crate) fn send(&self, services: &[SocketAddr]) -> io::Result<()> {
+    pub fn send(&self, services: &[SocketAddr]) -> io::Result<()> {
         for &service in services {
             let client = SocketAddr::new(probe_source(IpVersion::of(service.ip())), PROBE_PORT);
             self.send_packet(client.ip(), service.ip(), Protocol::TCP, &tcp_header(client, service, TCP_ACK))?;
@@ -76,7 +76,7 @@ impl Probe {
     }
 
     /// Whether a reply has arrived since the last call.
-    pub(crate) fn take_reply(&mut self) -> bool {
+    pub fn take_reply(&mut self) -> bool {
         let (offset, reply) = if self.hop.to.is_ipv4() { (IPV4_HEADER_LENGTH, ECHO_REPLY) } else { (0, ECHO_REPLY_V6) };
         let mut has_reply = false;
         let mut packet = [0; 64];
@@ -97,7 +97,7 @@ pub(super) fn check() -> io::Result<()> {
 }
 
 /// The source of a probe's segment, which is no host: the dummy address (RFC 7600), or one of the discard prefix.
-pub(in crate::host::net) const fn probe_source(family: IpVersion) -> IpAddr {
+pub(in crate::net) const fn probe_source(family: IpVersion) -> IpAddr {
     match family {
         IpVersion::V4 => IpAddr::V4(Ipv4Addr::new(192, 0, 0, 8)),
         IpVersion::V6 => IpAddr::V6(Ipv6Addr::new(0x100, 0, 0, 0, 1, 0, 0, 1)),
@@ -105,7 +105,7 @@ pub(in crate::host::net) const fn probe_source(family: IpVersion) -> IpAddr {
 }
 
 /// The ICMP type of a probe.
-pub(in crate::host::net) const fn echo_request(family: IpVersion) -> u8 {
+pub(in crate::net) const fn echo_request(family: IpVersion) -> u8 {
     match family {
         IpVersion::V4 => ECHO_REQUEST,
         IpVersion::V6 => ECHO_REQUEST_V6,
@@ -151,16 +151,16 @@ fn raw_socket(source: IpAddr, protocol: Protocol) -> io::Result<Socket> {
 
 /// A TCP connection to a Service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Connection {
+pub struct Connection {
     pub(crate) client: SocketAddr,
-    pub(crate) service: SocketAddr,
+    pub service: SocketAddr,
 }
 
 /// Makes each client send an ACK, which is answered by a reset if no node knows its connection any more. A client that
 /// only receives would otherwise wait forever.
 ///
 /// A stray SYN-ACK causes that ACK (RFC 5961, section 4), harms no connection, and creates no conntrack entry.
-pub(crate) fn prompt(connections: &[Connection]) -> io::Result<()> {
+pub fn prompt(connections: &[Connection]) -> io::Result<()> {
     let mut by_address = BTreeMap::<IpAddr, Vec<Connection>>::new();
     for connection in connections {
         by_address.entry(connection.service.ip()).or_default().push(*connection);

@@ -10,12 +10,12 @@ use rtnetlink::packet_route::route::{RouteAttribute, RouteMetric};
 use rtnetlink::packet_route::rule::{RuleAction, RuleAttribute, RuleMessage};
 
 use super::{MTU, Plan};
-use crate::base::ip_version::IpVersion;
-use crate::host::net::mark::PROTOCOL;
-use crate::host::net::netlink::{Socket, kernel_family};
-use crate::host::net::step::ignore_existing;
-use crate::host::net::vxlan::{Hop, RouteKey, encapsulated_route, path_mtu};
-use crate::wire::udp::octets;
+use crate::net::mark::PROTOCOL;
+use crate::net::netlink::{Socket, kernel_family};
+use crate::net::step::ignore_existing;
+use crate::net::vxlan::{Hop, RouteKey, encapsulated_route, path_mtu};
+use vipcast_base::ip_version::IpVersion;
+use vipcast_wire::udp::octets;
 
 /// The routing table, and the priority of its rule. Both precede those of egress.
 const TABLE: u32 = 117_999;
@@ -29,7 +29,7 @@ const IPV6_MIN_MTU: u16 = 1280;
 
 /// What a route does with a packet that does not fit the tunnel.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::host::net) enum Oversize {
+pub(in crate::net) enum Oversize {
     /// Sends its source an ICMP error with the MTU.
     Report,
     /// Fragments the outer packet.
@@ -37,7 +37,7 @@ pub(in crate::host::net) enum Oversize {
 }
 
 /// The gateway that leads packets of `family` to a node.
-pub(in crate::host::net) fn gateway(hop: Hop, family: IpVersion, oversize: Oversize) -> IpAddr {
+pub(in crate::net) fn gateway(hop: Hop, family: IpVersion, oversize: Oversize) -> IpAddr {
     let hash = octets(hop.to).into_iter().fold(0_u32, |hash, octet| hash.wrapping_mul(257).wrapping_add(octet.into()));
     let kind = u32::from(oversize == Oversize::Fragment);
     let host = (kind << NODE_BITS) | (hash % (1 << NODE_BITS));

@@ -4,27 +4,27 @@ use std::net::IpAddr;
 
 use rtnetlink::packet_route::route::{RouteAddress, RouteAttribute, RouteHeader, RouteMessage, RouteType, RouteVia};
 
-use crate::base::ip_version::IpVersion;
-use crate::host::net::mark::PROTOCOL;
-use crate::host::net::netlink::kernel_family;
-use crate::host::net::routing::DEFAULT_ROUTE_PREFIX_LENGTH;
-use crate::host::net::{Error, dump};
+use crate::net::mark::PROTOCOL;
+use crate::net::netlink::kernel_family;
+use crate::net::routing::DEFAULT_ROUTE_PREFIX_LENGTH;
+use crate::net::{Error, dump};
+use vipcast_base::ip_version::IpVersion;
 
 /// One next hop of a default route.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct DefaultRoute {
-    pub(crate) version: IpVersion,
+pub struct DefaultRoute {
+    pub version: IpVersion,
     /// Whether it is in the main table and applies to all source addresses.
-    pub(crate) is_main: bool,
-    pub(crate) metric: u32,
+    pub is_main: bool,
+    pub metric: u32,
     /// The index of the outgoing interface.
-    pub(crate) index: u32,
+    pub index: u32,
     /// `None` on a point-to-point link.
-    pub(crate) gateway: Option<IpAddr>,
+    pub gateway: Option<IpAddr>,
 }
 
 /// The default routes of all tables except vipcast's own.
-pub(crate) async fn default_routes() -> Result<Vec<DefaultRoute>, Error> {
+pub async fn default_routes() -> Result<Vec<DefaultRoute>, Error> {
     let mut defaults = Vec::new();
     for version in IpVersion::ALL {
         let mut filter = RouteMessage::default();

@@ -7,10 +7,10 @@ use rtnetlink::packet_route::RouteNetlinkMessage;
 use rtnetlink::packet_route::rule::RuleMessage;
 
 use super::slot::{Claim, Slot};
-use crate::base::ip_version::IpVersion;
-use crate::host::net::StepError;
-use crate::host::net::netlink::Socket;
-use crate::host::net::step::ignore_missing;
+use crate::net::StepError;
+use crate::net::netlink::Socket;
+use crate::net::step::ignore_missing;
+use vipcast_base::ip_version::IpVersion;
 
 /// One pass over the routes, rules and sysctls. It continues after a failed change, and collects the errors.
 pub(super) struct SyncPass<'a> {

@@ -13,11 +13,11 @@ use super::Network;
 use super::gateways::{DefaultRoute, next_hops};
 use super::pass::SyncPass;
 use super::slot::Slot;
-use crate::base::ip_version::IpVersion;
-use crate::host::net::StepError;
-use crate::host::net::mark::PROTOCOL;
-use crate::host::net::netlink::kernel_family;
-use crate::host::net::routes::table_of;
+use crate::net::StepError;
+use crate::net::mark::PROTOCOL;
+use crate::net::netlink::kernel_family;
+use crate::net::routes::table_of;
+use vipcast_base::ip_version::IpVersion;
 
 /// The default route that a network's table should have.
 struct DesiredRoute<'a> {

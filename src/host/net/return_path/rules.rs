@@ -8,11 +8,11 @@ use rtnetlink::packet_route::rule::{RuleAction, RuleAttribute, RuleMessage};
 use super::Network;
 use super::pass::SyncPass;
 use super::slot::Slot;
-use crate::base::ip_version::IpVersion;
-use crate::host::net::fwmark::Fwmark;
-use crate::host::net::mark::PROTOCOL;
-use crate::host::net::netlink::kernel_family;
-use crate::host::net::{MarkMask, StepError};
+use crate::net::fwmark::Fwmark;
+use crate::net::mark::PROTOCOL;
+use crate::net::netlink::kernel_family;
+use crate::net::{MarkMask, StepError};
+use vipcast_base::ip_version::IpVersion;
 
 /// Identifies one of vipcast's rules. The mark distinguishes it from a rule that a process with another mask has left.
 #[derive(Clone, Debug, PartialEq, Eq)]

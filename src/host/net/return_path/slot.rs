@@ -4,7 +4,7 @@ use std::io::{self, ErrorKind};
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 
-use crate::host::net::MarkMask;
+use crate::net::MarkMask;
 
 const MAX_SLOTS: u32 = 16;
 /// The first routing table and the first rule priority.
@@ -14,7 +14,7 @@ const RULES_PER_SLOT: u32 = 4;
 /// A small number that identifies one network on this host. Its packet marks, routing table and rule priorities are
 /// derived from it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(in crate::host::net) struct Slot(u32);
+pub(in crate::net) struct Slot(u32);
 
 impl Slot {
     /// The slot that uses this routing table, if any.
@@ -39,7 +39,7 @@ impl Slot {
         BASE_NUMBER + self.0 * RULES_PER_SLOT
     }
 
-    pub(in crate::host::net) const fn number(self) -> u32 {
+    pub(in crate::net) const fn number(self) -> u32 {
         self.0
     }
 }

@@ -14,9 +14,9 @@ use super::Network;
 use super::pass::SyncPass;
 use super::rules::{RuleKey, list_rules};
 use super::slot::{BASE_NUMBER, Slot};
-use crate::base::ip_version::IpVersion::V4;
-use crate::host::net::StepError;
-use crate::host::net::interface::set_ipv4_option;
+use crate::net::StepError;
+use crate::net::interface::set_ipv4_option;
+use vipcast_base::ip_version::IpVersion::V4;
 
 /// The priority of the `nop` rules that record a change of `src_valid_mark`, just before the rules of the first slot.
 const RECORD_PRIORITY: u32 = BASE_NUMBER - 1;

@@ -9,13 +9,13 @@ use rtnetlink::packet_core::DefaultNla;
 use rtnetlink::packet_route::RouteNetlinkMessage::{NewQueueDiscipline, NewTrafficFilter};
 use rtnetlink::packet_route::tc::{TcAttribute, TcHandle, TcMessage, TcOption};
 
-use crate::host::net::mark::PROTOCOL;
-use crate::host::net::netlink::Socket;
-use crate::host::net::step::ignore_existing;
+use crate::net::mark::PROTOCOL;
+use crate::net::netlink::Socket;
+use crate::net::step::ignore_existing;
 
 /// The packet mark of an admitted outer packet, which the inner one inherits. The last input chain sets it and the
 /// first prerouting chain clears it, so no other program's rule sees it.
-pub(in crate::host::net) const ADMITTED: u32 = 0x7600_0076;
+pub(in crate::net) const ADMITTED: u32 = 0x7600_0076;
 
 /// The filter precedes all others.
 const PRIORITY: u32 = 1;

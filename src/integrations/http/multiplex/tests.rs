@@ -13,8 +13,8 @@ use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream, duplex};
 
 use super::*;
-use crate::base::publish;
-use crate::integrations::http::{error_chain, is_connect_error};
+use crate::http::{error_chain, is_connect_error};
+use vipcast_runtime::publish;
 
 /// Controls and observes the server.
 #[derive(Clone, Default)]

@@ -12,11 +12,11 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use serde_json::{Value, json};
 
-use crate::base::time::Instant;
-use crate::base::{clock, sandbox};
-use crate::integrations::children::Child;
-use crate::integrations::http::tls::{Identity, PemError};
-use crate::integrations::kube::kubeconfig::{AuthProvider, Cluster, Console, Exec, KubeconfigError, Text, User};
+use crate::children::Child;
+use crate::http::tls::{Identity, PemError};
+use crate::kube::kubeconfig::{AuthProvider, Cluster, Console, Exec, KubeconfigError, Text, User};
+use vipcast_base::time::Instant;
+use vipcast_runtime::{clock, sandbox};
 
 /// How long a plugin may run if nobody can interrupt it.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -46,10 +46,10 @@ pub(crate) enum PluginError {
 
 /// What a plugin returned.
 pub(super) struct PluginCredentials {
-    pub token: Option<String>,
-    pub identity: Option<Identity>,
+    pub(crate) token: Option<String>,
+    pub(crate) identity: Option<Identity>,
     /// `None` if they are valid until a server rejects them.
-    pub lifetime: Option<Duration>,
+    pub(crate) lifetime: Option<Duration>,
 }
 
 /// Whether the kubeconfig names a credential plugin for `user`.

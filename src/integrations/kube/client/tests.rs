@@ -8,26 +8,26 @@ use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpListener;
 
 use super::*;
-use crate::base::call::{CallError, Fault, ServerFailure};
-use crate::base::publish;
-use crate::host::namespace::closed_port;
-use crate::integrations::http::error_chain;
-use crate::integrations::http::tls::Trust;
-use crate::integrations::http::url::BaseUrl;
-use crate::integrations::kube::{Endpoint, Endpoints, call_error, credentials};
+use crate::http::error_chain;
+use crate::http::tls::Trust;
+use crate::http::url::BaseUrl;
+use crate::kube::{Endpoint, Endpoints, call_error, credentials};
+use vipcast_base::call::{CallError, Fault, ServerFailure};
+use vipcast_host::namespace::closed_port;
+use vipcast_runtime::publish;
 
 /// A temporary directory.
-pub(in crate::integrations::kube) struct Dir(pub PathBuf);
+pub(in crate::kube) struct Dir(pub(crate) PathBuf);
 
 impl Dir {
-    pub fn new(name: &str) -> Self {
+    pub(crate) fn new(name: &str) -> Self {
         let path = std::env::temp_dir().join(format!("vipcast-kube-{name}-{}", std::process::id()));
         fs::create_dir_all(&path).unwrap();
         Self(path)
     }
 
     /// Writes the kubeconfig.
-    pub fn file(&self, text: &str) -> PathBuf {
+    pub(crate) fn file(&self, text: &str) -> PathBuf {
         let path = self.0.join("admin.conf");
         fs::write(&path, text).unwrap();
         path
@@ -41,14 +41,14 @@ impl Drop for Dir {
 }
 
 /// An HTTP server that records request heads. After a CONNECT it also acts as the tunnel's destination.
-pub(in crate::integrations::kube) struct Server {
-    pub url: String,
+pub(in crate::kube) struct Server {
+    pub(crate) url: String,
     requests: publish::Receiver<Vec<String>>,
 }
 
 impl Server {
     /// `status` gets the number of earlier requests and the request head.
-    pub async fn start(status: fn(usize, &str) -> &'static str) -> Self {
+    pub(crate) async fn start(status: fn(usize, &str) -> &'static str) -> Self {
         let listener = TcpListener::bind(("127.0.0.1", 0)).await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
         let (log, requests) = publish::channel(Vec::new());
@@ -72,11 +72,11 @@ impl Server {
         Self { url, requests }
     }
 
-    pub fn requests(&self) -> Vec<String> {
+    pub(crate) fn requests(&self) -> Vec<String> {
         self.requests.get().to_vec()
     }
 
-    pub fn endpoint(&self) -> Endpoint {
+    pub(crate) fn endpoint(&self) -> Endpoint {
         Endpoint { name: self.url.clone(), client: anonymous(&self.url, Vec::new()), is_on_other_node: false }
     }
 
@@ -251,8 +251,7 @@ async fn a_lease_call_leaves_a_load_balancers_failed_backend_for_good() {
     });
 
     let endpoint = Endpoint { client: anonymous(&name, Vec::new()), name, is_on_other_node: false };
-    let mut route =
-        Endpoints::fixed(vec![endpoint]).route_in_class("test", crate::integrations::kube::policy::Class::Lease);
+    let mut route = Endpoints::fixed(vec![endpoint]).route_in_class("test", crate::kube::policy::Class::Lease);
     for _ in 0..3 {
         route.call(Duration::from_secs(60), |client| async move { get(&client).await }).await.unwrap();
     }

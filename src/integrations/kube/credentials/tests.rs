@@ -1,6 +1,6 @@
 use super::*;
-use crate::base::files::testing::{saved_forms, with_file};
-use crate::integrations::kube::client::tests::Dir;
+use crate::kube::client::tests::Dir;
+use vipcast_runtime::files::testing::{saved_forms, with_file};
 
 fn load_error(path: &Path) -> String {
     load(path).expect_err("no credentials").to_string().replace(&path.display().to_string(), "FILE")

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use crate::base::time::Instant;
+use vipcast_base::time::Instant;
 
 /// How long a server stays known after it has left the `kubernetes` Service. Each server renews its entry in etcd every
 /// 10 s with a TTL of 15 s, so an etcd outage removes healthy servers, and they return one by one.

@@ -2,7 +2,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use crate::integrations::kube::local::Resolved;
+use crate::kube::local::Resolved;
 
 /// Where an endpoint's address came from, which decides how to connect to it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -18,29 +18,29 @@ pub(super) enum Origin {
 /// An API server for which a client is to be built.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Target {
-    pub url: String,
+    pub(crate) url: String,
     /// Decides whether the client uses the proxy, and which name it expects in the certificate.
-    pub origin: Origin,
+    pub(crate) origin: Origin,
     /// Whether it is known to be another node's server.
-    pub is_other_node: bool,
+    pub(crate) is_other_node: bool,
 }
 
 /// Every known way to reach an API server.
 pub(super) struct Candidates {
     /// Where this node's API server would listen.
-    pub local: SocketAddr,
+    pub(crate) local: SocketAddr,
     /// Whether `local` has ever accepted a connection. On a worker it never does.
-    pub has_local: bool,
+    pub(crate) has_local: bool,
     /// The server in the option `kubernetes_addr`.
-    pub kubernetes_addr: Option<Resolved>,
+    pub(crate) kubernetes_addr: Option<Resolved>,
     /// The server in the kubeconfig.
-    pub kubeconfig: Resolved,
+    pub(crate) kubeconfig: Resolved,
     /// Whether the kubeconfig has a `proxy-url`.
-    pub has_proxy: bool,
+    pub(crate) has_proxy: bool,
     /// The endpoints of the `kubernetes` Service.
-    pub discovered: Vec<SocketAddr>,
+    pub(crate) discovered: Vec<SocketAddr>,
     /// The current VIPs, which are left out because they lead to whichever node is the leader.
-    pub vips: Vec<IpAddr>,
+    pub(crate) vips: Vec<IpAddr>,
 }
 
 impl Candidates {
@@ -48,7 +48,7 @@ impl Candidates {
     /// other nodes: if it hangs, calling it again would use up a leader's renew deadline.
     ///
     /// `is_own` tests whether an address belongs to this node.
-    pub fn ordered(&self, is_own: impl Fn(IpAddr) -> bool) -> Vec<Target> {
+    pub(crate) fn ordered(&self, is_own: impl Fn(IpAddr) -> bool) -> Vec<Target> {
         let scheme = self.kubeconfig.url.scheme();
         let mut preferred = Vec::new();
         let mut last_resort = Vec::new();
@@ -103,7 +103,7 @@ impl Candidates {
     }
 
     /// A warning if no server is reachable and the kubeconfig suggests that `--port` is wrong.
-    pub fn port_hint(&self) -> Option<String> {
+    pub(crate) fn port_hint(&self) -> Option<String> {
         let url = &self.kubeconfig.url;
         let port = url.port();
         let local = self.local;

@@ -4,8 +4,8 @@ use k8s_openapi::api::discovery::v1::{Endpoint as SliceEndpoint, EndpointPort, E
 
 use super::order::{Candidates, Origin};
 use super::*;
-use crate::integrations::http::BaseUrl;
-use crate::integrations::kube::local::{Resolved, is_own};
+use crate::http::BaseUrl;
+use crate::kube::local::{Resolved, is_own};
 
 fn candidates(server: &str, resolved: &[&str], discovered: &[&str]) -> Candidates {
     let addresses = resolved.iter().map(|text| text.parse().unwrap()).collect();
@@ -140,7 +140,7 @@ fn learns_addresses_and_ports_from_the_slices() {
     let slices = [slice(Some(7443), &["10.88.0.12", "10.88.0.11", "not an address"]), slice(None, &["fd00::13"])];
     let expected: Vec<SocketAddr> =
         ["10.88.0.11:7443", "10.88.0.12:7443", "[fd00::13]:6443"].iter().map(|text| text.parse().unwrap()).collect();
-    assert_eq!(crate::integrations::kube::discovery::from_slices(&slices), expected);
+    assert_eq!(crate::kube::discovery::from_slices(&slices), expected);
 }
 
 #[test]

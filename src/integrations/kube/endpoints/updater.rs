@@ -12,16 +12,16 @@ use tokio::task::{JoinError, spawn_blocking};
 use super::known::KnownServers;
 use super::order::{Candidates, Origin, Target};
 use super::{Endpoint, EndpointSettings, Endpoints, RefreshTrigger};
-use crate::base::{clock, publish};
-use crate::integrations::http::url::{BaseUrl, UrlError, server_name};
-use crate::integrations::http::{ClientOptions, SetupError, Vips};
-use crate::integrations::kube::client::api_client;
-use crate::integrations::kube::credentials::{self, Credentials, CredentialsError};
-use crate::integrations::kube::local::{self, Resolved, SERVER_NAME, is_own};
-use crate::integrations::kube::policy::{Class, Operation};
-use crate::integrations::kube::servers::Servers;
-use crate::integrations::kube::staleness::Staleness;
-use crate::integrations::kube::{Route, discovery, rbac};
+use crate::http::url::{BaseUrl, UrlError, server_name};
+use crate::http::{ClientOptions, SetupError, Vips};
+use crate::kube::client::api_client;
+use crate::kube::credentials::{self, Credentials, CredentialsError};
+use crate::kube::local::{self, Resolved, SERVER_NAME, is_own};
+use crate::kube::policy::{Class, Operation};
+use crate::kube::servers::Servers;
+use crate::kube::staleness::Staleness;
+use crate::kube::{Route, discovery, rbac};
+use vipcast_runtime::{clock, publish};
 
 /// How often the list is refreshed without a request.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(300);
@@ -34,7 +34,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The task that reloads credentials and discovers API servers.
 #[derive(Debug)]
-pub struct EndpointUpdater {
+pub(crate) struct EndpointUpdater {
     settings: EndpointSettings,
     /// The API servers in order of preference, which every route reads.
     list: publish::Sender<Vec<Endpoint>>,
@@ -89,7 +89,7 @@ impl EndpointUpdater {
     }
 
     /// Maintains the list forever. Failures are logged and retried.
-    pub async fn run(mut self) {
+    pub(crate) async fn run(mut self) {
         // A failed discovery call must not trigger another refresh.
         let mut route = Route::new(
             "endpoint list",
@@ -292,7 +292,7 @@ impl EndpointUpdater {
 
 /// Why the endpoint list could not be built.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum UpdateError {
+pub enum UpdateError {
     #[error("failed to {0}")]
     Credentials(#[from] CredentialsError),
     #[error("failed to create a client for {name}: {reason}")]
@@ -357,9 +357,9 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::base::publish;
-    use crate::integrations::kube::client::tests::Dir;
-    use crate::integrations::kube::endpoints::EndpointSettings;
+    use crate::kube::client::tests::Dir;
+    use crate::kube::endpoints::EndpointSettings;
+    use vipcast_runtime::publish;
 
     #[tokio::test]
     async fn a_deleted_super_admin_file_is_no_longer_in_use() {

@@ -6,18 +6,18 @@ use futures::stream::BoxStream;
 use super::ListError;
 
 /// The endless sequence of a watch's events and failed lists.
-pub(crate) type Updates<T> = BoxStream<'static, Result<T, ListError>>;
+pub type Updates<T> = BoxStream<'static, Result<T, ListError>>;
 
 /// Which watch an update came from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Source {
+pub enum Source {
     Preferred,
     Alternative,
 }
 
 /// Keeps retrying the preferred watch, and closes the alternative once that succeeds. Each switch starts with a full
 /// list.
-pub(crate) struct Fallback<T, F> {
+pub struct Fallback<T, F> {
     preferred: Updates<T>,
     /// `Some` from a denial of the preferred watch until its next successful update.
     alternative: Option<Updates<T>>,
@@ -27,12 +27,12 @@ pub(crate) struct Fallback<T, F> {
 
 impl<T, F: Fn() -> Option<Updates<T>>> Fallback<T, F> {
     /// `open_alternative` starts the alternative watch, if there is one.
-    pub(crate) fn new(preferred: Updates<T>, open_alternative: F) -> Self {
+    pub fn new(preferred: Updates<T>, open_alternative: F) -> Self {
         Self { preferred, alternative: None, open_alternative }
     }
 
     /// Waits for the next update. Cancel safe.
-    pub(crate) async fn next(&mut self) -> (Source, Result<T, ListError>) {
+    pub async fn next(&mut self) -> (Source, Result<T, ListError>) {
         let update = tokio::select! {
             Some(update) = self.preferred.next() => update,
             Some(update) = async { self.alternative.as_mut()?.next().await } => return (Source::Alternative, update),

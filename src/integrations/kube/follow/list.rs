@@ -11,16 +11,16 @@ use kube::api::{Api, ListParams};
 use serde::de::DeserializeOwned;
 
 use super::request;
-use crate::base::call::CallError;
-use crate::integrations::kube::Route;
-use crate::integrations::kube::policy::Operation;
+use crate::kube::Route;
+use crate::kube::policy::Operation;
+use vipcast_base::call::CallError;
 
 /// Objects per page, as in client-go.
 const PAGE_SIZE: u32 = 500;
 
 /// Why a list or watch request failed.
 #[derive(Clone, Debug, thiserror::Error, PartialEq, Eq)]
-pub(crate) enum ListError {
+pub enum ListError {
     /// The account lacks the permission (403) or the cluster lacks the resource (404), on every API server.
     #[error(transparent)]
     Denied(CallError),
@@ -30,7 +30,7 @@ pub(crate) enum ListError {
 }
 
 /// Lists all objects once, page by page, waiting for slow pages.
-pub(crate) async fn list_all<K>(
+pub async fn list_all<K>(
     route: &mut Route,
     timeout: Duration,
     api: impl Fn(Client) -> Api<K>,
@@ -77,7 +77,7 @@ where
 }
 
 /// Whether a request for a collection was forbidden, or its API is not served.
-pub(in crate::integrations::kube) fn is_denial(error: &kube::Error) -> bool {
+pub(in crate::kube) fn is_denial(error: &kube::Error) -> bool {
     let kube::Error::Api(status) = error else { return false };
     status.code == StatusCode::FORBIDDEN || status.code == StatusCode::NOT_FOUND
 }

@@ -13,7 +13,7 @@ use kube::api::{ListParams, Resource};
 use super::list::list_pages;
 use super::restore::{Cache, revision, went_back};
 use super::{ListError, RETRYING, Selector, Stage, WATCH_IDLE_TIMEOUT, WatchUpdate, Watcher, request};
-use crate::base::clock::now;
+use vipcast_runtime::clock::now;
 
 /// The shortest interval between lists while the watch cache is ahead of etcd.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);

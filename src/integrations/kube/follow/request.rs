@@ -9,9 +9,9 @@ use http::StatusCode;
 use kube::Client;
 
 use super::list::{ListError, is_denial};
-use crate::integrations::kube::policy::Operation;
-use crate::integrations::kube::startup::READYZ;
-use crate::integrations::kube::{Route, call_error};
+use crate::kube::policy::Operation;
+use crate::kube::startup::READYZ;
+use crate::kube::{Route, call_error};
 
 /// The result of a request. The outer error goes to the route, which may fail over. The inner one is a denial.
 type ClassifiedResult<T> = kube::Result<Result<T, ListError>>;

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use super::ListError;
-use crate::base::call::{CallError, Rejection};
-use crate::base::clock::{now, sleep_until};
-use crate::base::publish;
-use crate::base::time::Instant;
-use crate::integrations::kube::policy::{Retry, Table};
+use crate::kube::policy::{Retry, Table};
+use vipcast_base::call::{CallError, Rejection};
+use vipcast_base::time::Instant;
+use vipcast_runtime::clock::{now, sleep_until};
+use vipcast_runtime::publish;
 
 /// The longest delay while all servers are down, so that the watch returns with the first one.
 const MAX_OUTAGE_BACKOFF: Duration = Duration::from_secs(1);

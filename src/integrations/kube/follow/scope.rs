@@ -1,6 +1,6 @@
 //! What a watch selects, and what it yields.
 
-use crate::integrations::kube::policy::Operation;
+use crate::kube::policy::Operation;
 
 /// The objects to watch.
 #[derive(Clone, Debug)]

@@ -12,8 +12,8 @@ use kube::core::Status;
 
 use super::restore::revision;
 use super::{Stage, WATCH_IDLE_TIMEOUT, WatchUpdate, Watcher, request};
-use crate::base::clock::now;
-use crate::base::time::Instant;
+use vipcast_base::time::Instant;
+use vipcast_runtime::clock::now;
 
 /// Server-side timeout of a watch.
 const WATCH_TIMEOUT_SECONDS: u32 = 290;

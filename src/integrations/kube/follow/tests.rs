@@ -6,10 +6,10 @@ use k8s_openapi::api::coordination::v1::Lease;
 use serde_json::{Value, json};
 
 use super::*;
-use crate::base::publish;
-use crate::integrations::kube::follow::stream::STABLE_AFTER;
-use crate::integrations::kube::mock::{Etcd, ServerMode};
-use crate::integrations::kube::{Endpoint, Endpoints};
+use crate::kube::follow::stream::STABLE_AFTER;
+use crate::kube::mock::{Etcd, ServerMode};
+use crate::kube::{Endpoint, Endpoints};
+use vipcast_runtime::publish;
 
 /// In place of the 90 s of Services.
 const WATCH_IDLE_TIMEOUT: Duration = Duration::from_millis(50);
@@ -25,14 +25,14 @@ async fn listed(follow: &mut Watcher<Lease>) -> (String, Vec<Lease>) {
 
 #[tokio::test]
 async fn a_watch_that_stays_idle_relists_and_an_unavailable_api_yields_nothing() {
-    let etcd = Etcd::new();
+    let etcd = Etcd::empty();
     etcd.put(json!({
         "apiVersion": "coordination.k8s.io/v1", "kind": "Lease",
         "metadata": { "name": "one", "namespace": "kube-system" },
     }));
     let (mode, server) = publish::channel(ServerMode::Serves);
-    let route = Endpoints::fixed(vec![etcd.serve(server).await])
-        .route_in_class("test", crate::integrations::kube::policy::Class::Lease);
+    let route =
+        Endpoints::fixed(vec![etcd.serve(server).await]).route_in_class("test", crate::kube::policy::Class::Lease);
     let scope = WatchScope { namespace: "kube-system".to_owned(), select: Selector::All };
     let mut follow = Watcher::<Lease>::new(route, scope, LIMIT);
     let all = listed(&mut follow).await;
@@ -76,7 +76,7 @@ fn scripted(delay: Duration, respond: fn(usize, &str) -> (u16, Value)) -> (Watch
     let scope = WatchScope { namespace: String::new(), select: Selector::All };
     (
         Watcher::new(
-            Endpoints::fixed(vec![endpoint]).route_in_class("test", crate::integrations::kube::policy::Class::Lease),
+            Endpoints::fixed(vec![endpoint]).route_in_class("test", crate::kube::policy::Class::Lease),
             scope,
             LIMIT,
         ),
@@ -304,8 +304,8 @@ async fn a_watcher_without_evidence_polls_while_another_finds_a_stale_cache() {
 
 /// Whether a watch moves after its server stops answering requests, while another request is under way.
 async fn moves_with_another_request(other_server: ServerMode) -> bool {
-    let first = Etcd::new();
-    let second = Etcd::new();
+    let first = Etcd::empty();
+    let second = Etcd::empty();
     let (mode, modes) = publish::channel(ServerMode::Serves);
     let servers = vec![first.serve(modes).await, second.serve(publish::channel(other_server).1).await];
     let endpoints = Endpoints::fixed(servers);

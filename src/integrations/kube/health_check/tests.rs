@@ -5,8 +5,8 @@ use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpListener;
 
 use super::*;
-use crate::host::namespace::closed_port;
-use crate::integrations::kube::local::SERVER_NAME;
+use crate::kube::local::SERVER_NAME;
+use vipcast_host::namespace::closed_port;
 
 /// A request: its path, and whether it carried credentials.
 type Request = (String, bool);
@@ -75,7 +75,7 @@ fn prober(url: &str, kubeconfig: Option<&Path>) -> HttpProber {
         server_name: kubeconfig.map(|_| SERVER_NAME.to_owned()),
         ca: None,
         kubeconfig: kubeconfig.map(Path::to_owned),
-        vips: crate::base::publish::constant(Vec::new()),
+        vips: vipcast_runtime::publish::constant(Vec::new()),
         kubernetes_addr: None,
     })
 }
@@ -216,7 +216,7 @@ async fn a_name_that_resolves_to_a_vip_is_a_configuration_error() {
     let server = Server::responding("200 OK", "ok").await;
     let mut prober = prober(&server.url.replace("127.0.0.1", "localhost"), None);
     let vips = ["127.0.0.1", "::1"].map(|text| text.parse().unwrap()).into();
-    prober.target.vips = crate::base::publish::constant(vips);
+    prober.target.vips = vipcast_runtime::publish::constant(vips);
     let result = prober.check().await;
     assert!(
         matches!(&result, Err(ProbeError::Fault(text)) if text.cause.contains("resolves to the virtual IP")),

@@ -5,7 +5,7 @@ use std::task::{Context, Wake, Waker};
 use serde_json::{Value, json};
 
 use super::*;
-use crate::base::inventory::HOSTNAME_LABEL;
+use vipcast_base::inventory::HOSTNAME_LABEL;
 
 fn node(name: &str, hostname: &str) -> Node {
     serde_json::from_value(json!({"metadata": {"name": name, "labels": {HOSTNAME_LABEL: hostname}}})).unwrap()

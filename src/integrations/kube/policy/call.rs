@@ -1,4 +1,4 @@
-//! One call, from the choice of its server to an answer or the timeout.
+//! One call, from the choice of its server to an answer or the timeout. Pure.
 //!
 //! A request to a server that has just lost power gets no error. A late call therefore has the servers probed. A lease
 //! request is then copied, once. Any other request stays where it is until the table abandons that server.
@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use super::table::{Server, Tier};
 use super::{Caller, Class, Table};
-use crate::base::call::Fault;
-use crate::base::time::Instant;
+use vipcast_base::call::Fault;
+use vipcast_base::time::Instant;
 
 /// A lease request is late after this fraction of its timeout, unless its server has been slow before.
 const LATE_DIVISOR: u32 = 9;
@@ -31,7 +31,7 @@ const LIST_TIMEOUT: Duration = Duration::from_secs(65);
 
 /// What a call requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Operation {
+pub enum Operation {
     /// A read or write of an object.
     Object,
     /// A list, or the start of a watch. It takes no slot and is never copied. It may exceed the timeout while its
@@ -43,7 +43,7 @@ pub(crate) enum Operation {
 
 /// Which connection a request uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Connection {
+pub enum Connection {
     Open,
     /// A new one, which replaces the open one if it gets an answer. A load balancer may give it another backend.
     New,
@@ -51,7 +51,7 @@ pub(crate) enum Connection {
 
 /// What the driver does next.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Step {
+pub enum Step {
     /// Send the request to this server.
     Send(String, Connection),
     /// Cancel what is in flight, and send the request to this server.
@@ -75,7 +75,7 @@ struct Attempt {
 
 /// The consistent read that precedes the copy of a write.
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Read {
+pub(crate) enum Read {
     /// The request is no write.
     Needless,
     Unsent,
@@ -88,7 +88,7 @@ enum Read {
 
 /// The state of one call.
 #[derive(Clone, Debug)]
-pub(crate) struct Call {
+pub struct Call {
     operation: Operation,
     /// Whether it is a renewal, a claim or the like.
     is_urgent: bool,
@@ -108,7 +108,7 @@ pub(crate) struct Call {
 }
 
 impl Call {
-    pub(crate) fn new(now: Instant, table: &Table, caller: &Caller, operation: Operation, timeout: Duration) -> Self {
+    pub fn new(now: Instant, table: &Table, caller: &Caller, operation: Operation, timeout: Duration) -> Self {
         Self {
             operation,
             is_urgent: caller.class() == Class::Lease && operation == Operation::Object,
@@ -125,17 +125,17 @@ impl Call {
     }
 
     /// Marks the request as a write. Its driver must then execute [`Step::Read`].
-    pub(crate) fn for_write(self) -> Self {
+    pub fn for_write(self) -> Self {
         Self { read: Read::Unsent, ..self }
     }
 
     /// Whether several servers may have received the request, so that a write can conflict with itself.
-    pub(crate) const fn is_duplicated(&self) -> bool {
+    pub const fn is_duplicated(&self) -> bool {
         self.deliveries > 1
     }
 
     /// The next step. Early and repeated calls are harmless.
-    pub(crate) fn poll(&mut self, now: Instant, table: &mut Table, caller: &mut Caller) -> Step {
+    pub fn poll(&mut self, now: Instant, table: &mut Table, caller: &mut Caller) -> Step {
         let Some(oldest) = self.in_flight.first().cloned() else { return self.start_attempt(now, table, caller) };
 
         let strain_at = self.started_at + self.timeout / STRAIN_DIVISOR;
@@ -171,7 +171,7 @@ impl Call {
     }
 
     /// Records the result or rejection that ends the call.
-    pub(crate) fn record_answer(&self, now: Instant, table: &mut Table, caller: &mut Caller, server: &str) {
+    pub fn record_answer(&self, now: Instant, table: &mut Table, caller: &mut Caller, server: &str) {
         caller.record_answer(now, server);
         if !self.is_urgent {
             return table.record_answer(server);
@@ -186,14 +186,7 @@ impl Call {
         table.probe_standby(now, server);
     }
 
-    pub(crate) fn record_failure(
-        &mut self,
-        now: Instant,
-        table: &mut Table,
-        caller: &mut Caller,
-        server: &str,
-        fault: Fault,
-    ) {
+    pub fn record_failure(&mut self, now: Instant, table: &mut Table, caller: &mut Caller, server: &str, fault: Fault) {
         if let Some(position) = self.in_flight.iter().rposition(|attempt| attempt.server == server) {
             self.in_flight.remove(position);
         }
@@ -205,13 +198,7 @@ impl Call {
     }
 
     /// Records the result of [`Step::Read`]. A rejection, such as "not found", counts as an answer.
-    pub(crate) fn record_read(
-        &mut self,
-        now: Instant,
-        table: &mut Table,
-        caller: &mut Caller,
-        result: Result<(), Fault>,
-    ) {
+    pub fn record_read(&mut self, now: Instant, table: &mut Table, caller: &mut Caller, result: Result<(), Fault>) {
         let Read::InFlight(server) = self.read.clone() else { return };
         let Err(fault) = result else {
             self.read = Read::Answered(server);

@@ -1,4 +1,4 @@
-//! What concerns one task only: the class of its requests, and the servers that have rejected them.
+//! What concerns one task only: the class of its requests, and the servers that have rejected them. Pure.
 //!
 //! A failing webhook, a missing permission or a 429 can apply to one kind of object. They stay out of the shared table,
 //! so that they never move or delay a renewal.
@@ -6,8 +6,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::base::call::Fault;
-use crate::base::time::Instant;
+use vipcast_base::call::Fault;
+use vipcast_base::time::Instant;
 
 /// How long a caller prefers other servers after a failure.
 const AVOIDANCE: Duration = Duration::from_secs(10);
@@ -18,7 +18,7 @@ const RENEWAL_RETRY_DIVISOR: u32 = 4;
 
 /// How urgent a task's requests are.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Class {
+pub enum Class {
     /// Renewals, claims and whatever else a failover waits for. They take no slot, and a late one is copied.
     Lease,
     /// All other requests. They share a few slots, and are never copied.
@@ -27,8 +27,8 @@ pub(crate) enum Class {
 
 /// One task that sends requests.
 #[derive(Clone, Debug)]
-pub(crate) struct Caller {
-    class: Class,
+pub struct Caller {
+    pub class: Class,
     /// Whether an address is withdrawn unless a call succeeds within its timeout of the last one.
     renews_lease: bool,
     answered_at: Option<Instant>,
@@ -43,16 +43,16 @@ struct Failure {
 }
 
 impl Caller {
-    pub(crate) const fn new(class: Class) -> Self {
+    pub const fn new(class: Class) -> Self {
         Self { class, renews_lease: false, answered_at: None, failures: BTreeMap::new() }
     }
 
     /// A caller that renews a lease, with the renew deadline as the timeout of its calls.
-    pub(crate) fn renewing() -> Self {
+    pub fn renewing() -> Self {
         Self { renews_lease: true, ..Self::new(Class::Lease) }
     }
 
-    pub(crate) const fn class(&self) -> Class {
+    pub const fn class(&self) -> Class {
         self.class
     }
 

@@ -1,9 +1,9 @@
-//! The backoff after a failed API request. `Retry-After` is its floor, which the next call enforces.
+//! The backoff after a failed API request. `Retry-After` is its floor, which the next call enforces. Pure.
 
 use std::time::Duration;
 
-use crate::base::backoff::{FIRST, Jitter};
-use crate::base::time::Instant;
+use vipcast_base::backoff::{FIRST, Jitter};
+use vipcast_base::time::Instant;
 
 const MAX_DELAY: Duration = Duration::from_secs(16);
 /// The delays start again if this time passes after a retry without another failure. A success does not restart them,
@@ -12,7 +12,7 @@ const CALM_PERIOD: Duration = Duration::from_secs(30);
 
 /// Delays that double up to [`MAX_DELAY`], with jitter, because all nodes fail together.
 #[derive(Clone, Debug)]
-pub(crate) struct Retry {
+pub struct Retry {
     jitter: Jitter,
     last: Option<Delay>,
 }
@@ -25,12 +25,12 @@ struct Delay {
 }
 
 impl Retry {
-    pub(crate) const fn new(seed: u64) -> Self {
+    pub const fn new(seed: u64) -> Self {
         Self { jitter: Jitter::new(seed), last: None }
     }
 
     /// Records a failure, and returns when to try again.
-    pub(crate) fn after_failure(&mut self, now: Instant) -> Instant {
+    pub fn after_failure(&mut self, now: Instant) -> Instant {
         self.after_failure_within(now, MAX_DELAY)
     }
 

@@ -1,4 +1,4 @@
-//! What a process knows about each API server, and when it probes them.
+//! What a process knows about each API server, and when it probes them. Pure.
 //!
 //! A server has at most one probe in flight, however many requests are late. A server is left only for one that is
 //! ready, so nothing moves while all are slow.
@@ -6,19 +6,19 @@
 use std::time::Duration;
 
 use super::Caller;
-use crate::base::call::Fault;
-use crate::base::time::Instant;
+use vipcast_base::call::Fault;
+use vipcast_base::time::Instant;
 
 /// The number of background requests in flight. It exceeds the status writer's concurrency.
-pub(crate) const SLOTS: u32 = 10;
+pub const SLOTS: u32 = 10;
 /// How long background requests run one at a time after a lease request was late. Each further period raises
 /// the limit. Lifting the limit at once would fill the server's queue again.
 const STRAIN_PERIOD: Duration = Duration::from_secs(3);
 
 /// A long timeout costs nothing: a server that thaws answers the waiting probe at once.
-pub(crate) const PROBE_TIMEOUT: Duration = Duration::from_secs(8);
+pub const PROBE_TIMEOUT: Duration = Duration::from_secs(8);
 /// How often the driver calls [`Table::check_silence`] during a probe.
-pub(crate) const SILENCE_CHECK_INTERVAL: Duration = Duration::from_millis(500);
+pub const SILENCE_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// How long a server may stay silent while another one answers. An API with 2 s of latency is still usable.
 const MAX_SILENCE: Duration = Duration::from_millis(2500);
 /// How long the answer to a probe spares a server the next one.
@@ -34,7 +34,7 @@ const STANDBY_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The last evidence about a server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Readiness {
+pub enum Readiness {
     Unknown,
     /// It has passed `/readyz`, or answered a lease request.
     Ready,
@@ -67,7 +67,7 @@ impl Readiness {
 
 /// What the driver has to do after a change of the table.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Effect {
+pub enum Effect {
     /// Request this server's `/readyz`, and pass the result to [`Table::record_probe`].
     Probe(String),
     /// Poll the waiting calls and watches.
@@ -79,7 +79,7 @@ pub(crate) enum Effect {
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Probe {
+pub(crate) enum Probe {
     /// A suspicion starts a probe, but not before this time.
     Idle {
         not_before: Option<Instant>,
@@ -91,7 +91,7 @@ enum Probe {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Cause {
+pub(crate) enum Cause {
     Suspicion,
     Failback,
     Standby,
@@ -157,7 +157,7 @@ impl Server {
 
 /// The API servers of one process.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Table {
+pub struct Table {
     /// In order of preference.
     servers: Vec<Server>,
     /// The server that has replaced the first one.
@@ -173,7 +173,7 @@ pub(crate) struct Table {
 
 impl Table {
     /// Sets the servers in order of preference, and keeps what is known about each.
-    pub(crate) fn set_servers<'a>(&mut self, names: impl Iterator<Item = &'a str> + Clone) {
+    pub fn set_servers<'a>(&mut self, names: impl Iterator<Item = &'a str> + Clone) {
         if self.servers.iter().map(|server| server.name.as_str()).eq(names.clone()) {
             return;
         }
@@ -191,7 +191,7 @@ impl Table {
         !first_works || self.server(name).is_some_and(|fallback| fallback.may_have_watches)
     }
 
-    pub(crate) fn take_effects(&mut self) -> Vec<Effect> {
+    pub fn take_effects(&mut self) -> Vec<Effect> {
         std::mem::take(&mut self.effects)
     }
 
@@ -221,7 +221,7 @@ impl Table {
     }
 
     /// How many of the [`SLOTS`] a background request takes.
-    pub(crate) fn slots_per_request(&self, now: Instant) -> u32 {
+    pub fn slots_per_request(&self, now: Instant) -> u32 {
         let Some(strained_at) = self.strained_at else { return 1 };
         let concurrency = (1..SLOTS).find(|periods| now < strained_at + STRAIN_PERIOD * *periods);
         SLOTS / concurrency.unwrap_or(SLOTS)
@@ -388,7 +388,7 @@ impl Table {
     }
 
     /// Marks a server as silent if its probe takes long, and much longer than that of another server.
-    pub(crate) fn check_silence(&mut self, now: Instant, name: &str) {
+    pub fn check_silence(&mut self, now: Instant, name: &str) {
         let Some(server) = self.server(name) else { return };
         let Probe::Running { since, .. } = server.probe else { return };
         let silence = now - server.answered_at.unwrap_or(since).max(since);
@@ -398,7 +398,7 @@ impl Table {
         }
     }
 
-    pub(crate) fn record_probe(&mut self, now: Instant, name: &str, result: Readiness) {
+    pub fn record_probe(&mut self, now: Instant, name: &str, result: Readiness) {
         let Some(server) = self.server_mut(name) else { return };
         let Probe::Running { since, cause } = server.probe else { return };
         let has_answered_since = server.answered_at.is_some_and(|at| at > since);

@@ -1,10 +1,10 @@
-//! Transcripts of single calls. `simulation::capacity` runs many against an API of finite capacity.
+//! Transcripts of single calls. The simulation's `capacity` runs many against an API of finite capacity.
 
 use std::time::Duration;
 
 use super::*;
-use crate::base::call::Fault;
-use crate::base::time::Instant;
+use vipcast_base::call::Fault;
+use vipcast_base::time::Instant;
 
 /// A request is late after 1 s.
 const TIMEOUT: Duration = Duration::from_secs(9);

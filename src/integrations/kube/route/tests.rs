@@ -4,8 +4,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 
 use super::*;
-use crate::integrations::kube::client::tests::Server;
-use crate::integrations::kube::{Endpoint, Endpoints};
+use crate::kube::client::tests::Server;
+use crate::kube::{Endpoint, Endpoints};
 
 /// The timeout of one call.
 const LIMIT: Duration = Duration::from_secs(3);

@@ -18,10 +18,10 @@ use super::responses::{
     Assignment, AssignmentEntry, Device, DeviceEntry, Entry, Neighbors, NodeIdentity, Page, Project, Reservation,
     ResponseError, find_device, find_project, find_reservation, first_label, is_id,
 };
-use crate::base::clock::now;
-use crate::host::sockopt::local_addresses;
-use crate::integrations::http::json::{JsonClient, JsonError, JsonRequest};
-use crate::settings::{MetalConfig, MetalDevice, MetalProject, Provided};
+use crate::http::json::{JsonClient, JsonError, JsonRequest};
+use vipcast_host::sockopt::local_addresses;
+use vipcast_runtime::clock::now;
+use vipcast_settings::{MetalConfig, MetalDevice, MetalProject, Provided};
 
 /// Guards against endless pagination. No real list has this many entries.
 const MAX_ENTRIES: usize = 50_000;
@@ -37,7 +37,7 @@ pub struct Metal {
     /// The ID of the project, once it has been looked up.
     project: Option<String>,
     /// This node's device, once it has been looked up.
-    device: Option<Device>,
+    pub device: Option<Device>,
     page_size: PageSize,
 }
 
@@ -154,7 +154,7 @@ impl Metal {
     }
 
     /// Looks up the assignment of each address. Fails only if all addresses are affected.
-    pub(crate) async fn look_up(&mut self, addresses: &[IpAddr]) -> Result<Lookups, MetalError> {
+    pub async fn look_up(&mut self, addresses: &[IpAddr]) -> Result<Lookups, MetalError> {
         let project = self.project().await?;
         let operation = format!("list the addresses of project {project}");
         let path = format!("/projects/{project}/ips?include=assignments");
@@ -329,7 +329,7 @@ pub(crate) type Lookups = BTreeMap<IpAddr, Lookup>;
 
 /// Why the assignment of one address is unknown.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum LookupError {
+pub enum LookupError {
     /// The project has reserved no block that contains the address.
     #[error(transparent)]
     NotReserved(ResponseError),

@@ -2,16 +2,16 @@
 
 use std::time::Duration;
 
+use http::StatusCode;
 use serde::Deserialize;
 
-use crate::base::findings::AuthFailure;
-use crate::base::message::Message;
+use vipcast_base::findings::AuthFailure;
+use vipcast_base::message::Message;
 
-// The `http` crate is not available without the `daemon` feature.
-const UNAUTHORIZED: u16 = 401;
-const FORBIDDEN: u16 = 403;
-const NOT_FOUND: u16 = 404;
-const TOO_MANY_REQUESTS: u16 = 429;
+const UNAUTHORIZED: u16 = StatusCode::UNAUTHORIZED.as_u16();
+const FORBIDDEN: u16 = StatusCode::FORBIDDEN.as_u16();
+const NOT_FOUND: u16 = StatusCode::NOT_FOUND.as_u16();
+const TOO_MANY_REQUESTS: u16 = StatusCode::TOO_MANY_REQUESTS.as_u16();
 
 /// The delay after a 429 response that names none.
 const DEFAULT_RETRY_AFTER: Duration = Duration::from_secs(60);
@@ -25,13 +25,13 @@ const MAX_MESSAGE_LEN: usize = 200;
 #[error("{text}")]
 pub struct MetalError {
     /// The operation, the cause and the remedy.
-    pub text: String,
+    pub(crate) text: String,
     /// When to try the request again.
     pub retry: Retry,
     /// Whether the resource was not found (404).
-    pub is_missing: bool,
+    pub(crate) is_missing: bool,
     /// Whether the error is specific to one resource, so that other requests may succeed.
-    pub concerns_one_resource: bool,
+    pub(crate) concerns_one_resource: bool,
     pub(crate) auth_failure: Option<AuthFailure>,
 }
 
@@ -78,7 +78,7 @@ impl MetalError {
         }
     }
 
-    pub(crate) fn message(&self) -> Message {
+    pub fn message(&self) -> Message {
         Message::plain(&self.text).with_auth_failure(self.auth_failure)
     }
 
@@ -94,13 +94,7 @@ impl MetalError {
 
     /// Classifies a non-2xx response. Redacts `token`, which the API may echo.
     #[must_use]
-    pub(crate) fn from_status(
-        operation: &str,
-        status: u16,
-        retry_after: Option<Duration>,
-        body: &[u8],
-        token: &str,
-    ) -> Self {
+    pub fn from_status(operation: &str, status: u16, retry_after: Option<Duration>, body: &[u8], token: &str) -> Self {
         let summary = summarize(status, body, token);
         let error = match status {
             UNAUTHORIZED => Self::permanent(

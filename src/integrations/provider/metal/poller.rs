@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use super::responses::SOURCE;
 use super::{Metal, retry_delay};
-use crate::base::clock::{now, sleep_until};
-use crate::integrations::provider::publisher::Publisher;
-use crate::settings::{Config, ProviderConfig};
+use crate::provider::publisher::Publisher;
+use vipcast_runtime::clock::{now, sleep_until};
+use vipcast_settings::{Config, ProviderConfig};
 
 /// The polling interval after a successful request.
 const POLL_INTERVAL: Duration = Duration::from_secs(120);
@@ -15,13 +15,13 @@ const METAL: &str = "Equinix Metal";
 
 /// The polling task.
 #[derive(Debug)]
-pub(in crate::integrations::provider) struct MetalProvider {
+pub(in crate::provider) struct MetalProvider {
     metal: Metal,
 }
 
 impl MetalProvider {
     /// Returns `None` unless Equinix Metal is the provider.
-    pub(in crate::integrations::provider) fn new(config: &Config) -> Option<Self> {
+    pub(in crate::provider) fn new(config: &Config) -> Option<Self> {
         match &config.provider {
             Some(ProviderConfig::Metal(metal)) => Some(Self { metal: Metal::new(metal.clone()) }),
             Some(ProviderConfig::Annotations { .. }) | None => None,
@@ -29,7 +29,7 @@ impl MetalProvider {
     }
 
     /// Polls forever. The last valid data stays in effect while the API fails.
-    pub(in crate::integrations::provider) async fn run(mut self, publisher: Publisher) {
+    pub(in crate::provider) async fn run(mut self, publisher: Publisher) {
         publisher.change(|reported| reported.set_errors(METAL, vec![format!("no response from {SOURCE} yet").into()]));
         let mut failures = 0;
         loop {

@@ -8,7 +8,7 @@ use ipnetwork::IpNetwork;
 use secrecy::SecretString;
 use serde::Deserialize;
 
-use crate::settings::{Provided, ProvidedPeer, password_rules};
+use vipcast_settings::{Provided, ProvidedPeer, password_rules};
 
 /// The maximum number of names listed in a "not found" error.
 const MAX_LISTED: usize = 10;
@@ -16,7 +16,7 @@ const MAX_LISTED: usize = 10;
 const MAX_ID_LENGTH: usize = 64;
 
 /// The provider's name in messages.
-pub const SOURCE: &str = "Equinix Metal's API";
+pub(crate) const SOURCE: &str = "Equinix Metal's API";
 
 /// Why a response does not contain what vipcast needs. `available` lists what it has instead.
 #[derive(Debug, thiserror::Error)]
@@ -58,13 +58,13 @@ pub enum ResponseError {
 
 /// Pagination metadata.
 #[derive(Clone, Debug, Default, Deserialize)]
-pub struct Meta {
+pub(crate) struct Meta {
     /// This page's number, from 1.
-    pub current_page: Option<u32>,
+    pub(crate) current_page: Option<u32>,
     /// The last page's number.
-    pub last_page: Option<u32>,
+    pub(crate) last_page: Option<u32>,
     /// The total number of entries.
-    pub total: Option<usize>,
+    pub(crate) total: Option<usize>,
 }
 
 impl Meta {
@@ -77,17 +77,17 @@ impl Meta {
 
 /// One page of a list response.
 #[derive(Debug, Deserialize)]
-pub struct Page<T> {
+pub(crate) struct Page<T> {
     /// Its entries, which each list has under its own key.
     #[serde(rename = "projects", alias = "devices", alias = "ip_addresses")]
-    pub entries: Vec<T>,
+    pub(crate) entries: Vec<T>,
     /// The pagination metadata.
-    pub meta: Option<Meta>,
+    pub(crate) meta: Option<Meta>,
 }
 
 /// Whether `text` is safe to use as an ID in a URL path.
 #[must_use]
-pub fn is_id(text: &str) -> bool {
+pub(crate) fn is_id(text: &str) -> bool {
     let has_safe_characters = text.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
     (1..=MAX_ID_LENGTH).contains(&text.len()) && has_safe_characters
 }
@@ -108,7 +108,7 @@ fn summarize_names<'a>(names: impl Iterator<Item = Option<&'a str>>) -> String {
 
 /// An entry of `GET /projects`.
 #[derive(Clone, Debug, Deserialize)]
-pub struct Project {
+pub(crate) struct Project {
     id: String,
     name: Option<String>,
 }
@@ -124,8 +124,8 @@ pub struct Device {
 
 /// An entry of `GET /projects/{id}/devices`.
 #[derive(Clone, Debug, Deserialize)]
-pub struct DeviceEntry {
-    pub id: String,
+pub(crate) struct DeviceEntry {
+    pub(crate) id: String,
     hostname: Option<String>,
     ip_addresses: Option<Vec<DeviceAddress>>,
 }
@@ -140,18 +140,18 @@ struct DeviceAddress {
 
 /// What identifies this node among the devices.
 #[derive(Clone, Copy, Debug)]
-pub struct NodeIdentity<'a> {
+pub(crate) struct NodeIdentity<'a> {
     /// The names of the node and the host, or that of `--metalDevice`.
-    pub names: &'a [String],
+    pub(crate) names: &'a [String],
     /// The host's addresses.
-    pub addresses: &'a [IpAddr],
+    pub(crate) addresses: &'a [IpAddr],
 }
 
 /// Finds a project's ID by name.
 ///
 /// # Errors
 /// If no project or several projects match.
-pub fn find_project(projects: &[Project], name: &str) -> Result<String, ResponseError> {
+pub(crate) fn find_project(projects: &[Project], name: &str) -> Result<String, ResponseError> {
     let matches: Vec<&Project> = projects.iter().filter(|project| project.name.as_deref() == Some(name)).collect();
     match matches.as_slice() {
         [project] if is_id(&project.id) => Ok(project.id.clone()),
@@ -168,7 +168,7 @@ pub fn find_project(projects: &[Project], name: &str) -> Result<String, Response
 ///
 /// # Errors
 /// If no device matches, or several match equally well.
-pub fn find_device(devices: &[DeviceEntry], node: NodeIdentity<'_>) -> Result<Device, ResponseError> {
+pub(crate) fn find_device(devices: &[DeviceEntry], node: NodeIdentity<'_>) -> Result<Device, ResponseError> {
     let names = node.names.join(" or ");
     let Some(best) = devices.iter().filter_map(|device| device.match_with(node)).max() else {
         let available = summarize_names(devices.iter().map(|device| device.hostname.as_deref()));
@@ -230,13 +230,13 @@ impl DeviceEntry {
 }
 
 /// A host name without its domain.
-pub fn first_label(name: &str) -> &str {
+pub(crate) fn first_label(name: &str) -> &str {
     name.split('.').next().unwrap_or_default()
 }
 
 /// `GET /devices/{id}/bgp/neighbors`.
 #[derive(Debug, Deserialize)]
-pub struct Neighbors {
+pub(crate) struct Neighbors {
     bgp_neighbors: Vec<Neighbor>,
 }
 
@@ -260,7 +260,7 @@ impl Neighbors {
     ///
     /// # Errors
     /// If BGP is not enabled for the device, or the data is incomplete or inconsistent.
-    pub fn into_settings(self, device: &str) -> Result<Provided, ResponseError> {
+    pub(crate) fn into_settings(self, device: &str) -> Result<Provided, ResponseError> {
         let Some(first) = self.bgp_neighbors.first() else {
             return Err(ResponseError::NoNeighbors { device: device.to_owned() });
         };
@@ -339,7 +339,7 @@ impl Neighbor {
 
 /// A reserved address block: an entry of `GET /projects/{id}/ips`.
 #[derive(Clone, Debug, Deserialize)]
-pub struct Reservation {
+pub(crate) struct Reservation {
     id: String,
     address: Option<IpAddr>,
     /// The first address of the block. If it is missing, `address` is used.
@@ -352,7 +352,7 @@ pub struct Reservation {
 
 /// An assignment, either embedded or as a link.
 #[derive(Clone, Debug, Deserialize)]
-pub struct AssignmentEntry {
+pub(crate) struct AssignmentEntry {
     id: Option<String>,
     href: Option<String>,
     address: Option<IpAddr>,
@@ -362,7 +362,7 @@ pub struct AssignmentEntry {
 
 /// A link to another resource.
 #[derive(Clone, Debug, Deserialize)]
-pub struct Href {
+pub(crate) struct Href {
     href: Option<String>,
 }
 
@@ -377,7 +377,7 @@ pub struct Assignment {
 
 /// What is known of one of a reservation's assignments.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Entry {
+pub(crate) enum Entry {
     /// The address and its assignment.
     Complete(IpAddr, Assignment),
     /// Only the ID. The details need another request.
@@ -388,7 +388,7 @@ pub enum Entry {
 ///
 /// # Errors
 /// If there is none. The message lists the project's reservations.
-pub fn find_reservation(reservations: &[Reservation], address: IpAddr) -> Result<&Reservation, ResponseError> {
+pub(crate) fn find_reservation(reservations: &[Reservation], address: IpAddr) -> Result<&Reservation, ResponseError> {
     let mut blocks = Vec::new();
     for reservation in reservations {
         let Some(block) = reservation.block() else { continue };
@@ -412,7 +412,7 @@ impl Reservation {
 
     /// The assignments. An entry with the reservation's own ID is skipped, because deleting it would release the block.
     #[must_use]
-    pub fn entries(&self) -> Vec<Entry> {
+    pub(crate) fn entries(&self) -> Vec<Entry> {
         let entries = self.assignments.iter().filter_map(AssignmentEntry::interpret);
         entries.filter(|entry| entry.id() != self.id).collect()
     }
@@ -429,7 +429,7 @@ impl Entry {
 impl AssignmentEntry {
     /// Extracts what the API has included. Returns `None` if the entry has no valid ID.
     #[must_use]
-    pub fn interpret(&self) -> Option<Entry> {
+    pub(crate) fn interpret(&self) -> Option<Entry> {
         // A link has only `href`, which ends with the ID.
         let id = self.id.clone().or_else(|| last_segment(self.href.as_deref()?))?;
         if !is_id(&id) {

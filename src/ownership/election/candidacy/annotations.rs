@@ -8,7 +8,7 @@ use std::time::Duration;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::settings::Priority;
+use vipcast_settings::Priority;
 
 /// The annotation with the candidate's instance ID and heartbeat addresses, as JSON.
 pub(super) const HEARTBEAT: &str = "vipcast.io/heartbeat";

@@ -3,10 +3,10 @@
 use kube::ResourceExt as _;
 
 use super::*;
-use crate::base::vip::{HealthImpairment, NodeHealth};
-use crate::integrations::kube::Endpoints;
-use crate::ownership::election::store::kubernetes::KubernetesStore;
-use crate::settings::testing::config;
+use crate::election::store::kubernetes::KubernetesStore;
+use vipcast_base::vip::{HealthImpairment, NodeHealth};
+use vipcast_integrations::kube::Endpoints;
+use vipcast_settings::testing::config;
 
 /// The node `nN` has the address `10.77.0.1N`.
 fn healthy(instance: &str, version: &str, renewed: i64) -> CandidateRecord {

@@ -6,15 +6,14 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use super::*;
-use crate::base::vip::FenceAttributes;
-use crate::base::vip::NodeHealth;
-use crate::integrations::kube::Endpoints;
-use crate::integrations::kube::mock::{Etcd, ServerMode};
-use crate::ownership::election::candidates::{HEALTH, LEASE, REASON};
-use crate::ownership::election::record::INSTANCE;
-use crate::ownership::election::state::ElectionState;
-use crate::ownership::election::store::kubernetes::KubernetesStore;
-use crate::ownership::election::{Candidate, instance};
+use crate::election::store::kubernetes::KubernetesStore;
+use vipcast_base::vip::{FenceAttributes, NodeHealth};
+use vipcast_integrations::kube::Endpoints;
+use vipcast_integrations::kube::mock::{Etcd, ServerMode};
+use vipcast_ownership_core::election::candidates::{HEALTH, LEASE, REASON};
+use vipcast_ownership_core::election::record::INSTANCE;
+use vipcast_ownership_core::election::state::ElectionState;
+use vipcast_ownership_core::election::{Candidate, instance};
 
 /// The timeout of each wait. It is shorter than the write period, so any observed write was caused by a change.
 const SOON: Duration = Duration::from_secs(7);
@@ -79,7 +78,7 @@ async fn stored_lease(etcd: &Etcd, node: &str, health: &str) -> Value {
 
 #[tokio::test]
 async fn nodes_publish_their_health_and_see_the_healthy_candidates() {
-    let etcd = Etcd::new();
+    let etcd = Etcd::empty();
     let mut one = Node::start("Node-A", &etcd).await;
     let mut two = Node::start("node-b", &etcd).await;
     let unknown = json!({
@@ -104,7 +103,7 @@ async fn nodes_publish_their_health_and_see_the_healthy_candidates() {
 
 #[tokio::test]
 async fn other_leases_with_the_label_are_ignored() {
-    let etcd = Etcd::new();
+    let etcd = Etcd::empty();
     let lease = |name: &str, annotations: Value| {
         json!({
             "apiVersion": "coordination.k8s.io/v1", "kind": "Lease",
@@ -129,7 +128,7 @@ async fn other_leases_with_the_label_are_ignored() {
 
 #[tokio::test]
 async fn candidate_lease_survives_conflicts_deletion_and_an_api_outage() {
-    let etcd = Etcd::new();
+    let etcd = Etcd::empty();
     let (mode, server) = publish::channel(ServerMode::Serves);
     let node = Node::start_at("node-a", &etcd, server).await;
     let mut stored = etcd.until("plndr-cp-lock.node-a", |_| true).await;
@@ -157,7 +156,7 @@ fn a_stored_priority_applies_to_one_process_and_the_default_is_not_stored() {
 
 #[tokio::test]
 async fn a_disabled_watch_ends_when_placement_stops() {
-    let endpoints = Endpoints::fixed(vec![Etcd::new().serve(publish::constant(ServerMode::Serves)).await]);
+    let endpoints = Endpoints::fixed(vec![Etcd::empty().serve(publish::constant(ServerMode::Serves)).await]);
     let store = Arc::new(KubernetesStore::new(endpoints));
     let candidacy =
         Candidacy::new(config(), "node-a", instance("node-a", "1"), store).with_watch_switch(publish::constant(false));
@@ -177,7 +176,7 @@ struct Follower {
 
 impl Follower {
     async fn start(running: usize, abandoned: usize) -> Self {
-        let etcd = Etcd::new();
+        let etcd = Etcd::empty();
         for number in 0..running + abandoned {
             let renewed = if number < running { Timestamp::now() } else { Timestamp::UNIX_EPOCH };
             put_candidate(&etcd, &format!("w{number}"), renewed);

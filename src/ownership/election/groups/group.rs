@@ -7,19 +7,20 @@ use std::collections::BTreeSet;
 
 use super::node::NodeContext;
 use super::supervisor::{self, Withdrawals};
-use crate::base::keyed::Map;
-use crate::base::publish;
-use crate::base::tasks::Tasks;
-use crate::base::vip::{Condition, ObjectName};
-use crate::ownership::election::agreement::{Comparison, SharedSettings};
-use crate::ownership::election::own_candidate::published_condition;
-use crate::ownership::election::policy::Policy;
-use crate::ownership::election::{Candidacy, CandidateOutputs, OtherCandidates, Releaser, ShutdownCommand};
-use crate::ownership::health::Health;
-use crate::settings::{Config, LeaseConfig, Priority, ServicesConfig};
+use crate::election::{Candidacy, CandidateOutputs, Releaser, ShutdownCommand};
+use vipcast_base::keyed::Map;
+use vipcast_base::vip::{Condition, ObjectName};
+use vipcast_ownership_core::election::OtherCandidates;
+use vipcast_ownership_core::election::agreement::{Comparison, SharedSettings};
+use vipcast_ownership_core::election::own_candidate::published_condition;
+use vipcast_ownership_core::election::policy::Policy;
+use vipcast_ownership_core::health::Health;
+use vipcast_runtime::publish;
+use vipcast_runtime::tasks::Tasks;
+use vipcast_settings::{Config, LeaseConfig, Priority, ServicesConfig};
 
 /// The required leases, each with its eligible nodes.
-pub(crate) type Leases = Map<ObjectName, EligibleNodes>;
+pub type Leases = Map<ObjectName, EligibleNodes>;
 
 /// The names of the nodes that can serve a lease's VIPs, or [`ALL_NODES`].
 pub(crate) type EligibleNodes = Option<BTreeSet<String>>;

@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use crate::base::files;
-use crate::ownership::election::instance;
-use crate::ownership::election::names::hex_digest;
-use crate::ownership::kube_vip::holder::PLACING;
-use crate::settings::Config;
+use crate::election::names::hex_digest;
+use vipcast_ownership_core::election::instance;
+use vipcast_ownership_core::kube_vip::holder::PLACING;
+use vipcast_runtime::files;
+use vipcast_settings::Config;
 
 /// The size limit of the kernel's boot ID, which is a UUID.
 const MAX_BOOT_ID_SIZE: u64 = 64;

@@ -3,20 +3,20 @@
 use std::time::Duration;
 
 use super::{Elections, Subscriptions, instance};
-use crate::base::observed::AnnouncerState;
-use crate::base::publish;
-use crate::base::tasks::Tasks;
-use crate::base::vip::{Facts, Peering};
-use crate::ownership::election::OtherNode;
-use crate::ownership::election::fence::Fence;
-use crate::ownership::election::policy::initial_fence;
-use crate::ownership::election::store::SharedStore;
-use crate::ownership::liveness::Liveness;
-use crate::ownership::paxos::survey::Survey;
-use crate::ownership::peering::{watch_peering, watch_silent_sessions};
-use crate::ownership::stale_routes;
-use crate::ownership::status_page::status_page_url;
-use crate::settings::Config;
+use crate::election::store::SharedStore;
+use crate::liveness::Liveness;
+use crate::peering::{watch_peering, watch_silent_sessions};
+use crate::stale_routes;
+use crate::status_page::status_page_url;
+use vipcast_base::observed::AnnouncerState;
+use vipcast_base::vip::{Facts, Peering};
+use vipcast_ownership_core::election::OtherNode;
+use vipcast_ownership_core::election::fence::Fence;
+use vipcast_ownership_core::election::policy::initial_fence;
+use vipcast_ownership_core::paxos::survey::Survey;
+use vipcast_runtime::publish;
+use vipcast_runtime::tasks::Tasks;
+use vipcast_settings::Config;
 
 /// Where the elections publish their results.
 #[derive(Clone)]

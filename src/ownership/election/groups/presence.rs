@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use crate::base::observed::AnnouncerState;
-use crate::base::publish;
-use crate::base::vip::{Facts, ObjectName};
-use crate::ownership::election::Withdrawal;
-use crate::ownership::election::presence::{Presence, PresenceTracker};
+use crate::election::Withdrawal;
+use vipcast_base::observed::AnnouncerState;
+use vipcast_base::vip::{Facts, ObjectName};
+use vipcast_ownership_core::election::presence::{Presence, PresenceTracker};
+use vipcast_runtime::publish;
 
 /// Follows the announcer for all elections of a group, and wakes only those that a change affects.
 pub(super) struct PresenceNotifier {

@@ -4,10 +4,11 @@ use std::time::Duration;
 
 use super::node::Outputs;
 use super::{ElectionState, publish_grant};
-use crate::base::time::Instant;
-use crate::base::vip::{Grant, Nodes, ObjectName};
-use crate::ownership::election::history::History;
-use crate::ownership::election::{Leadership, Report};
+use crate::election::Report;
+use vipcast_base::time::Instant;
+use vipcast_base::vip::{Grant, Nodes, ObjectName};
+use vipcast_ownership_core::election::Leadership;
+use vipcast_ownership_core::election::history::History;
 
 /// Passes on the reports of one election if they differ from the last.
 pub(super) struct Publisher {
@@ -71,8 +72,8 @@ fn log_bootstrap(before: Grant, grant: Grant) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::vip::FenceAttributes;
-    use crate::ownership::election::record::{Record, Spec};
+    use vipcast_base::vip::FenceAttributes;
+    use vipcast_ownership_core::election::record::{Record, Spec};
 
     #[test]
     fn new_term_wakes_subscribers_and_a_renewal_does_not() {

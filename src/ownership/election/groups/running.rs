@@ -8,10 +8,11 @@ use tokio::task::JoinSet;
 
 use super::group::EligibleNodes;
 use super::publisher::Publisher;
-use crate::base::clock::{now, timeout_at};
-use crate::base::publish;
-use crate::base::time::Instant;
-use crate::ownership::election::{Leadership, LeaseElection, Releaser, Report, Withdrawal};
+use crate::election::{LeaseElection, Releaser, Report, Withdrawal};
+use vipcast_base::time::Instant;
+use vipcast_ownership_core::election::Leadership;
+use vipcast_runtime::clock::{now, timeout_at};
+use vipcast_runtime::publish;
 
 /// The timeout for each step that ends an unused election: unbinding its addresses, and releasing the lease.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);

@@ -14,16 +14,17 @@ use super::group::{EligibleNodes, Group, Leases, Purpose};
 use super::presence::PresenceNotifier;
 use super::publisher::Publisher;
 use super::running::{RunningElection, run_election};
-use crate::base::clock::{now, timeout_at};
-use crate::base::publish;
-use crate::base::tasks::Error;
-use crate::base::time::Instant;
-use crate::base::vip::{Nodes, ObjectName};
-use crate::ownership::election::directory::{Rivals, WithdrawnTerms};
-use crate::ownership::election::lease::{FailoverInputs, ShutdownListener};
-use crate::ownership::election::service_lease::ServiceLease;
-use crate::ownership::election::{ElectionInputs, LeaseElection, OtherCandidates, Releaser, ShutdownCommand};
-use crate::settings::LeaseConfig;
+use crate::election::lease::{FailoverInputs, ShutdownListener};
+use crate::election::service_lease::ServiceLease;
+use crate::election::{ElectionInputs, LeaseElection, Releaser, ShutdownCommand};
+use vipcast_base::time::Instant;
+use vipcast_base::vip::{Nodes, ObjectName};
+use vipcast_ownership_core::election::OtherCandidates;
+use vipcast_ownership_core::election::directory::{Rivals, WithdrawnTerms};
+use vipcast_runtime::clock::{now, timeout_at};
+use vipcast_runtime::publish;
+use vipcast_runtime::tasks::Error;
+use vipcast_settings::LeaseConfig;
 
 /// How long a shutdown waits for the write that confirms its withdrawals.
 const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(1);

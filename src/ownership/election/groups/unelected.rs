@@ -1,11 +1,11 @@
 //! Publishes the grants for addresses that need no election, because every eligible node advertises them.
 
 use super::publish_grant;
-use crate::base::publish;
-use crate::base::vip::{Condition, Facts, NodeHealth, Nodes};
-use crate::ownership::election::grant_without_election;
-use crate::ownership::health::monitor::Conditions;
-use crate::settings::Config;
+use crate::health::monitor::Conditions;
+use vipcast_base::vip::{Condition, Facts, NodeHealth, Nodes};
+use vipcast_ownership_core::election::grant_without_election;
+use vipcast_runtime::publish;
+use vipcast_settings::Config;
 
 /// Starts the tasks that publish the grants for addresses without an election.
 pub(super) fn spawn(

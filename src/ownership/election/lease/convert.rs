@@ -5,8 +5,8 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1 as meta;
 use k8s_openapi::jiff::Timestamp;
 use kube::api::ObjectMeta;
 
-use crate::ownership::election::record::{MicroTime, Record, Spec, Version};
-use crate::settings::LeaseConfig;
+use vipcast_ownership_core::election::record::{MicroTime, Record, Spec, Version};
+use vipcast_settings::LeaseConfig;
 
 /// Converts a Lease. Other metadata is carried as JSON, except the managed fields, which the server maintains.
 pub(super) fn to_record(mut lease: Lease) -> Record {

@@ -4,14 +4,14 @@ use std::time::Duration;
 
 use futures::future::OptionFuture;
 
-use crate::base::publish;
-use crate::base::vip::{Condition, Peering};
-use crate::ownership::election::OtherCandidates;
-use crate::ownership::election::directory::{Rivals, WithdrawnTerms};
-use crate::ownership::election::fence::Fence;
-use crate::ownership::health::Health;
-use crate::ownership::liveness::Liveness;
-use crate::ownership::paxos::survey::Survey;
+use crate::liveness::Liveness;
+use vipcast_base::vip::{Condition, Peering};
+use vipcast_ownership_core::election::OtherCandidates;
+use vipcast_ownership_core::election::directory::{Rivals, WithdrawnTerms};
+use vipcast_ownership_core::election::fence::Fence;
+use vipcast_ownership_core::health::Health;
+use vipcast_ownership_core::paxos::survey::Survey;
+use vipcast_runtime::publish;
 
 /// The election's inputs from the rest of the daemon.
 #[derive(Clone, Debug)]

@@ -1,8 +1,8 @@
 //! Log lines for an election.
 
-use crate::ownership::election::elector::{Event, Loss};
-use crate::ownership::election::fence::Notice;
-use crate::ownership::election::participant::FENCED_REASON;
+use vipcast_ownership_core::election::elector::{Event, Loss};
+use vipcast_ownership_core::election::fence::Notice;
+use vipcast_ownership_core::election::participant::FENCED_REASON;
 
 /// Logs one of the elector's events.
 pub(super) fn event(lease: &str, event: &Event) {

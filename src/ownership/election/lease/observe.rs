@@ -5,12 +5,12 @@ use futures::stream::BoxStream;
 use k8s_openapi::api::coordination::v1::Lease;
 
 use super::convert;
-use crate::base::publish;
-use crate::integrations::kube::{Selector, WatchScope, WatchUpdate};
-use crate::ownership::election::elector::Input;
-use crate::ownership::election::record::Version;
-use crate::ownership::election::store::LeaseStore;
-use crate::settings::LeaseConfig;
+use crate::election::store::LeaseStore;
+use vipcast_integrations::kube::{Selector, WatchScope, WatchUpdate};
+use vipcast_ownership_core::election::elector::Input;
+use vipcast_ownership_core::election::record::Version;
+use vipcast_runtime::publish;
+use vipcast_settings::LeaseConfig;
 
 /// Streams each observed version of the Lease. The stream never ends.
 pub(super) fn watch(config: &LeaseConfig, store: Box<dyn LeaseStore>) -> BoxStream<'static, Input> {

@@ -3,12 +3,12 @@
 use futures::future::BoxFuture;
 
 use super::convert;
-use crate::base::clock;
-use crate::ownership::election::elector::Attempt;
-use crate::ownership::election::record::Record;
-use crate::ownership::election::response::Response;
-use crate::ownership::election::store::LeaseStore;
-use crate::settings::LeaseConfig;
+use crate::election::store::LeaseStore;
+use vipcast_ownership_core::election::elector::Attempt;
+use vipcast_ownership_core::election::record::Record;
+use vipcast_ownership_core::election::response::Response;
+use vipcast_runtime::clock;
+use vipcast_settings::LeaseConfig;
 
 /// Runs one request at a time. Each may take a whole renew deadline, so that a slow store is not treated as down.
 pub(super) struct Requests {

@@ -1,7 +1,7 @@
 //! Ends elections: first by a handover, then by a release.
 
-use crate::base::publish;
-use crate::base::time::Instant;
+use vipcast_base::time::Instant;
+use vipcast_runtime::publish;
 
 /// A shutdown command for one or more elections.
 #[derive(Clone, Copy, Debug)]

@@ -5,9 +5,9 @@ use std::time::Duration;
 use k8s_openapi::api::coordination::v1::Lease;
 
 use super::convert::{to_lease, to_record};
-use crate::ownership::election::record::{FenceAnnotations, Record};
-use crate::settings::LeaseConfig;
-use crate::settings::testing::config;
+use vipcast_ownership_core::election::record::{FenceAnnotations, Record};
+use vipcast_settings::LeaseConfig;
+use vipcast_settings::testing::config;
 
 fn record(sample: &str) -> Record {
     to_record(serde_json::from_str(sample).unwrap())

@@ -6,13 +6,13 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use super::*;
-use crate::base::publish;
-use crate::base::vip::{Condition, NodeHealth};
-use crate::integrations::kube::Endpoint;
-use crate::integrations::kube::mock::{Etcd, ServerMode};
-use crate::ownership::election::fence::Fence;
-use crate::ownership::election::store::kubernetes::KubernetesStore;
-use crate::ownership::election::{Leadership, OtherCandidates};
+use crate::election::store::kubernetes::KubernetesStore;
+use vipcast_base::vip::{Condition, NodeHealth};
+use vipcast_integrations::kube::Endpoint;
+use vipcast_integrations::kube::mock::{Etcd, ServerMode};
+use vipcast_ownership_core::election::fence::Fence;
+use vipcast_ownership_core::election::{Leadership, OtherCandidates};
+use vipcast_runtime::publish;
 
 /// The timeout of each wait. It is much shorter than the lease duration.
 const SOON: Duration = Duration::from_secs(8);
@@ -48,7 +48,7 @@ impl Candidate {
             stale_bound: publish::constant(Duration::from_secs(18)),
             fence: Fence::default(),
         };
-        let id = crate::ownership::election::instance(name, "1");
+        let id = vipcast_ownership_core::election::instance(name, "1");
         let store = Arc::new(KubernetesStore::new(endpoints));
         let (election, releaser) = LeaseElection::new(
             config(),
@@ -100,7 +100,7 @@ fn stable_fields(etcd: &Etcd) -> Value {
 
 #[tokio::test]
 async fn a_release_is_taken_over_at_once() {
-    let etcd = Etcd::new();
+    let etcd = Etcd::empty();
     let mut first = Candidate::start("Node-A", vec![etcd.serve(serving()).await]);
     first.holds().await;
     let created = json!({
@@ -122,7 +122,7 @@ async fn a_release_is_taken_over_at_once() {
 
 #[tokio::test]
 async fn update_preserves_foreign_metadata() {
-    let etcd = Etcd::new();
+    let etcd = Etcd::empty();
     etcd.put(json!({
         "apiVersion": "coordination.k8s.io/v1", "kind": "Lease",
         "metadata": { "name": "plndr-cp-lock", "namespace": "kube-system", "labels": { "app": "vip" }, "uid": "u" },
@@ -139,7 +139,7 @@ async fn update_preserves_foreign_metadata() {
 
 #[tokio::test]
 async fn deletion_ends_the_entitlement_at_once() {
-    let etcd = Etcd::new();
+    let etcd = Etcd::empty();
     let mut candidate = Candidate::start("node-a", vec![etcd.serve(serving()).await]);
     candidate.holds().await;
     etcd.delete();
@@ -150,8 +150,8 @@ async fn deletion_ends_the_entitlement_at_once() {
 #[tokio::test]
 async fn requests_fail_over_from_a_dead_api_server() {
     for mode in [ServerMode::Hangs, ServerMode::Unavailable] {
-        let etcd = Etcd::new();
-        let dead = Etcd::new().serve(publish::constant(mode)).await;
+        let etcd = Etcd::empty();
+        let dead = Etcd::empty().serve(publish::constant(mode)).await;
         let mut candidate = Candidate::start("node-a", vec![dead, etcd.serve(serving()).await]);
         candidate.holds().await;
     }
@@ -159,7 +159,7 @@ async fn requests_fail_over_from_a_dead_api_server() {
 
 #[tokio::test]
 async fn a_holder_whose_server_dies_renews_through_another() {
-    let etcd = Etcd::new();
+    let etcd = Etcd::empty();
     let (mode, first) = publish::channel(ServerMode::Serves);
     let mut candidate = Candidate::start("node-a", vec![etcd.serve(first).await, etcd.serve(serving()).await]);
     candidate.holds().await;
@@ -173,7 +173,7 @@ async fn a_holder_whose_server_dies_renews_through_another() {
 
 #[tokio::test]
 async fn release_ends_at_its_deadline_if_no_server_responds() {
-    let etcd = Etcd::new();
+    let etcd = Etcd::empty();
     let (mode, server) = publish::channel(ServerMode::Serves);
     let mut candidate = Candidate::start("node-a", vec![etcd.serve(server).await]);
     candidate.holds().await;
@@ -185,7 +185,7 @@ async fn release_ends_at_its_deadline_if_no_server_responds() {
 
 #[tokio::test]
 async fn followers_send_only_a_list_and_a_watch() {
-    let etcd = Etcd::new();
+    let etcd = Etcd::empty();
     let mut holder = Candidate::start("node-a", vec![etcd.serve(serving()).await]);
     holder.holds().await;
     let counted = etcd.with_new_request_log();

@@ -18,26 +18,26 @@ use k8s_openapi::api::coordination::v1::Lease;
 
 use super::failover::{Events, Failover};
 use super::{Call, LeaseStore, OpenError, conflict, is_selected, name_of, to_json};
-use crate::base::call::{CallError, Rejection};
-use crate::base::publish;
-use crate::base::vip::ObjectName;
-use crate::integrations::kube::{Selector, Vips, WatchScope, WatchUpdate};
-use crate::ownership::kube_vip::Interlock;
-use crate::settings::{EtcdConfig, LeaseConfig};
-pub(crate) use client::EtcdError;
+use crate::kube_vip::Interlock;
+pub use client::EtcdError;
 use client::{Client, call_error};
 use endpoint::Endpoint;
 use proto::{
     Compare, DELETE, Event, KeyValue, RangeRequest, RequestOp, TxnRequest, TxnResponse, WatchCreateRequest,
     WatchResponse,
 };
+use vipcast_base::call::{CallError, Rejection};
+use vipcast_base::vip::ObjectName;
+use vipcast_integrations::kube::{Selector, Vips, WatchScope, WatchUpdate};
+use vipcast_runtime::publish;
+use vipcast_settings::{EtcdConfig, LeaseConfig};
 
 /// The directory of all Leases.
 const ROOT: &str = "/vipcast/leases";
 
 /// A [`LeaseStore`] on an etcd cluster.
 #[derive(Debug)]
-pub(crate) struct EtcdStore {
+pub struct EtcdStore {
     /// Chooses the etcd member for each request.
     failover: Failover<Endpoint>,
     /// Keeps the control-plane lease and kube-vip's etcd election from having two leaders.
@@ -45,32 +45,28 @@ pub(crate) struct EtcdStore {
 }
 
 /// What a preflight check found at one endpoint.
-pub(crate) struct Probe {
+pub struct Probe {
     /// The control-plane lease.
-    pub(crate) lease: Option<Lease>,
+    pub lease: Option<Lease>,
     /// The node that leads kube-vip's election for that lease.
-    pub(crate) kube_vip_leader: Option<String>,
+    pub kube_vip_leader: Option<String>,
 }
 
 impl EtcdStore {
     /// `control_plane` is the only lease for which kube-vip can run an etcd election.
-    pub(crate) fn new(
-        config: &EtcdConfig,
-        control_plane: Option<&LeaseConfig>,
-        vips: &Vips,
-    ) -> Result<Self, OpenError> {
+    pub fn new(config: &EtcdConfig, control_plane: Option<&LeaseConfig>, vips: &Vips) -> Result<Self, OpenError> {
         let endpoints = Endpoint::from_config(config, vips)?;
         Ok(Self { failover: Failover::new(endpoints), interlock: control_plane.map(Interlock::new) })
     }
 
     /// The key prefixes that the etcd user must be able to read and write.
-    pub(crate) fn prefixes(&self) -> Vec<String> {
+    pub fn prefixes(&self) -> Vec<String> {
         let kube_vip_directories = self.interlock.iter().flat_map(Interlock::directories);
         [ROOT.to_owned()].into_iter().chain(kube_vip_directories).map(|directory| directory + "/").collect()
     }
 
     /// Checks quorum and permissions at every endpoint without modifying a key. Returns each URL with its result.
-    pub(crate) async fn probe(&self, timeout: Duration) -> Vec<(String, Result<Probe, EtcdError>)> {
+    pub async fn probe(&self, timeout: Duration) -> Vec<(String, Result<Probe, EtcdError>)> {
         let probes = self.failover.endpoints().iter().map(async |endpoint: &Endpoint| {
             let result = endpoint.clone().run(timeout, |client| self.probe_with(client)).await;
             (endpoint.to_string(), result)

@@ -16,12 +16,12 @@ use k8s_openapi::api::coordination::v1::Lease;
 use tokio::time::{Sleep, sleep};
 
 use super::DEFAULT_PURPOSE;
-use crate::base::backoff::{Backoff, Jitter};
-use crate::base::call::{CallError, Rejection};
-use crate::base::time::LogThrottle;
-use crate::base::{clock, publish};
-use crate::integrations::hedge::{self, Next, Policy, Response};
-use crate::integrations::kube::WatchUpdate;
+use vipcast_base::backoff::{Backoff, Jitter};
+use vipcast_base::call::{CallError, Rejection};
+use vipcast_base::time::LogThrottle;
+use vipcast_integrations::hedge::{self, Next, Policy, Response};
+use vipcast_integrations::kube::WatchUpdate;
+use vipcast_runtime::{clock, publish};
 
 /// Caps the backoff of a failed watch. A node without a watch misses handover offers.
 const MAX_RELIST_DELAY: Duration = Duration::from_secs(1);

@@ -9,15 +9,15 @@ use kube::Client;
 use kube::api::{Api, PostParams};
 
 use super::{Call, DEFAULT_PURPOSE, LeaseStore, RENEWALS, name_of};
-use crate::base::call::{CallError, Rejection};
-use crate::base::publish;
-use crate::base::vip::ObjectName;
-use crate::integrations::kube::policy::Class;
-use crate::integrations::kube::{Endpoints, Route, WatchScope, WatchUpdate, Watcher};
+use vipcast_base::call::{CallError, Rejection};
+use vipcast_base::vip::ObjectName;
+use vipcast_integrations::kube::policy::Class;
+use vipcast_integrations::kube::{Endpoints, Route, WatchScope, WatchUpdate, Watcher};
+use vipcast_runtime::publish;
 
 /// A [`LeaseStore`] on the Kubernetes API.
 #[derive(Debug)]
-pub(crate) struct KubernetesStore {
+pub struct KubernetesStore {
     /// All API servers, from which each new session gets its route.
     endpoints: Endpoints,
     /// Chooses the API server for this session's requests.
@@ -34,12 +34,12 @@ struct SeenVersion {
 }
 
 impl KubernetesStore {
-    pub(crate) fn new(endpoints: Endpoints) -> Self {
+    pub fn new(endpoints: Endpoints) -> Self {
         Self { route: endpoints.route_in_class(DEFAULT_PURPOSE, Class::Lease), endpoints, last_seen: None }
     }
 
     /// A session for Leases that no failover waits for.
-    pub(crate) fn background_session(endpoints: Endpoints, purpose: &'static str) -> Box<dyn LeaseStore> {
+    pub fn background_session(endpoints: Endpoints, purpose: &'static str) -> Box<dyn LeaseStore> {
         Box::new(Self { route: endpoints.background_route(purpose), endpoints, last_seen: None })
     }
 
@@ -115,7 +115,7 @@ async fn read(client: Client, name: ObjectName) -> kube::Result<Lease> {
 }
 
 /// Updates `lease`, or creates it if it has no `resourceVersion`.
-pub(crate) async fn write(client: Client, lease: Lease, params: PostParams) -> kube::Result<Lease> {
+pub async fn write(client: Client, lease: Lease, params: PostParams) -> kube::Result<Lease> {
     let name = name_of(&lease);
     let (namespace, name) = name.parts();
     let api = Api::<Lease>::namespaced(client, namespace);

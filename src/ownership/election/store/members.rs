@@ -1,4 +1,4 @@
-//! Stores Leases in the memory of the nodes themselves, replicated by [`crate::ownership::paxos`].
+//! Stores Leases in the memory of the nodes themselves, replicated by [`vipcast_ownership_core::paxos`].
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -11,13 +11,14 @@ use serde_json::Value;
 
 use super::failover::{Events, Failover};
 use super::{Call, LeaseStore, OpenError, conflict, is_selected, name_of, to_json};
-use crate::base::call::{CallError, Rejection};
-use crate::base::vip::ObjectName;
-use crate::base::{clock, files, publish};
-use crate::integrations::kube::{WatchScope, WatchUpdate};
-use crate::ownership::paxos::proposal::next_version;
-use crate::ownership::paxos::{Learned, Member, Operation, ProposalError, Versioned};
-use crate::settings::MembersConfig;
+use crate::paxos::{Learned, Member};
+use vipcast_base::call::{CallError, Rejection};
+use vipcast_base::vip::ObjectName;
+use vipcast_integrations::kube::{WatchScope, WatchUpdate};
+use vipcast_ownership_core::paxos::proposal::next_version;
+use vipcast_ownership_core::paxos::{Operation, ProposalError, Versioned};
+use vipcast_runtime::{clock, files, publish};
+use vipcast_settings::MembersConfig;
 
 /// The size limit of `--memberKeyFile`.
 const MAX_KEY_FILE_BYTES: u64 = 1024 * 1024;
@@ -27,7 +28,7 @@ const LIST_VERSION: &str = "0";
 pub(crate) const ENDPOINT: &str = "the members of the election";
 
 /// Creates this node's member and the task that runs it. `is_clean` is false if a previous process left a VIP bound.
-pub(crate) fn local_member(
+pub fn local_member(
     config: &MembersConfig,
     lease_duration: Duration,
     is_clean: bool,
@@ -177,7 +178,7 @@ fn decode(Versioned { number: version, value }: Versioned<Value>) -> Result<Leas
     Ok(lease)
 }
 
-pub(crate) fn call_error(error: ProposalError) -> CallError {
+pub fn call_error(error: ProposalError) -> CallError {
     match error {
         ProposalError::Mismatch => CallError::Rejected(Rejection::Conflict),
         ProposalError::UncertainMismatch => CallError::Rejected(Rejection::OutcomeUnknown),

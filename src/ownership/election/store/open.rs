@@ -10,15 +10,15 @@ use super::SharedStore;
 use super::etcd::EtcdStore;
 use super::kubernetes::KubernetesStore;
 use super::members::{self, MemberStore};
-use crate::base::tasks::Tasks;
-use crate::integrations::kube::Vips;
-use crate::integrations::kube::context::Kubernetes;
-use crate::ownership::paxos::Member;
-use crate::settings::{Config, LeaseStoreKind};
+use crate::paxos::Member;
+use vipcast_integrations::kube::Vips;
+use vipcast_integrations::kube::context::Kubernetes;
+use vipcast_runtime::tasks::Tasks;
+use vipcast_settings::{Config, LeaseStoreKind};
 
 /// Why the configured store cannot be used. The text completes "failed to ".
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum OpenError {
+pub enum OpenError {
     #[error("parse --etcdEndpoints {0:?}: expected http[s]://HOST:PORT")]
     EtcdEndpoint(String),
     #[error("read --etcdCACert {0}")]
@@ -41,7 +41,7 @@ pub(crate) enum OpenError {
 /// that member. There is no store without access to Kubernetes, or if the members have no lease to elect.
 ///
 /// `is_clean` is false if a previous process left a VIP on this node, so that the local member cannot be new.
-pub(crate) fn open(
+pub fn open(
     tasks: &mut Tasks,
     config: &Config,
     kubernetes: Option<&Kubernetes>,

@@ -9,18 +9,18 @@ use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 
 use super::{Call, LeaseStore, name_of};
-use crate::base::call::CallError;
-use crate::base::keyed::Map;
-use crate::base::publish;
-use crate::base::vip::ObjectName;
-use crate::integrations::kube::{Endpoints, WatchScope, WatchUpdate};
+use vipcast_base::call::CallError;
+use vipcast_base::keyed::Map;
+use vipcast_base::vip::ObjectName;
+use vipcast_integrations::kube::{Endpoints, WatchScope, WatchUpdate};
+use vipcast_runtime::publish;
 
 /// The owner of each Lease that has one.
-pub(crate) type Owners = Map<ObjectName, OwnerReference>;
+pub type Owners = Map<ObjectName, OwnerReference>;
 
 /// A store that sets the owner of the Leases written through it.
 #[derive(Debug)]
-pub(crate) struct OwnedStore {
+pub struct OwnedStore {
     inner: Box<dyn LeaseStore>,
     owners: publish::Receiver<Owners>,
     /// Whether the API forbids changing the owner of an existing Lease, as OwnerReferencesPermissionEnforcement does.
@@ -28,7 +28,7 @@ pub(crate) struct OwnedStore {
 }
 
 impl OwnedStore {
-    pub(crate) fn new(inner: Box<dyn LeaseStore>, owners: publish::Receiver<Owners>) -> Self {
+    pub fn new(inner: Box<dyn LeaseStore>, owners: publish::Receiver<Owners>) -> Self {
         Self { inner, owners, is_forbidden: Arc::default() }
     }
 

@@ -2,8 +2,8 @@
 
 use k8s_openapi::api::coordination::v1::Lease;
 
-use crate::base::labels::{self, Labels};
-use crate::integrations::kube::Selector;
+use vipcast_base::labels::{self, Labels};
+use vipcast_integrations::kube::Selector;
 
 /// Whether `select` matches `lease`. An invalid label selector matches nothing.
 pub(super) fn is_selected(select: &Selector, lease: &Lease) -> bool {

@@ -4,11 +4,11 @@ use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
 use super::*;
-use crate::base::observed::{BackendStatus, BindFailure, Recipient};
-use crate::base::time::Until;
-use crate::base::vip::{Assignment, Grant, ObjectName, Preference, Role, Tenure, by_address};
-use crate::protocols::bgp::PeerHost;
-use crate::protocols::bgp::fsm::StateName;
+use vipcast_base::observed::{BackendStatus, BindFailure, Recipient};
+use vipcast_base::time::Until;
+use vipcast_base::vip::{Assignment, Grant, ObjectName, Preference, Role, Tenure, by_address};
+use vipcast_protocols::bgp::PeerHost;
+use vipcast_protocols::bgp::fsm::StateName;
 
 type Peers = BTreeMap<PeerKey, PeerStatus>;
 

@@ -3,8 +3,8 @@
 use socket2::{Domain, Socket, Type};
 
 use super::*;
-use crate::base::publish;
 use Reachability::{LoopbackOnly, NeedsForwarding, Reachable};
+use vipcast_runtime::publish;
 
 const V4_VIP: &str = "192.0.2.40";
 const V6_VIP: &str = "2001:db8::40";

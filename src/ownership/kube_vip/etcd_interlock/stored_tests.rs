@@ -1,7 +1,7 @@
 //! Finds the guard keys that an earlier build wrote.
 
-use crate::ownership::kube_vip::etcd_interlock::Interlock;
-use crate::settings::testing::config;
+use crate::kube_vip::etcd_interlock::Interlock;
+use vipcast_settings::testing::config;
 
 #[test]
 fn stored_guards_have_the_current_keys() {

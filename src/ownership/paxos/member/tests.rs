@@ -8,10 +8,10 @@ use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
 use super::*;
-use crate::base::clock::now;
-use crate::ownership::paxos::replica::MAX_CLOCK_LEAD_MICROS;
-use crate::ownership::paxos::voting::{VotingState, founders};
-use crate::ownership::paxos::{Operation, Reply, Request};
+use vipcast_ownership_core::paxos::replica::MAX_CLOCK_LEAD_MICROS;
+use vipcast_ownership_core::paxos::voting::{VotingState, founders};
+use vipcast_ownership_core::paxos::{Operation, Reply, Request};
+use vipcast_runtime::clock::now;
 
 const LEASE: Duration = Duration::from_secs(2);
 const LIMIT: Duration = Duration::from_secs(5);

@@ -3,12 +3,12 @@
 use std::net::{IpAddr, Ipv4Addr};
 
 use super::*;
-use crate::base::vip::{FenceAttributes, Peering};
-use crate::ownership::placement::plan::{Entry, Phase, Plan};
-use crate::ownership::placement::report::{Attachment, Epoch, OriginSource, Profile, Progress};
-use crate::ownership::placement::storage::{PlanStore, StorageLimits, shard_of};
-use crate::settings::testing::config;
-use crate::wire::bgp::Origin;
+use vipcast_base::vip::{FenceAttributes, Peering};
+use vipcast_ownership_core::placement::plan::{Entry, Phase, Plan};
+use vipcast_ownership_core::placement::report::{Attachment, Epoch, OriginSource, Profile, Progress};
+use vipcast_ownership_core::placement::storage::{PlanStore, StorageLimits, shard_of};
+use vipcast_settings::testing::config;
+use vipcast_wire::bgp::Origin;
 
 fn records() -> Records {
     let config = config(&[("services", "true"), ("leaderElection", "true")], &[]);

@@ -2,25 +2,25 @@ use std::net::{IpAddr, Ipv4Addr, UdpSocket};
 use std::num::NonZeroU32;
 
 use super::*;
-use crate::base::clock;
-use crate::host::namespace::{Neighbor, ip, isolate};
-use crate::protocols::bfd::HopMode;
-use crate::wire::bfd::{Packet, decode};
+use crate::bfd::HopMode;
+use vipcast_host::namespace::{Neighbor, ip, isolate};
+use vipcast_runtime::clock;
+use vipcast_wire::bfd::{Packet, decode};
 
 const SETTINGS: BfdSettings =
     BfdSettings { tx: Duration::from_millis(50), rx: Duration::from_millis(40), multiplier: 3, strict: false };
 
 /// A loopback address that is unique among tests and concurrent runs.
-pub(in crate::protocols::bfd) fn own_address() -> IpAddr {
+pub(in crate::bfd) fn own_address() -> IpAddr {
     Ipv4Addr::from_bits(0x7f00_0000 | rand::random_range(0x10000..0xff_fffe)).into()
 }
 
-pub(in crate::protocols::bfd) fn path(local: IpAddr, remote: IpAddr) -> Path {
+pub(in crate::bfd) fn path(local: IpAddr, remote: IpAddr) -> Path {
     Path { local, remote, scope: 0, interface: None, reach: HopMode::Single }
 }
 
 /// A service without a thread, and its state.
-pub(in crate::protocols::bfd) fn stopped_service() -> (Service, Arc<Shared>) {
+pub(in crate::bfd) fn stopped_service() -> (Service, Arc<Shared>) {
     let wakeup = eventfd(0, EventfdFlags::NONBLOCK | EventfdFlags::CLOEXEC).unwrap();
     let shared = Arc::new(Shared { desired: Mutex::default(), wakeup });
     (Service(Arc::new(CloseOnDrop(shared.clone()))), shared)
@@ -33,7 +33,7 @@ pub(crate) fn scripted_handle() -> (publish::Sender<SessionStatus>, SessionHandl
     (shared.with_table(|table| table.sessions[&handle.id].status.clone()), handle)
 }
 
-pub(in crate::protocols::bfd) fn handle(service: &Service, path: Path) -> SessionHandle {
+pub(in crate::bfd) fn handle(service: &Service, path: Path) -> SessionHandle {
     let handle = service.session(SETTINGS, clock::now());
     handle.set_path(path);
     handle
@@ -87,14 +87,14 @@ async fn admin_down_after_up_is_no_failure_for_the_peer() {
 }
 
 /// A scripted BFD peer.
-pub(in crate::protocols::bfd) struct Scripted {
+pub(in crate::bfd) struct Scripted {
     socket: UdpSocket,
     to: (IpAddr, u16),
     packet: Packet,
 }
 
 impl Scripted {
-    pub(in crate::protocols::bfd) fn new(own: IpAddr, theirs: IpAddr) -> Self {
+    pub(in crate::bfd) fn new(own: IpAddr, theirs: IpAddr) -> Self {
         let socket = UdpSocket::bind((own, 3784)).unwrap();
         socket.set_read_timeout(Some(Duration::from_secs(5))).unwrap();
         socket.set_ttl(255).unwrap();
@@ -115,7 +115,7 @@ impl Scripted {
         Self { socket, to: (theirs, 3784), packet }
     }
 
-    pub(in crate::protocols::bfd) fn send(&self, state: State) {
+    pub(in crate::bfd) fn send(&self, state: State) {
         let packet = Packet { state, ..self.packet };
         self.socket.send_to(&packet.encode(), self.to).unwrap();
     }

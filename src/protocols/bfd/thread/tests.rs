@@ -5,9 +5,9 @@ use std::net::UdpSocket;
 use socket2::SockRef;
 
 use super::*;
-use crate::host::namespace::{TIMEOUT, ip, isolate, until};
-use crate::protocols::bfd::service::tests::{Scripted, handle, own_address, path, stopped_service};
-use crate::protocols::bfd::{Service, SessionHandle};
+use crate::bfd::service::tests::{Scripted, handle, own_address, path, stopped_service};
+use crate::bfd::{Service, SessionHandle};
+use vipcast_host::namespace::{TIMEOUT, ip, isolate, until};
 
 /// A thread that has sent the first packet of one session.
 fn started(local: IpAddr, remote: IpAddr) -> (Thread, Service, SessionHandle) {

@@ -1,4 +1,4 @@
-//! The routes that one peer should have, and which of them a new route set affects.
+//! The routes that one peer should have, and which of them a new route set affects. Pure.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -7,10 +7,10 @@ use ipnetwork::IpNetwork;
 
 use super::DeadlineCounts;
 use super::path::{Path, Profile, Unsendable, with_graceful_shutdown};
-use crate::base::peer::PeerNames;
-use crate::base::time::Instant;
-use crate::base::vip::{Deadline, Deadlines};
-use crate::protocols::bgp::RouteSet;
+use crate::bgp::RouteSet;
+use vipcast_base::peer::PeerNames;
+use vipcast_base::time::Instant;
+use vipcast_base::vip::{Deadline, Deadlines};
 
 /// The inputs that affect every route of a session.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -1,4 +1,4 @@
-//! Computes the path attributes of a route for one session.
+//! Computes the path attributes of a route for one session. Pure.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -6,33 +6,33 @@ use std::net::IpAddr;
 
 use ipnetwork::IpNetwork;
 
-use crate::base::peer::PeerName;
-use crate::base::vip::{self, Announcement, Attributes, PeerHost, Preference, Via};
-use crate::protocols::bgp::RouteSet;
-use crate::wire::bgp::{Communities, Community, Family, NextHop, Origin, Route};
+use crate::bgp::RouteSet;
+use vipcast_base::peer::PeerName;
+use vipcast_base::vip::{self, Announcement, Attributes, PeerHost, Preference, Via};
+use vipcast_wire::bgp::{Communities, Community, Family, NextHop, Origin, Route};
 
 /// The default LOCAL_PREF, as on most routers.
 const DEFAULT_LOCAL_PREF: u32 = 100;
 
 /// The session properties that determine path attributes.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Profile {
+pub(crate) struct Profile {
     /// The peer's address, or its interface if unnumbered.
-    pub peer: PeerHost,
+    pub(crate) peer: PeerHost,
     /// The local AS number.
-    pub local_as: u32,
+    pub(crate) local_as: u32,
     /// Whether the session is iBGP.
-    pub ibgp: bool,
+    pub(crate) ibgp: bool,
     /// The negotiated address families.
-    pub families: BTreeSet<Family>,
+    pub(crate) families: BTreeSet<Family>,
     /// The next hop of IPv4 routes, if any. It is an IPv6 address only if that was negotiated (RFC 8950).
-    pub next_hop_v4: Option<NextHop>,
+    pub(crate) next_hop_v4: Option<NextHop>,
     /// The next hop of IPv6 routes, if this session has one.
-    pub next_hop_v6: Option<NextHop>,
+    pub(crate) next_hop_v6: Option<NextHop>,
     /// The path attributes configured for the peer.
-    pub attributes: Attributes,
+    pub(crate) attributes: Attributes,
     /// Allows a loopback next hop, for a peer on this host.
-    pub loopback_next_hop: bool,
+    pub(crate) loopback_next_hop: bool,
 }
 
 /// Why a desired route cannot be advertised to this peer.
@@ -66,13 +66,13 @@ impl fmt::Display for Unsendable {
 
 /// Path attributes, which thousands of routes may share.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(crate) struct Path {
-    pub(crate) origin: Origin,
-    pub(crate) next_hop: NextHop,
-    pub(crate) as_path: Vec<u32>,
-    pub(crate) med: Option<u32>,
-    pub(crate) local_pref: Option<u32>,
-    pub(crate) communities: Communities,
+pub struct Path {
+    pub origin: Origin,
+    pub next_hop: NextHop,
+    pub as_path: Vec<u32>,
+    pub med: Option<u32>,
+    pub local_pref: Option<u32>,
+    pub communities: Communities,
 }
 
 impl Path {

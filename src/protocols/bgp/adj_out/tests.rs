@@ -7,9 +7,9 @@ use std::time::Duration;
 use proptest::prelude::*;
 
 use super::*;
-use crate::base::time::Until;
-use crate::base::vip::{Announcement, PeerHost, Preference};
-use crate::wire::bgp::{Communities, Community, NextHop, Origin, Route};
+use vipcast_base::time::Until;
+use vipcast_base::vip::{Announcement, PeerHost, Preference};
+use vipcast_wire::bgp::{Communities, Community, NextHop, Origin, Route};
 
 const T0: Instant = Instant::from_boot(Duration::from_secs(1000));
 

@@ -1,8 +1,8 @@
 use std::collections::BTreeSet;
 
 use super::*;
-use crate::host::namespace::{Neighbor, expect, expect_idle, ip, isolate, sysctl};
-use crate::protocols::bgp::socket::interface_index;
+use crate::bgp::socket::interface_index;
+use vipcast_host::namespace::{Neighbor, expect, expect_idle, ip, isolate, sysctl};
 
 /// A raw socket on the neighbor's eth0, which receives what a router does.
 fn router_socket(neighbor: &Neighbor) -> IcmpSocket {

@@ -1,13 +1,13 @@
-//! The message types that each state accepts.
+//! The message types that each state accepts. Pure.
 
 use super::StateName;
-use crate::wire::bgp::{MessageType, Notification, error};
+use vipcast_wire::bgp::{MessageType, Notification, error};
 
 impl StateName {
     /// Returns the FSM Error for a message type that is unexpected in this state, regardless of content (RFC 4271
     /// §8.2.2, RFC 6608 §4). Returns `None` if the type is expected or there is no connection.
     #[must_use]
-    pub fn refusal(self, kind: MessageType) -> Option<Notification> {
+    pub(crate) fn refusal(self, kind: MessageType) -> Option<Notification> {
         use MessageType::{Keepalive, Open, RouteRefresh, Update};
         let code = match (self, kind) {
             (

@@ -1,4 +1,4 @@
-//! Offers other address families after a router has rejected an OPEN for its capabilities (RFC 5492 §5).
+//! Offers other address families after a router has rejected an OPEN for its capabilities (RFC 5492 §5). Pure.
 //!
 //! Most routers use the families that both sides offer. A strict one, such as FRR with `strict-capability-match`,
 //! accepts only exactly its own.
@@ -12,8 +12,8 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use super::{Reason, StateName};
-use crate::base::time::Instant;
-use crate::wire::bgp::{Capability, ErrorCode, Family, Notification, error};
+use vipcast_base::time::Instant;
+use vipcast_wire::bgp::{Capability, ErrorCode, Family, Notification, error};
 
 const UNSPECIFIC_CEASE: ErrorCode = (6, 0);
 /// How long OPENs must get that Cease before one offers a single family. Linux's duplicate address detection takes up
@@ -24,7 +24,7 @@ const QUICK_RETRY_PERIOD: Duration = Duration::from_secs(6);
 
 /// The family to keep if a session can have only one: that of all `addresses`, or else that of the `peer`.
 /// An unnumbered peer has no address, and keeps IPv4.
-pub(crate) fn needed_family(addresses: impl IntoIterator<Item = IpAddr>, peer: Option<IpAddr>) -> Family {
+pub fn needed_family(addresses: impl IntoIterator<Item = IpAddr>, peer: Option<IpAddr>) -> Family {
     let mut families = addresses.into_iter().map(|address| Family::of(address.into()));
     if let Some(first) = families.next()
         && families.all(|family| family == first)
@@ -36,7 +36,7 @@ pub(crate) fn needed_family(addresses: impl IntoIterator<Item = IpAddr>, peer: O
 
 /// What an Unsupported Capability error says about the address families.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Objection {
+pub enum Objection {
     /// The router does not accept a family that was offered.
     Rejects(Family),
     /// The router needs a family that was not offered.
@@ -57,7 +57,7 @@ impl Objection {
     }
 
     /// The families to offer instead of `offered`. `transport` is the family of the peer's address.
-    pub(crate) fn next_offer(self, offered: &BTreeSet<Family>, transport: Family) -> BTreeSet<Family> {
+    pub fn next_offer(self, offered: &BTreeSet<Family>, transport: Family) -> BTreeSet<Family> {
         match self {
             Self::Rejects(Family::Ipv4Unicast) => [Family::Ipv6Unicast].into(),
             Self::Rejects(Family::Ipv6Unicast) => [Family::Ipv4Unicast].into(),
@@ -182,7 +182,7 @@ impl Fallback {
 mod tests {
     use super::StateName::{Connect, OpenSent};
     use super::*;
-    use crate::wire::bgp::Family::{Ipv4Unicast as V4, Ipv6Unicast as V6};
+    use vipcast_wire::bgp::Family::{Ipv4Unicast as V4, Ipv6Unicast as V6};
 
     /// The time of an attempt. Two are far enough apart for the fallback.
     fn at(attempt: u32) -> Instant {

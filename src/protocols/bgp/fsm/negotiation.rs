@@ -1,11 +1,11 @@
-//! Builds the local OPEN and negotiates session parameters and capabilities (RFC 4271 §4.2, §6.2).
+//! Builds the local OPEN and negotiates session parameters and capabilities (RFC 4271 §4.2, §6.2). Pure.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::{Config, SEND_HOLD_WITHOUT_HOLD};
-use crate::base::peer::KEEPALIVES_PER_HOLD_TIME;
-use crate::wire::bgp::{AS_TRANS, Capability, Family, MULTIPROTOCOL, Notification, Open, Session, error};
+use vipcast_base::peer::KEEPALIVES_PER_HOLD_TIME;
+use vipcast_wire::bgp::{AS_TRANS, Capability, Family, MULTIPROTOCOL, Notification, Open, Session, error};
 
 /// KEEPALIVEs are never sent more often than this (RFC 4271 §4.4), jitter included.
 pub(super) const MIN_KEEPALIVE: Duration = Duration::from_secs(1);
@@ -34,7 +34,7 @@ impl Negotiated {
 
 impl Config {
     /// The local OPEN.
-    pub(in crate::protocols::bgp) fn open(&self) -> Open {
+    pub(in crate::bgp) fn open(&self) -> Open {
         let mut capabilities: Vec<_> = self.families.iter().copied().map(Capability::Multiprotocol).collect();
         capabilities.push(Capability::RouteRefresh);
         capabilities.push(Capability::FourOctetAs(self.local_as));
@@ -103,7 +103,7 @@ impl Config {
 }
 
 /// The families that the sender supports: only IPv4 unicast if it sent no Multiprotocol capability (RFC 4760 §8).
-pub(in crate::protocols::bgp) fn families_of(open: &Open) -> BTreeSet<Family> {
+pub(in crate::bgp) fn families_of(open: &Open) -> BTreeSet<Family> {
     if !open.capabilities.iter().any(is_multiprotocol) {
         return BTreeSet::from([Family::Ipv4Unicast]);
     }

@@ -1,4 +1,4 @@
-//! Connection collision detection for one peer (RFC 4271 §6.8, RFC 6286 §2.3).
+//! Connection collision detection for one peer (RFC 4271 §6.8, RFC 6286 §2.3). Pure.
 //!
 //! This module coordinates the two per-connection state machines. It resolves collisions, suspends outgoing attempts
 //! while an incoming connection is in use, and resets both backoffs after a stable session.
@@ -6,13 +6,13 @@
 use std::collections::VecDeque;
 
 use super::{Action, BySide, Config, Fsm, Input, STABLE_AFTER, SessionState, Side, StateName};
-use crate::base::time::Instant;
-use crate::protocols::bgp::settings::Connect;
-use crate::wire::bgp::{Message, Notification, Open, Session, error};
+use crate::bgp::settings::Connect;
+use vipcast_base::time::Instant;
+use vipcast_wire::bgp::{Message, Notification, Open, Session, error};
 
 /// How to handle an incoming connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Admission {
+pub(crate) enum Admission {
     /// Accept it: [`Input::Connected`] on [`Side::Incoming`].
     Take,
     /// Accept it in place of the previous one, which the peer abandoned without sending an OPEN: [`Input::Yield`] and
@@ -26,7 +26,7 @@ pub enum Admission {
 
 /// The state machines of a peer's outgoing and incoming connections.
 #[derive(Clone, Debug)]
-pub struct Peering {
+pub(crate) struct Peering {
     config: Config,
     /// Which directions are enabled.
     connect: Connect,
@@ -46,7 +46,7 @@ enum Resolution {
 impl Peering {
     /// Creates both state machines in Idle, waiting for [`Input::Start`].
     #[must_use]
-    pub fn new(config: Config, connect: Connect) -> Self {
+    pub(crate) fn new(config: Config, connect: Connect) -> Self {
         // Another seed gives the two sides independent jitter.
         let incoming_config = Config { seed: config.seed.wrapping_add(1), ..config.clone() };
         let machines = BySide {
@@ -63,7 +63,7 @@ impl Peering {
 
     /// Lets the state machines offer other address families to a router that rejects theirs. `transport` is the family
     /// of the peer's address.
-    pub(crate) fn enable_fallback(&mut self, transport: crate::wire::bgp::Family) {
+    pub(crate) fn enable_fallback(&mut self, transport: vipcast_wire::bgp::Family) {
         for side in Side::ALL {
             let first_offer = self.config.families.clone();
             self.machines[side].fallback = Some(super::Fallback::new(first_offer, transport));
@@ -71,7 +71,7 @@ impl Peering {
     }
 
     /// Sets the family that remains if the router rejects the OPEN without a reason.
-    pub(crate) fn set_needed_family(&mut self, side: Side, family: crate::wire::bgp::Family) {
+    pub(crate) fn set_needed_family(&mut self, side: Side, family: vipcast_wire::bgp::Family) {
         if let Some(fallback) = &mut self.machines[side].fallback {
             fallback.needed = family;
         }
@@ -98,7 +98,7 @@ impl Peering {
     }
 
     /// Delivers an event to the state machine of one connection.
-    pub fn handle(&mut self, now: Instant, side: Side, input: Input) {
+    pub(crate) fn handle(&mut self, now: Instant, side: Side, input: Input) {
         if let Input::Received(Message::Open(open)) = &input {
             match self.resolve_collision(side, open) {
                 Resolution::Both => {}
@@ -123,7 +123,7 @@ impl Peering {
     }
 
     /// Processes expired timers. Has no effect before the deadline.
-    pub fn handle_timeout(&mut self, now: Instant) {
+    pub(crate) fn handle_timeout(&mut self, now: Instant) {
         for side in Side::ALL {
             if !self.is_suspended(side) {
                 self.step(now, side, |fsm| fsm.handle_timeout(now));
@@ -133,56 +133,56 @@ impl Peering {
 
     /// When [`Self::handle_timeout`] is due next.
     #[must_use]
-    pub fn next_deadline(&self) -> Option<Instant> {
+    pub(crate) fn next_deadline(&self) -> Option<Instant> {
         let active_sides = Side::ALL.into_iter().filter(|side| !self.is_suspended(*side));
         active_sides.filter_map(|side| self.machines[side].next_deadline()).min()
     }
 
     /// Returns the next pending action and the connection it applies to.
-    pub fn poll_action(&mut self) -> Option<(Side, Action)> {
+    pub(crate) fn poll_action(&mut self) -> Option<(Side, Action)> {
         self.actions.pop_front()
     }
 
     /// Whether [`Self::poll_action`] has a pending action.
     #[must_use]
-    pub fn has_actions(&self) -> bool {
+    pub(crate) fn has_actions(&self) -> bool {
         !self.actions.is_empty()
     }
 
     /// The state of the connection that is closest to Established.
     #[must_use]
-    pub fn state(&self) -> &SessionState {
+    pub(crate) fn state(&self) -> &SessionState {
         self.side(self.furthest())
     }
 
     /// The connection that is closest to Established.
     #[must_use]
-    pub fn furthest(&self) -> Side {
+    pub(crate) fn furthest(&self) -> Side {
         let BySide { outgoing, incoming } = &self.machines;
         if incoming.state().name() > outgoing.state().name() { Side::Incoming } else { Side::Outgoing }
     }
 
     /// The state of one connection.
     #[must_use]
-    pub fn side(&self, side: Side) -> &SessionState {
+    pub(crate) fn side(&self, side: Side) -> &SessionState {
         self.machines[side].state()
     }
 
     /// The current encoding parameters of one connection.
     #[must_use]
-    pub fn session(&self, side: Side) -> Session {
+    pub(crate) fn session(&self, side: Side) -> Session {
         self.machines[side].session()
     }
 
     /// Whether both state machines are idle until the next [`Input::Start`].
     #[must_use]
-    pub fn is_stopped(&self) -> bool {
+    pub(crate) fn is_stopped(&self) -> bool {
         self.machines.iter().all(|fsm| matches!(fsm.state(), SessionState::Idle { retry_at: None }))
     }
 
     /// Decides how to handle a new incoming connection.
     #[must_use]
-    pub fn admission(&self) -> Admission {
+    pub(crate) fn admission(&self) -> Admission {
         // RFC 4271 §6.8: an Established session is kept, regardless of the OPEN on the new connection.
         if self.state().name() == StateName::Established {
             return Admission::Refuse(Notification::plain(error::CEASE_COLLISION));

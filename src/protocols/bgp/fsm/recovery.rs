@@ -1,10 +1,10 @@
-//! Tells a router that is restarting, which is retried often, from one that does not want the session.
+//! Tells a router that is restarting, which is retried often, from one that does not want the session. Pure.
 
 use std::time::Duration;
 
 use super::{Reason, StateName};
-use crate::base::time::Instant;
-use crate::wire::bgp::{ErrorCode, error};
+use vipcast_base::time::Instant;
+use vipcast_wire::bgp::{ErrorCode, error};
 
 /// The delay between attempts to restore a lost session while the peer is unreachable or drops the connection without
 /// a NOTIFICATION, as a restarting router does. With the backoff, nodes would return up to 10 s after the router.

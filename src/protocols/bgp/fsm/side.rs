@@ -1,11 +1,11 @@
-//! Identifies a peer's outgoing and incoming connection.
+//! Identifies a peer's outgoing and incoming connection. Pure.
 
 use std::fmt;
 use std::ops::{Index, IndexMut};
 
 /// The direction of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Side {
+pub(crate) enum Side {
     /// Initiated locally.
     Outgoing,
     /// Initiated by the peer.
@@ -14,11 +14,11 @@ pub enum Side {
 
 impl Side {
     /// Both directions.
-    pub const ALL: [Self; 2] = [Self::Outgoing, Self::Incoming];
+    pub(crate) const ALL: [Self; 2] = [Self::Outgoing, Self::Incoming];
 
     /// The opposite direction.
     #[must_use]
-    pub const fn other(self) -> Self {
+    pub(crate) const fn other(self) -> Self {
         match self {
             Self::Outgoing => Self::Incoming,
             Self::Incoming => Self::Outgoing,
@@ -37,16 +37,16 @@ impl fmt::Display for Side {
 
 /// One value per connection direction.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct BySide<T> {
+pub(crate) struct BySide<T> {
     /// The value for the outgoing connection.
-    pub outgoing: T,
+    pub(crate) outgoing: T,
     /// The value for the incoming connection.
-    pub incoming: T,
+    pub(crate) incoming: T,
 }
 
 impl<T> BySide<T> {
     /// Iterates over both values, outgoing first.
-    pub fn iter(&self) -> impl Iterator<Item = &T> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &T> {
         [&self.outgoing, &self.incoming].into_iter()
     }
 }

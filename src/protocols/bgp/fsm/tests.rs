@@ -6,7 +6,7 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use super::*;
-use crate::wire::bgp::{Capability, Open, Outcome, ReceivedUpdate, error};
+use vipcast_wire::bgp::{Capability, Open, Outcome, ReceivedUpdate, error};
 
 mod families;
 mod pair;

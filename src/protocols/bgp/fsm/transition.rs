@@ -1,4 +1,4 @@
-//! The transitions: one function per state, every input written out. References are to RFC 4271 §8.2.2.
+//! The transitions: one function per state, every input written out. References are to RFC 4271 §8.2.2. Pure.
 //!
 //! Each transition takes the data of the current state by value, queues its actions, and returns the next state.
 
@@ -10,13 +10,13 @@ use super::{
     Action, CONNECT_TIMEOUT, Close, Fsm, Input, Negotiated, OPEN_TIMEOUT, Reason, Reset, STABLE_AFTER, SessionState,
     Side, StateName, Timers,
 };
-use crate::base::backoff;
-use crate::base::time::Instant;
-use crate::wire::bgp::{ErrorCode, Message, Notification, Open, Outgoing, error};
+use vipcast_base::backoff;
+use vipcast_base::time::Instant;
+use vipcast_wire::bgp::{ErrorCode, Message, Notification, Open, Outgoing, error};
 
 impl Fsm {
     /// Processes an input event.
-    pub fn handle(&mut self, now: Instant, input: Input) {
+    pub(crate) fn handle(&mut self, now: Instant, input: Input) {
         self.step(|fsm, state| match state {
             SessionState::Idle { retry_at } => fsm.in_idle(now, retry_at, input),
             SessionState::Active => fsm.in_active(now, input),
@@ -30,7 +30,7 @@ impl Fsm {
     }
 
     /// Processes expired timers. Has no effect before the deadline.
-    pub fn handle_timeout(&mut self, now: Instant) {
+    pub(crate) fn handle_timeout(&mut self, now: Instant) {
         if self.next_deadline().is_none_or(|deadline| now < deadline) {
             return;
         }

@@ -4,9 +4,9 @@ use std::net::{Ipv4Addr, Ipv6Addr};
 use socket2::SockRef;
 
 use super::*;
-use crate::base::captured_log::CapturedLog;
-use crate::base::peer::Connect;
-use crate::host::namespace::{expect_idle, until};
+use vipcast_base::peer::Connect;
+use vipcast_host::namespace::{expect_idle, until};
+use vipcast_runtime::captured_log::CapturedLog;
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 const V4: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);

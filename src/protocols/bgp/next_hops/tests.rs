@@ -3,7 +3,7 @@ use std::net::Ipv4Addr;
 
 use super::super::PeerHost;
 use super::*;
-use crate::wire::bgp::Session;
+use vipcast_wire::bgp::Session;
 
 fn settings() -> PeerSettings {
     PeerSettings::new(PeerHost::Address(IpAddr::from([10, 0, 0, 2])), 179, Some(65000))

@@ -8,18 +8,18 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use super::status::StatusWriter;
-use crate::base::time::Instant;
-use crate::host::net::primary_name;
-use crate::protocols::bfd::session::Snapshot;
-use crate::protocols::bfd::{BfdSettings, HopMode, Path, Service, SessionHandle, SessionStatus};
-use crate::protocols::bgp::Obstacle;
-use crate::protocols::bgp::fsm::STABLE_AFTER;
-use crate::protocols::bgp::gtsm::MAX_TTL;
-use crate::protocols::bgp::next_hops::is_link_local;
-use crate::protocols::bgp::settings::{Hops, LocalEnd, PeerSettings};
-use crate::protocols::bgp::socket::is_directly_connected;
-use crate::protocols::bgp::validation::{TTL_IBGP, TTL_MULTIHOP};
-use crate::wire::bfd;
+use crate::bfd::session::Snapshot;
+use crate::bfd::{BfdSettings, HopMode, Path, Service, SessionHandle, SessionStatus};
+use crate::bgp::Obstacle;
+use crate::bgp::fsm::STABLE_AFTER;
+use crate::bgp::gtsm::MAX_TTL;
+use crate::bgp::next_hops::is_link_local;
+use crate::bgp::settings::{Hops, LocalEnd, PeerSettings};
+use crate::bgp::socket::is_directly_connected;
+use crate::bgp::validation::{TTL_IBGP, TTL_MULTIHOP};
+use vipcast_base::time::Instant;
+use vipcast_host::net::primary_name;
+use vipcast_wire::bfd;
 
 /// The timeout for delivering the Cease after a path failure. It arrives within a round trip or not at all, and the
 /// routes stay outstanding until it does or the connection is reset.

@@ -16,14 +16,14 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 
 use super::status::StatusWriter;
-use crate::base::clock::{self, sleep_until};
-use crate::base::message::Message;
-use crate::base::time::Instant;
-use crate::protocols::bgp::fsm::{Reason, StateName};
-use crate::protocols::bgp::other_speaker::{self, Endpoints, REMEDY};
-use crate::protocols::bgp::settings::PeerSettings;
-use crate::protocols::bgp::{BGP_PORT, Obstacle};
-use crate::wire::bgp::error;
+use crate::bgp::fsm::{Reason, StateName};
+use crate::bgp::other_speaker::{self, Endpoints, REMEDY};
+use crate::bgp::settings::PeerSettings;
+use crate::bgp::{BGP_PORT, Obstacle};
+use vipcast_base::message::Message;
+use vipcast_base::time::Instant;
+use vipcast_runtime::clock::{self, sleep_until};
+use vipcast_wire::bgp::error;
 
 /// How often a blocked session checks whether the other speaker has gone.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -398,8 +398,8 @@ mod tests {
 
     #[test]
     fn only_unbroken_collisions_that_leave_no_connection_start_a_hold_off() {
-        use crate::wire::bgp::Notification;
         use StateName::{Established, Idle, OpenConfirm};
+        use vipcast_wire::bgp::Notification;
         let collision = Reason::Received(Notification::plain(error::CEASE_COLLISION));
         // An event between two collisions, the state that the last one leaves, and whether a hold-off follows.
         let cases = [
@@ -433,7 +433,7 @@ mod tests {
     fn a_session_that_no_other_speaker_has_contested_starts_the_hold_off_anew() {
         let mut conflict = Conflict::new(MIN_STALE_TIME);
         conflict.start_hold_off(at(0));
-        let settings = PeerSettings::new(crate::base::vip::PeerHost::Interface("eth0".to_owned()), 179, None);
+        let settings = PeerSettings::new(vipcast_base::vip::PeerHost::Interface("eth0".to_owned()), 179, None);
         assert_eq!(conflict.finish_watch(Ok(WatchResult::NoAttempt), &settings), None);
         conflict.start_hold_off(at(500));
         assert_eq!(end(&conflict.hold_off, 500), 510);

@@ -16,16 +16,16 @@ use super::bfd::Bfd;
 use super::connection::Connection;
 use super::exchange::copy_routes;
 use super::link::{ConnectedLink, Link};
-use crate::base::clock;
-use crate::base::time::Instant;
-use crate::protocols::bgp::Obstacle;
-use crate::protocols::bgp::fsm::{Admission, Close, Input, SessionState, Side};
-use crate::protocols::bgp::listener::refuse;
-use crate::protocols::bgp::other_speaker::Endpoints;
-use crate::protocols::bgp::settings::Connect;
-use crate::protocols::bgp::socket::{self, user_timeout};
-use crate::protocols::bgp::watchdog::Guard;
-use crate::wire::bgp::{Notification, error};
+use crate::bgp::Obstacle;
+use crate::bgp::fsm::{Admission, Close, Input, SessionState, Side};
+use crate::bgp::listener::refuse;
+use crate::bgp::other_speaker::Endpoints;
+use crate::bgp::settings::Connect;
+use crate::bgp::socket::{self, user_timeout};
+use crate::bgp::watchdog::Guard;
+use vipcast_base::time::Instant;
+use vipcast_runtime::clock;
+use vipcast_wire::bgp::{Notification, error};
 
 /// How long the OPEN may stay unacknowledged with GTSM. A router whose listener always sends TTL 255 completes the
 /// handshake, so only later segments reveal that it lacks ttl-security for this node.

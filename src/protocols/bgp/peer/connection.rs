@@ -8,9 +8,9 @@ use rustix::net::RecvFlags;
 use tokio::io::{Interest, Ready};
 use tokio::net::TcpStream;
 
-use crate::host::sockopt;
-use crate::protocols::bgp::fsm::{Input, StateName};
-use crate::wire::bgp::{Inbox, MessageType, Outgoing, Packer, Session, decode, encode};
+use crate::bgp::fsm::{Input, StateName};
+use vipcast_host::sockopt;
+use vipcast_wire::bgp::{Inbox, MessageType, Outgoing, Packer, Session, decode, encode};
 
 /// The buffer size up to which UPDATEs are queued. The rest stay in the Adj-RIB-Out, where withdrawals can still
 /// overtake them.

@@ -4,8 +4,8 @@
 
 use std::time::Duration;
 
-use crate::base::time::Instant;
-use crate::wire::bgp::{Open, Outcome, ReceivedUpdate, RestartState};
+use vipcast_base::time::Instant;
+use vipcast_wire::bgp::{Open, Outcome, ReceivedUpdate, RestartState};
 
 /// An End-of-RIB that follows the OPEN within this time was not deferred, and so proves nothing. BIRD defers only the
 /// updates for peers that offer Graceful Restart, and sends the others its marker at once.

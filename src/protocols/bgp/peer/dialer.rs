@@ -13,17 +13,17 @@ use tokio::task::JoinSet;
 
 use super::link::connect_result;
 use super::status::StatusWriter;
-use crate::base::clock::{self, sleep_until};
-use crate::base::message::Message;
-use crate::base::time::Instant;
-use crate::host::sockopt;
-use crate::protocols::bgp::discovery::{Discovery, PendingLookup};
-use crate::protocols::bgp::error::Error;
-use crate::protocols::bgp::fsm::{CONNECT_TIMEOUT, Reason, StateName};
-use crate::protocols::bgp::gtsm;
-use crate::protocols::bgp::md5::{Counters, Diagnosis, ProbeResult};
-use crate::protocols::bgp::settings::{Hops, PeerSettings};
-use crate::protocols::bgp::socket::Target;
+use crate::bgp::discovery::{Discovery, PendingLookup};
+use crate::bgp::error::Error;
+use crate::bgp::fsm::{CONNECT_TIMEOUT, Reason, StateName};
+use crate::bgp::gtsm;
+use crate::bgp::md5::{Counters, Diagnosis, ProbeResult};
+use crate::bgp::settings::{Hops, PeerSettings};
+use crate::bgp::socket::Target;
+use vipcast_base::message::Message;
+use vipcast_base::time::Instant;
+use vipcast_host::sockopt;
+use vipcast_runtime::clock::{self, sleep_until};
 
 /// The hint for an eBGP peer that is not directly connected (RFC 4271 §5.1.3).
 const HINT_MULTIHOP_OFF: &str = "the peer is not directly connected, and multihop is off";

@@ -11,16 +11,16 @@ use super::report::{UpdateLog, log_newly_unsendable};
 use super::restart::Restart;
 use super::status::{PeerStatus, StatusWriter};
 use super::stop::Shutdown;
-use crate::base::clock;
-use crate::base::time::Instant;
-use crate::host::net::primary_name;
-use crate::protocols::bgp::RouteSet;
-use crate::protocols::bgp::adj_out::{AdjOut, Profile};
-use crate::protocols::bgp::fsm::{BySide, Input, Negotiated, SessionState, Side, StateName};
-use crate::protocols::bgp::next_hops::{NextHops, OwnAddresses};
-use crate::protocols::bgp::settings::LocalEnd;
-use crate::protocols::bgp::socket::{self, user_timeout};
-use crate::wire::bgp::{Message, Outgoing, Packer, Update};
+use crate::bgp::RouteSet;
+use crate::bgp::adj_out::{AdjOut, Profile};
+use crate::bgp::fsm::{BySide, Input, Negotiated, SessionState, Side, StateName};
+use crate::bgp::next_hops::{NextHops, OwnAddresses};
+use crate::bgp::settings::LocalEnd;
+use crate::bgp::socket::{self, user_timeout};
+use vipcast_base::time::Instant;
+use vipcast_host::net::primary_name;
+use vipcast_runtime::clock;
+use vipcast_wire::bgp::{Message, Outgoing, Packer, Update};
 
 // The reasons for a reset, as they appear in the log and the status.
 const REASON_EXPIRED: &str = "the lease expired before the withdrawal was delivered: connection reset";

@@ -8,10 +8,10 @@ use tokio::net::TcpStream;
 
 use super::connection::Connection;
 use super::deferral::Deferral;
-use crate::base::time::Instant;
-use crate::protocols::bgp::adj_out::AdjOut;
-use crate::protocols::bgp::discovery::{self, PendingLookup};
-use crate::protocols::bgp::watchdog::Guard;
+use crate::bgp::adj_out::AdjOut;
+use crate::bgp::discovery::{self, PendingLookup};
+use crate::bgp::watchdog::Guard;
+use vipcast_base::time::Instant;
 
 /// The initial interval for polling TCP acknowledgements. It doubles up to [`MAX_POLL_INTERVAL`].
 const MIN_POLL_INTERVAL: Duration = Duration::from_millis(1);

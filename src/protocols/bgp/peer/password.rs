@@ -9,11 +9,11 @@ use std::time::Duration;
 use secrecy::SecretString;
 
 use super::dialer::Probe;
-use crate::protocols::bgp::fsm::{Reason, StateName};
-use crate::protocols::bgp::keys::Keys;
-use crate::protocols::bgp::md5::ProbeResult;
-use crate::protocols::bgp::settings::PeerSettings;
-use crate::protocols::bgp::socket::Target;
+use crate::bgp::fsm::{Reason, StateName};
+use crate::bgp::keys::Keys;
+use crate::bgp::md5::ProbeResult;
+use crate::bgp::settings::PeerSettings;
+use crate::bgp::socket::Target;
 
 /// The interval between probes with the new password while the session still uses the old one.
 const PROBE_INTERVAL: Duration = Duration::from_secs(2);
@@ -155,7 +155,7 @@ mod tests {
     use secrecy::ExposeSecret as _;
 
     use super::*;
-    use crate::base::peer::LocalEnd;
+    use vipcast_base::peer::LocalEnd;
 
     #[tokio::test]
     async fn the_probe_and_the_old_password_end_with_the_last_connection_that_uses_it() {

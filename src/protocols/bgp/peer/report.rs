@@ -6,15 +6,15 @@ use std::net::SocketAddr;
 use ipnetwork::IpNetwork;
 
 use super::status::{Direction, StatusMessage, StatusWriter, Traffic};
-use crate::base::keyed::{Change, Map};
-use crate::base::message;
-use crate::base::time::Instant;
-use crate::protocols::bgp::adj_out::{AdjOut, PendingUpdate, Unsendable};
-use crate::protocols::bgp::fsm::{Input, Reason, SessionState, Side, StateName, families_of};
-use crate::protocols::bgp::settings::{Connect, PeerSettings};
-use crate::protocols::bgp::{Mismatch, Obstacle};
-use crate::wire::bgp::error::{BAD_IDENTIFIER, BAD_PEER_AS};
-use crate::wire::bgp::{Family, Message, MessageType, Outcome, Outgoing, Route, Update};
+use crate::bgp::adj_out::{AdjOut, PendingUpdate, Unsendable};
+use crate::bgp::fsm::{Input, Reason, SessionState, Side, StateName, families_of};
+use crate::bgp::settings::{Connect, PeerSettings};
+use crate::bgp::{Mismatch, Obstacle};
+use vipcast_base::keyed::{Change, Map};
+use vipcast_base::message;
+use vipcast_base::time::Instant;
+use vipcast_wire::bgp::error::{BAD_IDENTIFIER, BAD_PEER_AS};
+use vipcast_wire::bgp::{Family, Message, MessageType, Outcome, Outgoing, Route, Update};
 
 /// How many consecutive attempts with the same failure are logged.
 const LOGGED_REPEATS: u8 = 3;

@@ -10,16 +10,16 @@ use std::time::Duration;
 
 use ipnetwork::IpNetwork;
 
-use crate::base::publish;
-use crate::base::time::Until;
-use crate::base::vip::Deadline;
-use crate::protocols::bgp::RouteSet;
-use crate::protocols::bgp::settings::PeerSettings;
-use crate::wire::bgp::{Open, RestartState};
+use crate::bgp::RouteSet;
+use crate::bgp::settings::PeerSettings;
+use vipcast_base::time::Until;
+use vipcast_base::vip::Deadline;
+use vipcast_runtime::publish;
+use vipcast_wire::bgp::{Open, RestartState};
 
 /// Whether the route set contains everything that this node should advertise.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Loading {
+pub enum Loading {
     /// An End-of-RIB would make peers remove stale routes that are about to be advertised again.
     Incomplete,
     /// All routes have been published. The state does not change again.
@@ -28,11 +28,11 @@ pub(crate) enum Loading {
 
 /// The speaker-wide Graceful Restart settings.
 #[derive(Clone, Debug)]
-pub(crate) struct GracefulRestart {
+pub struct GracefulRestart {
     /// How long peers retain the routes after the connection closes.
-    pub(crate) time: Duration,
+    pub time: Duration,
     /// Whether the route set is complete. It must change only after the complete set has been published.
-    pub(crate) loading: publish::Receiver<Loading>,
+    pub loading: publish::Receiver<Loading>,
 }
 
 /// The Graceful Restart state of one peer.

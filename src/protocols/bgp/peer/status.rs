@@ -6,74 +6,74 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use ipnetwork::IpNetwork;
 
-use crate::base::keyed::{Map, Set};
-use crate::base::message::Message;
-use crate::base::peer::PeerNames;
-use crate::base::publish;
-use crate::base::time::Instant;
-use crate::protocols::bfd;
-use crate::protocols::bgp::adj_out::{Advertised, Path, Unsendable};
-use crate::protocols::bgp::fsm::{Negotiated, StateName};
-use crate::protocols::bgp::settings::PeerKey;
-use crate::protocols::bgp::{Mismatch, Obstacle};
-use crate::wire::bgp::{ErrorCode, Family, MessageType, Notification};
+use crate::bfd;
+use crate::bgp::adj_out::{Advertised, Path, Unsendable};
+use crate::bgp::fsm::{Negotiated, StateName};
+use crate::bgp::settings::PeerKey;
+use crate::bgp::{Mismatch, Obstacle};
+use vipcast_base::keyed::{Map, Set};
+use vipcast_base::message::Message;
+use vipcast_base::peer::PeerNames;
+use vipcast_base::time::Instant;
+use vipcast_runtime::publish;
+use vipcast_wire::bgp::{ErrorCode, Family, MessageType, Notification};
 
 /// The status of a peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct PeerStatus {
+pub struct PeerStatus {
     /// The API objects that declare the session.
-    pub(crate) names: PeerNames,
+    pub names: PeerNames,
     /// The local AS of the session, if it is that of an API object instead of the flags.
-    pub(crate) local_as: Option<u32>,
+    pub local_as: Option<u32>,
     /// Whether a TCP-MD5 password is configured.
-    pub(crate) has_password: bool,
+    pub has_password: bool,
     /// The state of its session.
-    pub(crate) state: StateName,
+    pub state: StateName,
     /// When the session entered its current state.
-    pub(crate) since: Instant,
+    pub since: Instant,
     /// The last discovered router address of an unnumbered peer.
-    pub(crate) found: Option<Ipv6Addr>,
+    pub found: Option<Ipv6Addr>,
     /// The local address of the connection.
-    pub(crate) local: Option<SocketAddr>,
+    pub local: Option<SocketAddr>,
     /// The negotiated parameters, in OpenConfirm and Established. The hold time bounds how long the peer keeps the
     /// routes if this node fails.
-    pub(crate) negotiated: Option<Negotiated>,
+    pub negotiated: Option<Negotiated>,
     /// Routes that the peer may hold or is about to receive, including those with an unacknowledged withdrawal. An
     /// address may be removed once no peer lists it here: pending advertisements are listed before the next route set
     /// can be published.
-    pub(crate) outstanding: Set<IpNetwork>,
+    pub outstanding: Set<IpNetwork>,
     /// When a connection last ended with outstanding routes. It changes together with `outstanding`, so that a reader
     /// cannot take their loss for a withdrawal.
-    pub(crate) routes_lost_at: Option<Instant>,
+    pub routes_lost_at: Option<Instant>,
     /// Whether the peer has restarted, and may not have passed on what it has received since (RFC 4724 §4.1).
-    pub(crate) is_deferring: bool,
+    pub is_deferring: bool,
     /// The routes advertised to the peer.
-    pub(crate) announced: Map<IpNetwork, Advertised>,
+    pub announced: Map<IpNetwork, Advertised>,
     /// The attributes that were last sent for each of those routes.
-    pub(crate) paths: Map<IpNetwork, Arc<Path>>,
+    pub paths: Map<IpNetwork, Arc<Path>>,
     /// The desired routes that cannot be advertised to this peer, with the reasons.
-    pub(crate) unsendable: Map<IpNetwork, Unsendable>,
+    pub unsendable: Map<IpNetwork, Unsendable>,
     /// The families whose routes the session can carry, whether or not any is desired.
-    pub(crate) families: BTreeSet<Family>,
+    pub families: BTreeSet<Family>,
     /// The number of transitions to Established.
-    pub(crate) established_count: u64,
+    pub established_count: u64,
     /// The BFD session status, if BFD is enabled.
-    pub(crate) bfd: Option<bfd::SessionStatus>,
+    pub bfd: Option<bfd::SessionStatus>,
     /// Why the last session or attempt ended.
-    pub(crate) last_error: Option<Message>,
+    pub last_error: Option<Message>,
     /// The cause of `last_error`.
-    pub(crate) obstacle: Option<Obstacle>,
+    pub obstacle: Option<Obstacle>,
     /// Why the router last rejected an OPEN or the number of routes, until a session is established. It outlasts
     /// `last_error`, because a router then refuses connections for a while.
-    pub(crate) mismatch: Option<Mismatch>,
+    pub mismatch: Option<Mismatch>,
     /// Why the last established session ended.
-    pub(crate) last_down: Option<StatusMessage>,
+    pub last_down: Option<StatusMessage>,
     /// The last NOTIFICATION to the peer.
-    pub(crate) last_sent: Option<StatusMessage>,
+    pub last_sent: Option<StatusMessage>,
     /// The last NOTIFICATION from the peer.
-    pub(crate) last_received: Option<StatusMessage>,
+    pub last_received: Option<StatusMessage>,
     /// Message counters across all sessions with the peer.
-    pub(crate) traffic: Traffic,
+    pub traffic: Traffic,
 }
 
 /// A timestamped message.
@@ -87,7 +87,7 @@ pub struct StatusMessage {
 
 impl PeerStatus {
     /// The status of a peer before its first connection attempt.
-    pub(crate) fn unknown(now: Instant, has_password: bool) -> Self {
+    pub fn unknown(now: Instant, has_password: bool) -> Self {
         Self {
             names: PeerNames::default(),
             local_as: None,
@@ -117,7 +117,7 @@ impl PeerStatus {
     }
 
     /// Whether anything differs besides the routes that were sent.
-    pub(crate) fn sessions_differ(old: &BTreeMap<PeerKey, Self>, new: &BTreeMap<PeerKey, Self>) -> bool {
+    pub fn sessions_differ(old: &BTreeMap<PeerKey, Self>, new: &BTreeMap<PeerKey, Self>) -> bool {
         let without_routes = |status: &Self| Self {
             outstanding: Set::new(),
             announced: Map::new(),
@@ -128,17 +128,17 @@ impl PeerStatus {
     }
 
     /// Whether the session is up.
-    pub(crate) const fn established(&self) -> bool {
+    pub const fn established(&self) -> bool {
         matches!(self.state, StateName::Established)
     }
 
     /// The negotiated parameters, if the session is up.
-    pub(crate) const fn session(&self) -> Option<&Negotiated> {
+    pub const fn session(&self) -> Option<&Negotiated> {
         if self.established() { self.negotiated.as_ref() } else { None }
     }
 
     /// The router's AS number, once a session has been established.
-    pub(crate) fn remote_as(&self) -> Option<u32> {
+    pub fn remote_as(&self) -> Option<u32> {
         if self.established_count == 0 {
             return None;
         }
@@ -146,7 +146,7 @@ impl PeerStatus {
     }
 
     /// The router's BGP Identifier, once a session has been established.
-    pub(crate) fn remote_id(&self) -> Option<Ipv4Addr> {
+    pub fn remote_id(&self) -> Option<Ipv4Addr> {
         if self.established_count == 0 {
             return None;
         }
@@ -155,17 +155,17 @@ impl PeerStatus {
 }
 
 /// The status of all peers, each written by its own task.
-pub(in crate::protocols::bgp) type Statuses = publish::Sender<BTreeMap<PeerKey, PeerStatus>>;
+pub(in crate::bgp) type Statuses = publish::Sender<BTreeMap<PeerKey, PeerStatus>>;
 
 /// A handle for updating one peer's status.
 #[derive(Clone, Debug)]
-pub(in crate::protocols::bgp) struct StatusWriter {
+pub(in crate::bgp) struct StatusWriter {
     statuses: Statuses,
     key: PeerKey,
 }
 
 impl StatusWriter {
-    pub(in crate::protocols::bgp) const fn new(statuses: Statuses, key: PeerKey) -> Self {
+    pub(in crate::bgp) const fn new(statuses: Statuses, key: PeerKey) -> Self {
         Self { statuses, key }
     }
 
@@ -213,18 +213,18 @@ pub enum Direction {
 
 /// Message counters.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Counts {
+pub struct Counts {
     /// Messages by direction and type.
-    pub(crate) messages: BTreeMap<(Direction, MessageType), u64>,
+    pub messages: BTreeMap<(Direction, MessageType), u64>,
     /// NOTIFICATIONs by code and subcode.
-    pub(crate) notifications: BTreeMap<(Direction, ErrorCode), u64>,
+    pub notifications: BTreeMap<(Direction, ErrorCode), u64>,
     /// When the last message was received.
-    pub(crate) last_received_at: Option<Instant>,
+    pub last_received_at: Option<Instant>,
 }
 
 /// The message counters of one peer. Clones share them, so the published status shows new counts without an update.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Traffic(Arc<Mutex<TrafficState>>);
+pub struct Traffic(Arc<Mutex<TrafficState>>);
 
 #[derive(Debug, Default)]
 struct TrafficState {
@@ -246,7 +246,7 @@ impl Eq for Traffic {}
 
 impl Traffic {
     /// Returns a snapshot of the counters.
-    pub(crate) fn counts(&self) -> Counts {
+    pub fn counts(&self) -> Counts {
         self.lock().counts.clone()
     }
 

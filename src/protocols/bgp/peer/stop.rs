@@ -11,8 +11,8 @@
 
 use std::time::Duration;
 
-use crate::base::time::Instant;
-use crate::wire::bgp::{Notification, error};
+use vipcast_base::time::Instant;
+use vipcast_wire::bgp::{Notification, error};
 
 /// The shutdown timeout if the handle is dropped without a stop request.
 pub(super) const DEFAULT_STOP_TIMEOUT: Duration = Duration::from_secs(1);
@@ -22,17 +22,17 @@ const CLOSE_TIMEOUT: Duration = Duration::from_millis(1500);
 
 /// A request for an orderly shutdown.
 #[derive(Clone, Debug)]
-pub(in crate::protocols::bgp) struct StopRequest {
+pub struct StopRequest {
     /// The Shutdown Communication, unless one is configured for the peer.
-    pub(in crate::protocols::bgp) text: String,
+    pub(in crate::bgp) text: String,
     /// When remaining connections are dropped. A graceful shutdown period extends this deadline.
-    pub(in crate::protocols::bgp) deadline: Instant,
-    pub(in crate::protocols::bgp) routes: Routes,
+    pub(in crate::bgp) deadline: Instant,
+    pub(in crate::bgp) routes: Routes,
 }
 
 /// What a shutdown does with the advertised routes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::protocols::bgp) enum Routes {
+pub(in crate::bgp) enum Routes {
     Withdraw,
     /// Leave them with the peers that support Graceful Restart.
     Retain,

@@ -11,15 +11,15 @@ use std::net::{Ipv4Addr, TcpListener};
 use socket2::SockRef;
 
 use super::*;
-use crate::base::captured_log::CapturedLog;
-use crate::base::peer::{BfdSettings, Hops, LocalEnd, SpeakerOverrides};
-use crate::base::time::Until;
-use crate::base::vip::Announcement;
-use crate::host::sockopt;
-use crate::protocols::bfd::{HopMode, Path};
-use crate::protocols::bgp::SpeakerConfig;
-use crate::protocols::bgp::adj_out::AdjOut;
-use crate::wire::bgp::{
+use crate::bfd::{HopMode, Path};
+use crate::bgp::SpeakerConfig;
+use crate::bgp::adj_out::AdjOut;
+use vipcast_base::peer::{BfdSettings, Hops, LocalEnd, SpeakerOverrides};
+use vipcast_base::time::Until;
+use vipcast_base::vip::Announcement;
+use vipcast_host::sockopt;
+use vipcast_runtime::captured_log::CapturedLog;
+use vipcast_wire::bgp::{
     Capability, Family, NextHop, Notification, Open, Outgoing, RestartState, Session, Update, encode,
 };
 
@@ -283,7 +283,7 @@ async fn a_router_that_keeps_refusing_the_open_is_offered_the_family_of_the_vips
     for _ in 0..2 {
         peer.fsm.handle(now, Side::Incoming, Input::Connected);
         peer.run_actions(now);
-        let cease = crate::wire::bgp::Message::Notification(Notification::plain((6, 0)));
+        let cease = vipcast_wire::bgp::Message::Notification(Notification::plain((6, 0)));
         peer.fsm.handle(now, Side::Incoming, Input::Received(cease));
         now = now + Duration::from_secs(20);
         peer.fsm.handle_timeout(now);

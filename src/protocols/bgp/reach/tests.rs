@@ -3,10 +3,10 @@ use std::net::{Ipv4Addr, Shutdown, TcpListener};
 use std::thread;
 
 use super::*;
-use crate::base::peer::{Hops, LocalEnd};
-use crate::base::vip::PeerHost;
-use crate::host::net::tcp_sockets::{self, Selector};
-use crate::wire::bgp::Open;
+use vipcast_base::peer::{Hops, LocalEnd};
+use vipcast_base::vip::PeerHost;
+use vipcast_host::net::tcp_sockets::{self, Selector};
+use vipcast_wire::bgp::Open;
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -110,7 +110,7 @@ async fn a_wrong_as_is_a_mismatch_only_for_an_attempt_that_sends_an_open() {
 #[tokio::test]
 #[ignore = "needs root"]
 async fn a_closed_port_a_distant_router_and_a_missing_route_are_told_apart() {
-    crate::host::namespace::isolate();
+    vipcast_host::namespace::isolate();
     let attempt = async |address: &str, hops| {
         let peer = PeerSettings::new(PeerHost::Address(address.parse().unwrap()), 179, Some(65000));
         reach(&PeerSettings { hops, ..peer }, &config(), Probe::Connect, TIMEOUT).await.unwrap()

@@ -46,7 +46,7 @@ async fn a_source_address_of_another_host_is_named() {
         Target { peer: listener.local_addr().unwrap(), password: None, ttl: 1, lowest_ttl: None, source, vrf: None };
     let error = target.connect(&|_| false).unwrap_err();
     assert!(error.to_string().contains(": 192.0.2.12: "), "{error}");
-    assert!(crate::protocols::bgp::Obstacle::of_setup(&error).remedy(false).contains("src-ip"));
+    assert!(crate::bgp::Obstacle::of_setup(&error).remedy(false).contains("src-ip"));
 }
 
 #[test]

@@ -17,22 +17,22 @@ use tokio::net::TcpStream;
 use tokio::sync::mpsc;
 use tokio::task::{Id, JoinError, JoinSet};
 
-use crate::base::clock::now;
-use crate::base::message::Message;
-use crate::base::peer::{DeclaredPeer, PeerProblems};
-use crate::base::publish;
-use crate::protocols::bfd;
-use crate::protocols::bgp::RouteSet;
-use crate::protocols::bgp::changes::{Changes, Effect, classify_change};
-use crate::protocols::bgp::declared::Sessions;
-use crate::protocols::bgp::error::Error;
-use crate::protocols::bgp::listener::Listener;
-use crate::protocols::bgp::next_hops::HostAddresses;
-use crate::protocols::bgp::peer::{
+use crate::bfd;
+use crate::bgp::RouteSet;
+use crate::bgp::changes::{Changes, Effect, classify_change};
+use crate::bgp::declared::Sessions;
+use crate::bgp::error::Error;
+use crate::bgp::listener::Listener;
+use crate::bgp::next_hops::HostAddresses;
+use crate::bgp::peer::{
     DesiredPeer, ExitReason, GracefulRestart, Peer, PeerContext, PeerStatus, StatusWriter, Statuses, StopRequest,
 };
-use crate::protocols::bgp::settings::{Passwords, PeerKey, PeerSettings, SpeakerConfig};
-use crate::protocols::bgp::watchdog::Watchdog;
+use crate::bgp::settings::{Passwords, PeerKey, PeerSettings, SpeakerConfig};
+use crate::bgp::watchdog::Watchdog;
+use vipcast_base::message::Message;
+use vipcast_base::peer::{DeclaredPeer, PeerProblems};
+use vipcast_runtime::clock::now;
+use vipcast_runtime::publish;
 
 /// The peer tasks and their shared resources.
 #[derive(Debug)]

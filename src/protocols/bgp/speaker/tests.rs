@@ -8,14 +8,14 @@ use ipnetwork::IpNetwork;
 use secrecy::SecretString;
 
 use super::*;
-use crate::base::clock;
-use crate::base::time::Until;
-use crate::base::vip::{Announcement, PeerHost};
-use crate::host::sockopt;
-use crate::protocols::bfd::BfdSettings;
-use crate::protocols::bgp::fsm::StateName;
-use crate::protocols::bgp::settings::{LocalEnd, PeerSettings};
-use crate::wire::bgp::{Capability, Family, Notification, Open, Outgoing, Session, encode};
+use crate::bfd::BfdSettings;
+use crate::bgp::fsm::StateName;
+use crate::bgp::settings::{LocalEnd, PeerSettings};
+use vipcast_base::time::Until;
+use vipcast_base::vip::{Announcement, PeerHost};
+use vipcast_host::sockopt;
+use vipcast_runtime::clock;
+use vipcast_wire::bgp::{Capability, Family, Notification, Open, Outgoing, Session, encode};
 
 mod bfd;
 mod changes;

@@ -1,11 +1,11 @@
 //! Converts the load balancers of kube-vip's file formats.
 
 use super::{convert_option, convert_section, keys, lookup, lookup_scalar, lookup_text, parse_bool};
-use crate::settings::file::FileOptions;
-use crate::settings::file::place::Source;
-use crate::settings::file::tree::{MAX_EXPANSION, Node, Value, expansion_error};
-use crate::settings::options::{LB_BACKEND_PORT, LOAD_BALANCERS};
-use crate::settings::scalar::host_port;
+use crate::file::FileOptions;
+use crate::file::place::Source;
+use crate::file::tree::{MAX_EXPANSION, Node, Value, expansion_error};
+use crate::options::{LB_BACKEND_PORT, LOAD_BALANCERS};
+use crate::scalar::host_port;
 
 /// The port of a backend URL that has none.
 const HTTP_PORT: u16 = 80;

@@ -1,6 +1,6 @@
 //! The sections of kube-vip's file formats. The keys that set one option each are declared in the option table.
 
-use crate::settings::options::{self, LOCAL_PEER, REMOTE_PEERS, Spec};
+use crate::options::{self, LOCAL_PEER, REMOTE_PEERS, Spec};
 
 /// A mapping in the file.
 pub(super) struct Section {
@@ -31,8 +31,8 @@ impl Section {
 #[derive(Clone, Copy)]
 pub(super) struct Key {
     /// As kube-vip spells it.
-    pub name: &'static str,
-    pub conversion: Conversion,
+    pub(crate) name: &'static str,
+    pub(crate) conversion: Conversion,
 }
 
 /// How a key is converted.

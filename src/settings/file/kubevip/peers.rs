@@ -6,17 +6,17 @@ use secrecy::SecretString;
 
 use super::keys::{self, PEER};
 use super::{convert_section, lookup_scalar, lookup_text, normalize_bool, parse_bool};
-use crate::base::message::Message;
-use crate::settings::bfd::{self, ParsedBfd};
-use crate::settings::file::place::Source;
-use crate::settings::file::tree::Node;
-use crate::settings::file::{FileOptions, FilePeer, Place};
-use crate::settings::mpbgp::{Key, MpBgp};
-use crate::settings::options::PEER_ADDRESS;
-use crate::settings::peer::{BGP_PORT, as_number_error, asn, parse_address};
-use crate::settings::quoting::{Quoting, before_colon};
-use crate::settings::scalar::{decimal, is_interface_name};
-use crate::settings::{BfdSettings, Hops, PeerHost, PeerSettings, password_rules};
+use crate::bfd::{self, ParsedBfd};
+use crate::file::place::Source;
+use crate::file::tree::Node;
+use crate::file::{FileOptions, FilePeer, Place};
+use crate::mpbgp::{Key, MpBgp};
+use crate::options::PEER_ADDRESS;
+use crate::peer::{BGP_PORT, as_number_error, asn, parse_address};
+use crate::quoting::{Quoting, before_colon};
+use crate::scalar::{decimal, is_interface_name};
+use crate::{BfdSettings, Hops, PeerHost, PeerSettings, password_rules};
+use vipcast_base::message::Message;
 
 /// Converts the `--peerAddress` peer, appending its port to the address.
 pub(super) fn convert_single_peer(value: &Node, file: &Source, options: &mut FileOptions) {

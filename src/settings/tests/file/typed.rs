@@ -88,7 +88,7 @@ fn json_is_equivalent_to_yaml() {
     let (config, warnings) = good("/f.json", json);
     assert_eq!((config.health, config.bgp.listen_port, warnings), (None, 1790, vec![]));
     let peer = &config.bgp.peers[0];
-    let families = [crate::wire::bgp::Family::Ipv4Unicast].into();
+    let families = [vipcast_wire::bgp::Family::Ipv4Unicast].into();
     let hops = Hops::Multihop;
     assert_eq!((peer.hops, &peer.families, peer.connect), (hops, &families, Connect::Both));
     assert_eq!(config.bgp.local_as, 65002);

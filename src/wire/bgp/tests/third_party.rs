@@ -8,7 +8,7 @@ use zettabgp::prelude::*;
 
 use super::properties::{decorated_routes, notifications, opens, prefixes, routes, updates};
 use super::{EBGP, IBGP, Session, TWO_OCTET};
-use crate::wire::bgp::{self, Capability, Community};
+use crate::bgp::{self, Capability, Community};
 
 /// The third party's view of an UPDATE.
 #[derive(Clone, Debug, Default, PartialEq)]

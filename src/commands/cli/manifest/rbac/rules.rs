@@ -5,9 +5,9 @@
 use std::collections::BTreeSet;
 
 use crate::commands::cli::manifest::options::Options;
-use crate::controller::metallb::access::{self, Access};
-use crate::settings::PoolName;
-use crate::settings::options::{
+use vipcast_controller::metallb::access::{self, Access};
+use vipcast_settings::PoolName;
+use vipcast_settings::options::{
     ENDPOINTS as ENABLE_ENDPOINTS, LEASE_NAME, NODE_LABELING as ENABLE_NODE_LABELING, ON_DEMAND_ELECTION,
     SERVICES_ELECTION, SERVICES_LEASE, SERVICES_NAMESPACE, SERVICES_POOL,
 };
@@ -67,9 +67,9 @@ const KUBE_VIP_RULES: [Rule; 7] = [
 /// A `PolicyRule` that can be a constant.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) struct Rule {
-    pub group: &'static str,
-    pub resources: &'static [&'static str],
-    pub verbs: &'static [&'static str],
+    pub(crate) group: &'static str,
+    pub(crate) resources: &'static [&'static str],
+    pub(crate) verbs: &'static [&'static str],
 }
 
 impl Rule {
@@ -89,8 +89,8 @@ impl Rule {
 
 /// The rules that apply in one namespace.
 pub(super) struct NamespaceRules<'a> {
-    pub namespace: &'a str,
-    pub rules: Vec<Rule>,
+    pub(crate) namespace: &'a str,
+    pub(crate) rules: Vec<Rule>,
 }
 
 /// The rules in MetalLB's namespace.

@@ -1,6 +1,6 @@
 use super::*;
-use crate::base::vip::FenceAttributes;
-use crate::ownership::placement::plan::Phase;
+use vipcast_base::vip::FenceAttributes;
+use vipcast_ownership_core::placement::plan::Phase;
 
 const VIP: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(192, 0, 2, 200));
 const LIMIT: Duration = Duration::from_secs(300);

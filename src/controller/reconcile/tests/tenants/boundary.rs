@@ -1,8 +1,8 @@
 //! Tests of what a ConfigMap with a pool allows by default.
 
 use super::*;
-use crate::base::annotations::{ALLOCATED, IGNORE, OPTIONS, REQUESTED_IP, SHARE_WITH, VLAN};
-use crate::controller::request::{Ingress, LEASED};
+use crate::request::{Ingress, LEASED};
+use vipcast_base::annotations::{ALLOCATED, IGNORE, OPTIONS, REQUESTED_IP, SHARE_WITH, VLAN};
 
 const RANGE: (&str, &str) = ("range-global", "10.0.0.1-10.0.0.9,fd00::1-fd00::9");
 
@@ -91,7 +91,7 @@ fn any_free_address_is_granted_without_a_pool_or_with_consent() {
 fn a_dns_name_does_not_lead_outside_the_pool() {
     for (last, expected) in [(5, "10.0.0.5"), (50, "")] {
         let mut cache = cache(&[requesting(web(1), "web.example")], &[RANGE]);
-        let now = crate::base::time::Instant::from_boot(std::time::Duration::ZERO);
+        let now = vipcast_base::time::Instant::from_boot(std::time::Duration::ZERO);
         for object in cache.names.update(now, vec![("web.example".to_owned(), Ok(vec![ip(last)]))]) {
             cache.apply(&object);
         }
@@ -303,7 +303,7 @@ fn a_refused_vlan_leaves_an_address_only_on_its_own_lan() {
 
 #[test]
 fn a_route_goes_without_the_options_that_need_consent() {
-    let attributes = |options: &str| crate::settings::attributes(options).ok();
+    let attributes = |options: &str| vipcast_settings::attributes(options).ok();
     let many =
         format!("community=no-export {}", Vec::from_iter((0..700).map(|number| format!("1:{number}"))).join(" "));
     for (requested, granted) in [

@@ -6,13 +6,13 @@ use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
 use super::*;
-use crate::base::findings::Findings;
-use crate::base::message::Message;
-use crate::base::text::{MAX_CELL, MAX_MESSAGE};
-use crate::controller::writer::enqueue;
 use crate::daemon::control::protocol::MAX_RESPONSE_BYTES;
 use crate::daemon::status::{metrics, page, table};
-use crate::integrations::kube::events::{Notice, Subject};
+use vipcast_base::findings::Findings;
+use vipcast_base::message::Message;
+use vipcast_base::text::{MAX_CELL, MAX_MESSAGE};
+use vipcast_controller::writer::enqueue;
+use vipcast_integrations::kube::events::{Notice, Subject};
 
 pub(crate) const SEEDS: [u64; 2] = [1, 2];
 /// A message, with the label or the cell before it.

@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
-use crate::base::ip_version::IpVersion;
-use crate::host::net::firewall::batch::{Batch, KeyType};
-use crate::host::net::firewall::expr::{
+use crate::net::firewall::batch::{Batch, KeyType};
+use crate::net::firewall::expr::{
     Field, INVALID, IPPROTO_TCP, NEW, Statement, TCP_FIN, TCP_RST, has_state, in_set, octets, verdict,
 };
-use crate::host::net::firewall::rules::icmp;
+use crate::net::firewall::rules::icmp;
+use vipcast_base::ip_version::IpVersion;
 
 /// Conntrack never adopts a connection by a FIN or RST. Other invalid segments are outside the window of a known
 /// connection, or their replies bypass conntrack. Another node would reset them.

@@ -7,17 +7,17 @@ use super::matches::{
     accept, discard, is_among, is_for_address, is_for_any, is_icmp, is_not_tcp, is_too_big, unknown_segments,
     unknown_states,
 };
-use crate::base::ip_version::IpVersion;
-use crate::host::net::firewall::batch::{Batch, ChainType};
-use crate::host::net::firewall::egress::DNAT;
-use crate::host::net::firewall::expr::{
+use crate::net::firewall::batch::{Batch, ChainType};
+use crate::net::firewall::egress::DNAT;
+use crate::net::firewall::expr::{
     ESTABLISHED, Field, INVALID, RELATED, Statement, duplicate_to, has_state, octets, padded_name, reset,
 };
-use crate::host::net::firewall::rules::BEFORE_KUBE_PROXY;
-use crate::host::net::firewall::tunnel::{ACCEPTED, add_gate_chains, admit};
-use crate::host::net::relay::{LAST_TTL, NAME, Oversize, Plan, echo_request, gateway, probe_source};
-use crate::host::net::vxlan::Hop;
-use crate::wire::udp::UDP;
+use crate::net::firewall::rules::BEFORE_KUBE_PROXY;
+use crate::net::firewall::tunnel::{ACCEPTED, add_gate_chains, admit};
+use crate::net::relay::{LAST_TTL, NAME, Oversize, Plan, echo_request, gateway, probe_source};
+use crate::net::vxlan::Hop;
+use vipcast_base::ip_version::IpVersion;
+use vipcast_wire::udp::UDP;
 
 pub(super) const CHAIN: &str = "receiver";
 const FORWARD: &str = "forward";

@@ -5,17 +5,17 @@ use std::time::Duration;
 use netlink_packet_netfilter::nftables::InetHookNumber::{LocalOut, PostRouting, PreRouting};
 
 use super::matches::{accept, discard, is_for_address, is_for_any, is_not_tcp, is_too_big, unknown_segments};
-use crate::base::ip_version::IpVersion;
-use crate::host::net::firewall::batch::{Batch, ChainType, KeyType};
-use crate::host::net::firewall::expr::{
+use crate::net::firewall::batch::{Batch, ChainType, KeyType};
+use crate::net::firewall::expr::{
     Field, INVALID, IPPROTO_TCP, Statement, TCP_SYN, UNTRACKED, duplicate_to, has_state, in_set, not_in_set, octets,
     padded_name, set_ttl, untrack, update_set,
 };
-use crate::host::net::firewall::rules::{BEFORE_KUBE_PROXY, icmp};
-use crate::host::net::firewall::sets::intervals;
-use crate::host::net::firewall::{OUTPUT, POSTROUTING};
-use crate::host::net::interface::LOOPBACK_NAME;
-use crate::host::net::relay::{LAST_TTL, NAME, Oversize, Plan, Start, gateway, probe_source};
+use crate::net::firewall::rules::{BEFORE_KUBE_PROXY, icmp};
+use crate::net::firewall::sets::intervals;
+use crate::net::firewall::{OUTPUT, POSTROUTING};
+use crate::net::interface::LOOPBACK_NAME;
+use crate::net::relay::{LAST_TTL, NAME, Oversize, Plan, Start, gateway, probe_source};
+use vipcast_base::ip_version::IpVersion;
 
 const CHAIN: &str = "sender";
 

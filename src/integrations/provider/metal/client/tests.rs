@@ -4,7 +4,7 @@ use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpListener;
 
 use super::*;
-use crate::integrations::provider::metal::responses::Assignment;
+use crate::provider::metal::responses::Assignment;
 
 fn metal(api: &str) -> Metal {
     let project = MetalProject::Id("p".to_owned());

@@ -3,7 +3,7 @@ use std::net::Ipv4Addr;
 use secrecy::ExposeSecret as _;
 
 use super::*;
-use crate::settings::{Provided, ProvidedPeer};
+use vipcast_settings::{Provided, ProvidedPeer};
 
 fn read<T: serde::de::DeserializeOwned>(text: &str) -> T {
     serde_json::from_str(text).unwrap()

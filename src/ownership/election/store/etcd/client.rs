@@ -20,14 +20,14 @@ use super::proto::{
     LeaseGrantRequest, LeaseKeepAliveRequest, LeaseKeepAliveResponse, RangeRequest, RangeResponse, TxnRequest,
     TxnResponse, WatchCreateRequest, WatchRequest, WatchResponse,
 };
-use crate::base::call::CallError;
-use crate::base::findings::AuthFailure;
-use crate::base::message;
-use crate::integrations::http::tls_failure;
+use vipcast_base::call::CallError;
+use vipcast_base::findings::AuthFailure;
+use vipcast_base::message;
+use vipcast_integrations::http::tls_failure;
 
 /// Why a request to etcd has failed.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum EtcdError {
+pub enum EtcdError {
     /// The endpoint does not serve gRPC, which no retry can fix.
     #[error(
         "the endpoint serves only HTTP (etcd's --listen-client-http-urls port, or a proxy), but the election requires \

@@ -17,14 +17,14 @@ use tokio_util::either::Either;
 use tower::BoxError;
 
 use super::client::{Client, EtcdError, transport_error};
-use crate::base::call::CallError;
-use crate::base::publish;
-use crate::integrations::http::keepalive;
-use crate::integrations::http::tls::{self, Identity, Trust};
-use crate::integrations::kube::Vips;
-use crate::ownership::election::store::OpenError;
-use crate::protocols::dns;
-use crate::settings::EtcdConfig;
+use crate::election::store::OpenError;
+use vipcast_base::call::CallError;
+use vipcast_integrations::http::keepalive;
+use vipcast_integrations::http::tls::{self, Identity, Trust};
+use vipcast_integrations::kube::Vips;
+use vipcast_protocols::dns;
+use vipcast_runtime::publish;
+use vipcast_settings::EtcdConfig;
 
 // The ports for a URL that names none.
 const HTTP_PORT: u16 = 80;

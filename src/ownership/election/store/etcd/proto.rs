@@ -20,167 +20,167 @@ pub(crate) const DELETE: i32 = 1;
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct ResponseHeader {
     #[prost(int64, tag = "3")]
-    pub revision: i64,
+    pub(crate) revision: i64,
 }
 
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct KeyValue {
     #[prost(bytes = "vec", tag = "1")]
-    pub key: Vec<u8>,
+    pub(crate) key: Vec<u8>,
     #[prost(int64, tag = "2")]
-    pub create_revision: i64,
+    pub(crate) create_revision: i64,
     #[prost(int64, tag = "3")]
-    pub mod_revision: i64,
+    pub(crate) mod_revision: i64,
     #[prost(bytes = "vec", tag = "5")]
-    pub value: Vec<u8>,
+    pub(crate) value: Vec<u8>,
     #[prost(int64, tag = "6")]
-    pub lease: i64,
+    pub(crate) lease: i64,
 }
 
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct RangeRequest {
     #[prost(bytes = "vec", tag = "1")]
-    pub key: Vec<u8>,
+    pub(crate) key: Vec<u8>,
     #[prost(bytes = "vec", tag = "2")]
-    pub range_end: Vec<u8>,
+    pub(crate) range_end: Vec<u8>,
 }
 
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct RangeResponse {
     #[prost(message, required, tag = "1")]
-    pub header: ResponseHeader,
+    pub(crate) header: ResponseHeader,
     #[prost(message, repeated, tag = "2")]
-    pub kvs: Vec<KeyValue>,
+    pub(crate) kvs: Vec<KeyValue>,
 }
 
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct PutRequest {
     #[prost(bytes = "vec", tag = "1")]
-    pub key: Vec<u8>,
+    pub(crate) key: Vec<u8>,
     #[prost(bytes = "vec", tag = "2")]
-    pub value: Vec<u8>,
+    pub(crate) value: Vec<u8>,
     #[prost(int64, tag = "3")]
-    pub lease: i64,
+    pub(crate) lease: i64,
 }
 
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct DeleteRangeRequest {
     #[prost(bytes = "vec", tag = "1")]
-    pub key: Vec<u8>,
+    pub(crate) key: Vec<u8>,
 }
 
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct RequestOp {
     #[prost(message, optional, tag = "1")]
-    pub request_range: Option<RangeRequest>,
+    pub(crate) request_range: Option<RangeRequest>,
     #[prost(message, optional, tag = "2")]
-    pub request_put: Option<PutRequest>,
+    pub(crate) request_put: Option<PutRequest>,
     #[prost(message, optional, tag = "3")]
-    pub request_delete_range: Option<DeleteRangeRequest>,
+    pub(crate) request_delete_range: Option<DeleteRangeRequest>,
 }
 
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct ResponseOp {
     #[prost(message, optional, tag = "1")]
-    pub response_range: Option<RangeResponse>,
+    pub(crate) response_range: Option<RangeResponse>,
 }
 
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Compare {
     #[prost(int32, tag = "1")]
-    pub result: i32,
+    pub(crate) result: i32,
     #[prost(int32, tag = "2")]
-    pub target: i32,
+    pub(crate) target: i32,
     #[prost(bytes = "vec", tag = "3")]
-    pub key: Vec<u8>,
+    pub(crate) key: Vec<u8>,
     #[prost(int64, optional, tag = "5")]
-    pub create_revision: Option<i64>,
+    pub(crate) create_revision: Option<i64>,
     #[prost(int64, optional, tag = "6")]
-    pub mod_revision: Option<i64>,
+    pub(crate) mod_revision: Option<i64>,
     #[prost(int64, optional, tag = "8")]
-    pub lease: Option<i64>,
+    pub(crate) lease: Option<i64>,
     #[prost(bytes = "vec", tag = "64")]
-    pub range_end: Vec<u8>,
+    pub(crate) range_end: Vec<u8>,
 }
 
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct TxnRequest {
     #[prost(message, repeated, tag = "1")]
-    pub compare: Vec<Compare>,
+    pub(crate) compare: Vec<Compare>,
     #[prost(message, repeated, tag = "2")]
-    pub success: Vec<RequestOp>,
+    pub(crate) success: Vec<RequestOp>,
     #[prost(message, repeated, tag = "3")]
-    pub failure: Vec<RequestOp>,
+    pub(crate) failure: Vec<RequestOp>,
 }
 
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct TxnResponse {
     #[prost(message, required, tag = "1")]
-    pub header: ResponseHeader,
+    pub(crate) header: ResponseHeader,
     #[prost(bool, tag = "2")]
-    pub succeeded: bool,
+    pub(crate) succeeded: bool,
     #[prost(message, repeated, tag = "3")]
-    pub responses: Vec<ResponseOp>,
+    pub(crate) responses: Vec<ResponseOp>,
 }
 
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct WatchRequest {
     #[prost(message, required, tag = "1")]
-    pub create_request: WatchCreateRequest,
+    pub(crate) create_request: WatchCreateRequest,
 }
 
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct WatchCreateRequest {
     #[prost(bytes = "vec", tag = "1")]
-    pub key: Vec<u8>,
+    pub(crate) key: Vec<u8>,
     #[prost(bytes = "vec", tag = "2")]
-    pub range_end: Vec<u8>,
+    pub(crate) range_end: Vec<u8>,
     #[prost(int64, tag = "3")]
-    pub start_revision: i64,
+    pub(crate) start_revision: i64,
     #[prost(bool, tag = "6")]
-    pub prev_kv: bool,
+    pub(crate) prev_kv: bool,
 }
 
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct WatchResponse {
     #[prost(bool, tag = "4")]
-    pub canceled: bool,
+    pub(crate) canceled: bool,
     #[prost(int64, tag = "5")]
-    pub compact_revision: i64,
+    pub(crate) compact_revision: i64,
     #[prost(string, tag = "6")]
-    pub cancel_reason: String,
+    pub(crate) cancel_reason: String,
     #[prost(message, repeated, tag = "11")]
-    pub events: Vec<Event>,
+    pub(crate) events: Vec<Event>,
 }
 
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Event {
     #[prost(int32, tag = "1")]
-    pub r#type: i32,
+    pub(crate) r#type: i32,
     #[prost(message, required, tag = "2")]
-    pub kv: KeyValue,
+    pub(crate) kv: KeyValue,
     #[prost(message, optional, tag = "3")]
-    pub prev_kv: Option<KeyValue>,
+    pub(crate) prev_kv: Option<KeyValue>,
 }
 
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct LeaseGrantRequest {
     #[prost(int64, tag = "1")]
-    pub ttl: i64,
+    pub(crate) ttl: i64,
     #[prost(int64, tag = "2")]
-    pub id: i64,
+    pub(crate) id: i64,
 }
 
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct LeaseKeepAliveRequest {
     #[prost(int64, tag = "1")]
-    pub id: i64,
+    pub(crate) id: i64,
 }
 
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct LeaseKeepAliveResponse {
     #[prost(int64, tag = "3")]
-    pub ttl: i64,
+    pub(crate) ttl: i64,
 }
 
 impl RangeRequest {

@@ -3,7 +3,7 @@
 use proptest::test_runner::RngSeed;
 
 use super::*;
-use crate::base::vip::{GrantKey, ObjectName};
+use vipcast_base::vip::{GrantKey, ObjectName};
 
 fn grant(number: usize) -> GrantKey {
     GrantKey::Lease(ObjectName::new("default", &number.to_string()))

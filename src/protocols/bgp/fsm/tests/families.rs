@@ -1,7 +1,7 @@
 //! The offers to a router that answers OPENs with an unspecific Cease, on a virtual clock.
 
 use super::*;
-use crate::protocols::bgp::settings::Connect;
+use crate::bgp::settings::Connect;
 
 struct Node {
     peering: Peering,

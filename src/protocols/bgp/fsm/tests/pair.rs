@@ -6,10 +6,10 @@ use std::collections::HashSet;
 use proptest::prelude::*;
 
 use super::*;
-use crate::base::backoff::{Jitter, LONGEST};
-use crate::protocols::bgp::settings::Connect;
+use crate::bgp::settings::Connect;
 use StateName::{Established, Idle, OpenConfirm, OpenSent};
 use net::{DELAY, Net};
+use vipcast_base::backoff::{Jitter, LONGEST};
 
 mod net;
 

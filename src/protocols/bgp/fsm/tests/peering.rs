@@ -1,7 +1,7 @@
 //! Connection collisions in every pair of states, and the admission of incoming connections.
 
 use super::*;
-use crate::protocols::bgp::settings::Connect;
+use crate::bgp::settings::Connect;
 use Side::Incoming;
 use StateName::{Active, Established, Idle, OpenConfirm, OpenSent};
 

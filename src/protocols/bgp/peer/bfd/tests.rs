@@ -1,20 +1,19 @@
 use std::net::Ipv4Addr;
 
 use super::*;
-use crate::base::captured_log::CapturedLog;
-use crate::base::clock;
-use crate::base::publish;
-use crate::base::vip::PeerHost;
-use crate::protocols::bfd::{BfdSettings, scripted_handle};
-use crate::protocols::bgp::RouteSet;
-use crate::protocols::bgp::fsm::Input;
-use crate::protocols::bgp::other_speaker::Endpoints;
-use crate::protocols::bgp::peer::Peer;
-use crate::protocols::bgp::peer::conflict::WatchResult;
-use crate::protocols::bgp::peer::status::Statuses;
-use crate::protocols::bgp::peer::stop::StopCause;
-use crate::protocols::bgp::peer::tests::peer_with;
-use crate::protocols::bgp::settings::Connect;
+use crate::bfd::{BfdSettings, scripted_handle};
+use crate::bgp::RouteSet;
+use crate::bgp::fsm::Input;
+use crate::bgp::other_speaker::Endpoints;
+use crate::bgp::peer::Peer;
+use crate::bgp::peer::conflict::WatchResult;
+use crate::bgp::peer::status::Statuses;
+use crate::bgp::peer::stop::StopCause;
+use crate::bgp::peer::tests::peer_with;
+use crate::bgp::settings::Connect;
+use vipcast_base::vip::PeerHost;
+use vipcast_runtime::captured_log::CapturedLog;
+use vipcast_runtime::{clock, publish};
 
 /// An unresponsive loopback peer with BFD in strict mode.
 fn strict_peer(connect: Connect, source: LocalEnd) -> (Peer, Statuses) {
@@ -202,5 +201,5 @@ async fn bfd_ends_the_backoff_only_when_it_comes_up_and_a_stop_waits_for_its_adm
     let mut running = Box::pin(peer.run());
     assert!(futures::future::poll_immediate(&mut running).await.is_none());
     status.update(|status| status.view.state = bfd::State::AdminDown);
-    crate::host::namespace::expect("the end of the peer", running).await;
+    vipcast_host::namespace::expect("the end of the peer", running).await;
 }

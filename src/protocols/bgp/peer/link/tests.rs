@@ -1,14 +1,13 @@
 use std::net::{Ipv4Addr, TcpListener};
 
 use super::*;
-use crate::base::clock;
-use crate::base::time::Until;
-use crate::base::vip::{Announcement, PeerHost};
-use crate::protocols::bgp::RouteSet;
-use crate::protocols::bgp::adj_out::Profile;
-use crate::protocols::bgp::watchdog::Watchdog;
-use crate::wire::bgp::Family;
-use crate::wire::bgp::NextHop;
+use crate::bgp::RouteSet;
+use crate::bgp::adj_out::Profile;
+use crate::bgp::watchdog::Watchdog;
+use vipcast_base::time::Until;
+use vipcast_base::vip::{Announcement, PeerHost};
+use vipcast_runtime::clock;
+use vipcast_wire::bgp::{Family, NextHop};
 
 /// Otherwise the watchdog would reset a follower's session when its last lease ends.
 #[tokio::test]

@@ -3,8 +3,8 @@
 use secrecy::ExposeSecret as _;
 
 use super::*;
-use crate::host::namespace::{closed_port, exhaust_sockets, isolate};
-use crate::protocols::bgp::other_speaker::Endpoints;
+use crate::bgp::other_speaker::Endpoints;
+use vipcast_host::namespace::{closed_port, exhaust_sockets, isolate};
 
 /// A peer that has been started, and has not run yet.
 fn started(host: PeerHost, port: u16, edit: impl FnOnce(&mut PeerSettings)) -> (Peer, impl Fn() -> PeerStatus) {

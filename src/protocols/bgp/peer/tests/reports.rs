@@ -1,7 +1,7 @@
 //! What a session logs, counts and publishes.
 
 use super::*;
-use crate::wire::bgp::MessageType;
+use vipcast_wire::bgp::MessageType;
 
 #[tokio::test]
 async fn a_session_logs_its_states_and_routes_and_counts_its_messages() {

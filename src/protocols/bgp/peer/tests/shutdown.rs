@@ -1,7 +1,7 @@
 //! What may and may not interrupt a shutdown, and what a Graceful Restart waits for.
 
 use super::*;
-use crate::protocols::bgp::other_speaker::Endpoints;
+use crate::bgp::other_speaker::Endpoints;
 
 async fn with_graceful_shutdown() -> Connected {
     Connected::advertising(Until::Forever, |peer| peer.graceful_shutdown = Some(HOUR)).await

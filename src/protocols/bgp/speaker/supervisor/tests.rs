@@ -1,12 +1,12 @@
 use secrecy::ExposeSecret as _;
 
 use super::*;
-use crate::base::captured_log::CapturedLog;
-use crate::base::peer::BfdSettings;
-use crate::host::namespace::exhaust_timers;
-use crate::host::sockopt;
-use crate::protocols::bgp::fsm::CONNECT_TIMEOUT;
-use crate::protocols::bgp::speaker::tests::{config, listen, settings};
+use crate::bgp::fsm::CONNECT_TIMEOUT;
+use crate::bgp::speaker::tests::{config, listen, settings};
+use vipcast_base::peer::BfdSettings;
+use vipcast_host::namespace::exhaust_timers;
+use vipcast_host::sockopt;
+use vipcast_runtime::captured_log::CapturedLog;
 
 /// Its tasks do not run before the test waits. The senders keep them from stopping.
 fn supervisor(config: &SpeakerConfig) -> (Supervisor, impl Sized + use<>) {

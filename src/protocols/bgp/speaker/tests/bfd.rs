@@ -4,10 +4,10 @@ use std::net::UdpSocket;
 use std::num::NonZeroU32;
 
 use super::*;
-use crate::base::peer::Connect;
-use crate::protocols::bgp::Obstacle;
-use crate::wire::bfd::{Diagnostic, Packet, State, decode};
-use crate::wire::bgp::error;
+use crate::bgp::Obstacle;
+use vipcast_base::peer::Connect;
+use vipcast_wire::bfd::{Diagnostic, Packet, State, decode};
+use vipcast_wire::bgp::error;
 
 const PORT: u16 = 3784;
 const TIMERS: BfdSettings =

@@ -5,10 +5,10 @@ use std::net::{Ipv6Addr, SocketAddr};
 use secrecy::ExposeSecret as _;
 
 use super::*;
-use crate::base::peer::Connect;
-use crate::base::vip::Attributes;
-use crate::protocols::bgp::{Changes, Error};
-use crate::wire::bgp::{Communities, Community};
+use crate::bgp::{Changes, Error};
+use vipcast_base::peer::Connect;
+use vipcast_base::vip::Attributes;
+use vipcast_wire::bgp::{Communities, Community};
 
 impl Running {
     pub(super) fn set(&self, peers: Vec<PeerSettings>) -> Result<Changes, Error> {

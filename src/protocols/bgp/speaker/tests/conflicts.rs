@@ -4,9 +4,9 @@ use std::os::fd::OwnedFd;
 use std::process::{Command, Stdio};
 
 use super::*;
-use crate::base::peer::Connect;
-use crate::protocols::bgp::Obstacle;
-use crate::wire::bgp::error;
+use crate::bgp::Obstacle;
+use vipcast_base::peer::Connect;
+use vipcast_wire::bgp::error;
 
 #[test]
 fn the_session_stays_down_while_another_process_is_connected_to_the_router() {

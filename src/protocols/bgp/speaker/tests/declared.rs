@@ -4,11 +4,11 @@ use std::num::NonZeroU32;
 use std::sync::Arc;
 
 use super::*;
-use crate::base::peer::Connect;
-use crate::base::vip::{Route, Via};
-use crate::protocols::bgp::Loading;
-use crate::protocols::bgp::declared::Sessions;
-use crate::wire::bgp::{Communities, Message, decode};
+use crate::bgp::Loading;
+use crate::bgp::declared::Sessions;
+use vipcast_base::peer::Connect;
+use vipcast_base::vip::{Route, Via};
+use vipcast_wire::bgp::{Communities, Message, decode};
 
 /// A declaration with the values that the flags have in these tests.
 fn declared(name: &str, listener: &TcpListener) -> DeclaredPeer {

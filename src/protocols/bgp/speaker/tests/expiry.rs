@@ -1,8 +1,8 @@
 //! Routes that outlive their lease.
 
 use super::*;
-use crate::base::vip::{Deadline, GrantKey};
-use crate::protocols::bgp::watchdog;
+use crate::bgp::watchdog;
+use vipcast_base::vip::{Deadline, GrantKey};
 
 /// Discards the remaining data and returns how the stream ends.
 pub(super) fn end_of(script: &Script) -> Result<u64, ErrorKind> {

@@ -1,8 +1,8 @@
 //! Session failures and reconnection.
 
 use super::*;
-use crate::protocols::bgp::fsm::CONNECT_TIMEOUT;
-use crate::protocols::bgp::{Mismatch, Obstacle};
+use crate::bgp::fsm::CONNECT_TIMEOUT;
+use crate::bgp::{Mismatch, Obstacle};
 
 #[test]
 fn a_connection_that_completes_while_the_runtime_hangs_is_kept() {
@@ -151,7 +151,7 @@ fn a_password_mismatch_times_out_with_a_diagnosis() {
     let running = Running::start_with(config, routes(Until::Forever));
     let status = running.wait(&peer, |status| status.last_error.is_some());
     let error = status.last_error.unwrap();
-    assert_eq!(error.auth_failure, Some(crate::base::findings::AuthFailure::BgpPassword));
+    assert_eq!(error.auth_failure, Some(vipcast_base::findings::AuthFailure::BgpPassword));
     let error = error.to_string();
     // On the loopback the SYN arrives in this network namespace, so the local counter sees it.
     let words: Vec<&str> = error.split(' ').filter(|word| word.parse::<u32>().is_err()).collect();

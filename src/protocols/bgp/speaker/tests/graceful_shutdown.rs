@@ -100,7 +100,7 @@ fn the_last_notification_in_each_direction_is_reported() {
     // Cease, Administrative Shutdown, "bye".
     script.send(&frame(3, "06 02 03 627965"));
     let status = running.wait(&peer, |status| status.last_down.is_some());
-    let text = |message: Option<crate::protocols::bgp::StatusMessage>| message.map(|message| message.text);
+    let text = |message: Option<crate::bgp::StatusMessage>| message.map(|message| message.text);
     let received = "Cease/Administrative Shutdown (6/2): \"bye\"";
     assert_eq!(
         (text(status.last_sent), text(status.last_received), text(status.last_down)),

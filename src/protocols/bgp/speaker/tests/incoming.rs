@@ -8,8 +8,8 @@ use socket2::{Domain, Socket, Type};
 
 use super::passwords::change_too_early;
 use super::*;
-use crate::protocols::bgp::settings::Connect;
-use crate::wire::bgp::error;
+use crate::bgp::settings::Connect;
+use vipcast_wire::bgp::error;
 
 /// A peer at 127.0.0.1 that may connect to the speaker. Outgoing connections use this port.
 fn incoming_peer(connect: Connect, listener: &TcpListener) -> PeerSettings {

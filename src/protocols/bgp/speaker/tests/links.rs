@@ -8,11 +8,11 @@ use rustix::thread::CapabilitySet;
 use socket2::{Domain, Socket, Type};
 
 use super::*;
-use crate::base::peer::Connect;
-use crate::host::namespace::{Neighbor, ip, isolate, set_capability, sysctl};
-use crate::protocols::bgp::socket::interface_index;
-use crate::protocols::bgp::{Obstacle, connected_speaker};
-use crate::wire::bgp::error;
+use crate::bgp::socket::interface_index;
+use crate::bgp::{Obstacle, connected_speaker};
+use vipcast_base::peer::Connect;
+use vipcast_host::namespace::{Neighbor, ip, isolate, set_capability, sysctl};
+use vipcast_wire::bgp::error;
 
 /// Cables eth0 (10.0.0.0/24) and eth1 (10.0.1.0/24) to a router, which has the addresses that end in 254.
 async fn cabled_router() -> Neighbor {

@@ -1,8 +1,8 @@
 //! Password changes on either or both ends.
 
 use super::*;
-use crate::protocols::bgp::fsm::CONNECT_TIMEOUT;
-use crate::protocols::bgp::md5::Counters;
+use crate::bgp::fsm::CONNECT_TIMEOUT;
+use crate::bgp::md5::Counters;
 
 fn set_key(listener: &TcpListener, password: &str) {
     sockopt::set_md5_key(listener, listener.local_addr().unwrap().ip(), &password.into()).unwrap();

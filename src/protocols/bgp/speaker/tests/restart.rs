@@ -1,7 +1,7 @@
 //! Graceful Restart (RFC 4724).
 
 use super::*;
-use crate::protocols::bgp::Loading;
+use crate::bgp::Loading;
 
 /// The capability values for 120 s and both families, with and without the Restart State bit.
 const RESTARTED: [u8; 10] = [0x80, 120, 0, 1, 1, 0x80, 0, 2, 1, 0x80];
@@ -10,7 +10,7 @@ const RUNNING: [u8; 10] = [0, 120, 0, 1, 1, 0x80, 0, 2, 1, 0x80];
 const HELPER: [u8; 2] = [0, 120];
 
 fn with_capability(open: &[u8], value: &[u8]) -> Vec<u8> {
-    let Ok(crate::wire::bgp::Message::Open(mut open)) = crate::wire::bgp::decode(open, &Session::default()) else {
+    let Ok(vipcast_wire::bgp::Message::Open(mut open)) = vipcast_wire::bgp::decode(open, &Session::default()) else {
         panic!("not an OPEN");
     };
     open.capabilities.push(Capability::Other { code: 64, value: value.to_vec() });

@@ -1,10 +1,10 @@
 //! Sessions without failures.
 
 use super::*;
-use crate::base::keyed::Map;
-use crate::protocols::bgp::Direction;
-use crate::protocols::bgp::adj_out::Unsendable;
-use crate::wire::bgp::MessageType;
+use crate::bgp::Direction;
+use crate::bgp::adj_out::Unsendable;
+use vipcast_base::keyed::Map;
+use vipcast_wire::bgp::MessageType;
 
 #[test]
 fn a_session_comes_up_announces_withdraws_and_ends() {

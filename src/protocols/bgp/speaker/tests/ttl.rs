@@ -1,8 +1,8 @@
 //! Sessions with ttl-security (GTSM, RFC 5082).
 
 use super::*;
-use crate::base::peer::{Connect, Hops};
 use socket2::SockRef;
+use vipcast_base::peer::{Connect, Hops};
 
 fn secured(listener: &TcpListener) -> PeerSettings {
     PeerSettings { hops: Hops::Security(1), ..settings(listener) }
