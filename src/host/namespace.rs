@@ -7,6 +7,7 @@
 #![expect(clippy::expect_used, clippy::panic, clippy::unwrap_used, reason = "a panic fails the test")]
 
 use std::fs::{self, File};
+use std::mem::MaybeUninit;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::os::fd::{AsFd, AsRawFd};
 use std::process::Command;
@@ -28,6 +29,7 @@ static PROGRAMS: RwLock<()> = RwLock::new(());
 pub fn isolate() {
     #[expect(deprecated, reason = "only unsharing descriptors is unsound; the replacement is an unsafe function")]
     rustix::thread::unshare(UnshareFlags::NEWNET).expect("the test needs root");
+    block_child_signals();
     // A new namespace copies some of the host's settings.
     for scope in ["all", "default"] {
         sysctl(&format!("ipv4/conf/{scope}/rp_filter"), "0");
@@ -36,6 +38,20 @@ pub fn isolate() {
         sysctl(&format!("ipv6/conf/{scope}/accept_ra"), "0");
     }
     ip("link set lo up");
+}
+
+/// A program that ends while another test is still starting it sends its SIGCHLD to any thread. There, a read with a
+/// timeout would fail with EINTR, although the signal has no handler.
+#[expect(unsafe_code, reason = "rustix has no safe function for the signal mask")]
+fn block_child_signals() {
+    let mut signals = MaybeUninit::uninit();
+    // SAFETY: `sigemptyset` initializes the set before the other calls read it.
+    let rc = unsafe {
+        libc::sigemptyset(signals.as_mut_ptr());
+        libc::sigaddset(signals.as_mut_ptr(), libc::SIGCHLD);
+        libc::pthread_sigmask(libc::SIG_BLOCK, signals.as_ptr(), std::ptr::null_mut())
+    };
+    assert_eq!(rc, 0);
 }
 
 /// Takes a capability from this thread and the threads that it starts, or gives it back.
