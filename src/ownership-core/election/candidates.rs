@@ -14,6 +14,7 @@ use std::time::Duration;
 use crate::election::elector::Moment;
 use crate::election::record::{MicroTime, Version};
 use crate::election::{Candidate, OtherCandidates, OtherNode};
+use crate::kube_vip::holder::is_placing;
 use vipcast_base::time::Instant;
 use vipcast_base::vip::{Condition, HealthImpairment, NodeHealth};
 use vipcast_settings::Priority;
@@ -171,6 +172,8 @@ impl Entry {
 /// The sort key of a candidate, most significant field first. The lowest is preferred.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Rank {
+    /// Whether the process does not place Service addresses, as with ECMP. As the holder, it would suspend the plan.
+    does_not_place: bool,
     /// Whether no live update has been seen and all priorities are equal. Such a candidate ranks behind the live ones,
     /// however many sessions it has. If priorities differ this rule is off, or a new leader would ignore them for up to
     /// a [`PERIOD`].
@@ -190,6 +193,7 @@ fn by_rank(mut entries: Vec<&Entry>, priority: &impl Fn(&str) -> Priority) -> Ve
     let first_priority = entries.first().map(|first| priority_of(first));
     let are_priorities_equal = entries.iter().all(|entry| Some(priority_of(entry)) == first_priority);
     entries.sort_by_key(|entry| Rank {
+        does_not_place: !is_placing(&entry.record.candidate.instance),
         is_demoted: are_priorities_equal && !entry.is_alive,
         lacks_family: entry.record.impairment == Some(HealthImpairment::MissingFamily),
         sessions: Reverse(entry.record.established_sessions),

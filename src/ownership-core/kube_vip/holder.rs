@@ -28,6 +28,6 @@ impl Holder {
 }
 
 /// Whether the instance ID belongs to a process that places Service addresses.
-fn is_placing(instance: &str) -> bool {
+pub(crate) fn is_placing(instance: &str) -> bool {
     instance.rsplit_once('/').is_some_and(|(_, nonce)| nonce.starts_with(PLACING))
 }

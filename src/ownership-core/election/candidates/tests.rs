@@ -1,4 +1,5 @@
 use super::*;
+use crate::kube_vip::holder::PLACING;
 
 fn at(seconds: u64) -> Instant {
     Instant::from_boot(Duration::from_secs(seconds))
@@ -69,6 +70,15 @@ fn longest_healthy_candidate_is_first_and_unhealthy_ones_are_left_out() {
     table.set(at(12), healthy_record("n3", 4));
     table.set(at(13), healthy_record("n4", 2));
     assert_eq!(nodes(&table, 13), ["n4", "n3"]);
+}
+
+#[test]
+fn candidate_that_places_addresses_is_before_one_that_would_suspend_the_plan() {
+    let mut table = table();
+    table.set(at(1), CandidateRecord { established_sessions: 2, ..healthy_record("n2", 1) });
+    let placing = Candidate { node: "n3".to_owned(), instance: format!("n3/{PLACING}1") };
+    table.set(at(2), CandidateRecord { candidate: placing, ..healthy_record("n3", 1) });
+    assert_eq!(nodes(&table, 2), ["n3", "n2"]);
 }
 
 #[test]
