@@ -180,11 +180,10 @@ impl Peer {
 
     /// Whether UPDATEs are pending and the write buffer has room. If it is full, socket readiness wakes the task.
     pub(super) fn has_pending_updates(&self) -> bool {
-        self.links.iter().any(|link| match link {
-            Link::Connected(link) if !link.is_closing() && link.connection.has_room() => {
-                link.adj_out.as_ref().is_some_and(|adj_out| !adj_out.is_drained())
-            }
-            Link::Connected(_) | Link::Discovering(_) | Link::Dialing(_) | Link::None => false,
+        self.links.iter().any(|link| {
+            let Link::Connected(link) = link else { return false };
+            let can_queue = !link.is_closing() && link.connection.has_room();
+            can_queue && link.adj_out.as_ref().is_some_and(|adj_out| !adj_out.is_drained())
         })
     }
 
@@ -296,12 +295,15 @@ impl Peer {
 
     /// Resets the connection if a route expired before its withdrawal was delivered, so that the peer drops it.
     pub(super) fn reset_if_expired(&mut self, now: Instant, side: Side) {
-        let reason = match &self.links[side] {
-            Link::Connected(link) if link.guard.fired() => REASON_WATCHDOG,
-            Link::Connected(link) if link.is_expired(now) => REASON_EXPIRED,
-            Link::Connected(_) | Link::Discovering(_) | Link::Dialing(_) | Link::None => return,
+        let Link::Connected(link) = &self.links[side] else { return };
+        let reason = if link.guard.fired() {
+            REASON_WATCHDOG
+        } else if link.is_expired(now) {
+            REASON_EXPIRED
+        } else {
+            return;
         };
-        let is_closing = matches!(&self.links[side], Link::Connected(link) if link.is_closing());
+        let is_closing = link.is_closing();
         self.reset_link(side);
         // If the connection was closing, the FSM may already have started the next attempt.
         if is_closing { self.finish_close(now, side) } else { self.on_connection_lost(now, side, reason) }

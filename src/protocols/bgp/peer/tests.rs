@@ -342,10 +342,7 @@ async fn a_path_failure_leaves_only_a_moment_for_the_cease() {
     // The router falls silent on this path.
     router.set_path(Path { remote, ..path });
     run_until(&mut session.peer, |peer| peer.fsm.state().name() != StateName::Established).await;
-    let deadline = match &session.peer.links.outgoing {
-        Link::Connected(link) => link.close_deadline,
-        Link::None | Link::Discovering(_) | Link::Dialing(_) => None,
-    };
+    let deadline = if let Link::Connected(link) = &session.peer.links.outgoing { link.close_deadline } else { None };
     assert!(deadline <= Some(clock::now() + CEASE_TIMEOUT), "{deadline:?}");
 }
 
