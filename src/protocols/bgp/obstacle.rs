@@ -5,6 +5,7 @@ use std::io::{self, ErrorKind};
 use super::CONFLICT_REMEDY;
 use super::error::Error;
 use super::fsm::{Reason, StateName};
+use super::other_speaker::COLLISION_REMEDY;
 use super::socket::{STEP_CONNECT, STEP_FIND_ROUTE};
 use vipcast_wire::bgp::{ErrorCode, error};
 
@@ -169,7 +170,7 @@ const fn remedy_for_received(code: ErrorCode) -> &'static str {
             "configure this node as a neighbour on the router, and check the router's log"
         }
         error::CEASE_CONFIGURATION_CHANGE => "if this recurs, find out what reconfigures the router",
-        error::CEASE_COLLISION => CONFLICT_REMEDY,
+        error::CEASE_COLLISION => COLLISION_REMEDY,
         error::CEASE_OUT_OF_RESOURCES => "free memory on the router, or advertise fewer routes",
         error::CEASE_HARD_RESET => "read in the router's log why it has reset the session",
         error::CEASE_BFD_DOWN => CHECK_BFD_TIMERS,

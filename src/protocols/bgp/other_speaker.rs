@@ -12,9 +12,21 @@ use socket2::SockRef;
 
 use vipcast_host::net::tcp_sockets::{ClosedSockets, Selector, TcpSocket, TcpState, list};
 
+macro_rules! remedy {
+    () => {
+        "give vipcast a second address of the node with --sourceIP, or peer with the other speaker at 127.0.0.1"
+    };
+}
+
 /// How to resolve a conflict.
-pub const REMEDY: &str =
-    "give vipcast a second address of the node with --sourceIP, or peer with the other speaker at 127.0.0.1";
+pub const REMEDY: &str = remedy!();
+
+/// The remedy for Cease, Connection Collision Resolution. FRR 8.4 can send it for minutes without any other speaker.
+pub(super) const COLLISION_REMEDY: &str = concat!(
+    "if that persists with FRR after a reset of the session, run `clear bgp *` there, which resets all its sessions; \
+     if the session is another BGP speaker's, ",
+    remedy!()
+);
 
 /// The send buffer by which the connection of `vipcast check` is recognized. The kernel shows the size to every process,
 /// and setting it needs no privilege. It never chooses this one by itself.

@@ -17,7 +17,7 @@ use tokio::task::JoinSet;
 
 use super::status::StatusWriter;
 use crate::bgp::fsm::{Reason, StateName};
-use crate::bgp::other_speaker::{self, Endpoints, REMEDY};
+use crate::bgp::other_speaker::{self, COLLISION_REMEDY, Endpoints, REMEDY};
 use crate::bgp::settings::PeerSettings;
 use crate::bgp::{BGP_PORT, Obstacle};
 use vipcast_base::message::Message;
@@ -167,20 +167,23 @@ impl Conflict {
 
         self.hold_off.observe(now, result);
         let local = endpoints.local.ip();
-        let finding = match result {
+        let (finding, remedy) = match result {
             SearchResult::Speaker | SearchResult::RoutingDaemon => {
-                format!("another BGP speaker on this node is connected to this router from {local}")
+                (format!("another BGP speaker on this node is connected to this router from {local}"), REMEDY)
             }
-            SearchResult::None if self.hold_off.is_running(now) => {
-                format!("waiting for another BGP speaker to reconnect to this router from {local}")
-            }
-            SearchResult::None => {
+            SearchResult::None if !self.hold_off.is_running(now) => {
                 self.block = None;
                 return None;
             }
+            SearchResult::None if self.hold_off.colliding_since.is_some() => {
+                (format!("the router keeps reporting another session with {local} (Cease 6/7)"), COLLISION_REMEDY)
+            }
+            SearchResult::None => {
+                (format!("waiting for another BGP speaker to reconnect to this router from {local}"), REMEDY)
+            }
         };
 
-        let reason = Message::new(format!("{finding}, and a router accepts one session per address"), REMEDY);
+        let reason = Message::new(format!("{finding}, and a router accepts one session per address"), remedy);
         self.block(Block { endpoints, reason: reason.clone(), recheck_at: now + RECHECK_INTERVAL }, settings, status);
         Some(reason.to_string())
     }
@@ -237,10 +240,7 @@ impl Conflict {
         }
 
         self.hold_off.record_collision(now, self.stale_session_time);
-        Some(Message::new(
-            "the router has another session with this address",
-            format!("if that persists, it is another BGP speaker's: {REMEDY}"),
-        ))
+        Some(Message::new("the router has another session with this address", COLLISION_REMEDY))
     }
 
     fn log_search_failure(&mut self, error: &io::Error, settings: &PeerSettings) {
@@ -417,6 +417,24 @@ mod tests {
             conflict.track(at(30), Idle, peer_state, &collision);
             assert_eq!(conflict.hold_off.is_running(at(31)), holds_off, "{between:?}, {peer_state:?}");
         }
+    }
+
+    #[test]
+    fn a_hold_off_after_collisions_names_the_remedy_for_frr() {
+        let router = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let endpoints = Endpoints { local: "127.0.0.1:0".parse().unwrap(), remote: router.local_addr().unwrap() };
+        let settings = PeerSettings::new(vipcast_base::vip::PeerHost::Interface("eth0".to_owned()), 179, None);
+        let status = StatusWriter::new(Default::default(), settings.key());
+        let collision = Reason::Received(vipcast_wire::bgp::Notification::plain(error::CEASE_COLLISION));
+
+        let mut conflict = Conflict::new(MIN_STALE_TIME);
+        for second in [0, 30] {
+            conflict.track(at(second), StateName::Idle, StateName::Idle, &collision);
+        }
+        conflict.search(at(31), endpoints, &settings, &status);
+        let cause = "the router keeps reporting another session with 127.0.0.1 (Cease 6/7), and a router accepts one \
+                     session per address";
+        assert_eq!(conflict.reason(), Some(&Message::new(cause, COLLISION_REMEDY)));
     }
 
     #[tokio::test]

@@ -264,8 +264,9 @@ fn a_collision_without_a_second_connection_names_the_remedy_and_is_retried() {
     assert!(cease.ends_with("(6/7)"), "{cease}");
     assert_eq!(
         hint,
-        "the router has another session with this address; if that persists, it is another BGP speaker's: give vipcast \
-         a second address of the node with --sourceIP, or peer with the other speaker at 127.0.0.1"
+        "the router has another session with this address; if that persists with FRR after a reset of the session, run \
+         `clear bgp *` there, which resets all its sessions; if the session is another BGP speaker's, give vipcast a \
+         second address of the node with --sourceIP, or peer with the other speaker at 127.0.0.1"
     );
     // The router's other session may be a stale one of this node, so the first Cease causes no hold-off.
     drop(Script::with_route(&listener));
