@@ -161,6 +161,13 @@ pub(super) const SCENARIOS: &[Scenario] = &[
         run: Run::Cluster(restarts::error_wait::bird_error_wait),
     },
     Scenario {
+        name: "10-stalled-frr",
+        description: "nodes that restart while FRR stalls connect only once it has ended their old sessions, and it \
+             accepts their routes",
+        tags: Tags::full().one_per_cpu(),
+        run: Run::Site(restarts::stalled_frr::run),
+    },
+    Scenario {
         name: "10-documented",
         description: "the configurations in docs/configure/routers.md accept both VIPs and reject other prefixes",
         tags: Tags::gate(),
@@ -614,6 +621,12 @@ pub(super) const SCENARIOS: &[Scenario] = &[
         description: "10-documented with BIRD 3 and FRR 10",
         tags: Tags::full().needs_current_routers(),
         run: Run::Cluster(|cluster| repeat(cluster, "10-documented")),
+    },
+    Scenario {
+        name: "49-current-stalled-frr",
+        description: "10-stalled-frr with FRR 10",
+        tags: Tags::full().one_per_cpu().needs_current_routers(),
+        run: Run::Site(restarts::stalled_frr::run),
     },
     Scenario {
         name: "49-current-node-restart",

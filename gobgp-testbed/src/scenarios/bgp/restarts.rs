@@ -1,6 +1,7 @@
 //! Scenario 10: sessions survive or recover from router restarts, link flaps and dead peers.
 
 pub(super) mod error_wait;
+pub(super) mod stalled_frr;
 
 use std::net::IpAddr;
 use std::rc::Rc;
