@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use std::rc::Rc;
 use std::thread;
+use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
@@ -173,6 +174,18 @@ impl Host {
         let addresses = self.addresses(device)?;
         ensure!(addresses.contains(&address), "{device} of {} has {addresses:?}", self.name());
         Ok(())
+    }
+
+    /// The remaining lifetime of an address, or `None` if it is permanent.
+    ///
+    /// # Errors
+    /// If the device does not have it.
+    pub fn lifetime(&self, device: &str, address: IpAddr) -> Result<Option<Duration>> {
+        let output = self.ip(&format!("-o address show dev {device} to {address}"))?;
+        let mut words = output.split_whitespace().skip_while(|word| *word != "valid_lft");
+        let lifetime = words.nth(1).with_context(|| format!("{device} of {} lacks {address}", self.name()))?;
+        let Some(seconds) = lifetime.strip_suffix("sec") else { return Ok(None) };
+        Ok(Some(Duration::from_secs(seconds.parse()?)))
     }
 
     /// Checks that the device does not have the address.

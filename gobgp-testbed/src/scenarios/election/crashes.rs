@@ -1,5 +1,6 @@
 //! Scenario 43: single and repeated crashes of the leader.
 
+use std::net::IpAddr;
 use std::rc::Rc;
 use std::thread::sleep;
 use std::time::Duration;
@@ -8,14 +9,18 @@ use anyhow::{Context, Result, ensure};
 
 use crate::clock;
 use crate::cluster::Cluster;
-use crate::expect::print_timing;
-use crate::lab::node_address;
+use crate::events::event;
+use crate::expect::{LO, print_timing};
+use crate::host::Host;
+use crate::lab::{VIP, VIP6, node_address};
 use crate::parts::api::Lease;
+use crate::parts::release;
 use crate::parts::router::{Router, RouterConfig, RouterKind};
 use crate::parts::vipcast::VipcastSpec;
 use crate::process::Process;
 use crate::site::PREFIX;
-use crate::wait::TIMEOUT;
+use crate::support::descriptors::FileLimit;
+use crate::wait::{self, TIMEOUT};
 
 /// The node that leads at first, and whose process crashes.
 const LEADER: u8 = 1;
@@ -26,6 +31,10 @@ const FOLLOWERS: [u8; 2] = [2, 3];
 const CRASHES_IN_A_ROW: u32 = 10;
 /// How long each process in the crash loop runs. Ten of them fit into a minute.
 const UPTIME: Duration = Duration::from_secs(2);
+
+const VIPS: [IpAddr; 2] = [IpAddr::V4(VIP), IpAddr::V6(VIP6)];
+/// The lifetime of an elected VIP with the testbed's hold time, and the kernel's delay.
+const EXPIRY_BOUND: Duration = Duration::from_secs(14);
 
 /// A router and three nodes, of which n1 leads.
 struct Fixture {
@@ -115,4 +124,51 @@ pub(super) fn crash_loop(cluster: &mut Cluster) -> Result<()> {
     // Once a follower has taken over, the crashing node must not get the lease back.
     ensure!(moves <= 1, "the Lease moved {moves} times");
     Ok(())
+}
+
+/// The kernel removes the VIPs of a killed leader, so that its host reaches the next one.
+pub(super) fn expiry(cluster: &mut Cluster) -> Result<()> {
+    let bird = cluster.site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
+    let node = cluster.site.node(LEADER)?.clone();
+    // The health check needs a descriptor for each connection.
+    let spec = cluster.spec(LEADER, &[&bird])?.flag("controlPlaneHealthCheckAddress", "off");
+    let spec = spec.flag("address", format!("{VIP},{VIP6}"));
+    let vipcast = cluster.site.vipcast(LEADER, &spec)?;
+    bird.wait_best(PREFIX, node_address(LEADER), TIMEOUT)?;
+    wait_lifetimes(&node, Option::is_some)?;
+
+    // Without descriptors, an address that has expired could not be bound again.
+    let limit = FileLimit::exhaust(&vipcast)?;
+    wait::holds("the VIPs to outlast their lifetime", EXPIRY_BOUND, || {
+        VIPS.into_iter().try_for_each(|vip| node.expect_bound(LO, vip))
+    })?;
+    drop(limit);
+
+    // A rollback and an upgrade adopt the addresses in place.
+    vipcast.kill();
+    let released = cluster.site.vipcast(LEADER, &spec.clone().program(release::program()?))?;
+    wait_lifetimes(&node, Option::is_none)?;
+    released.never_logged(&event("address_bound"))?;
+    released.kill();
+    let vipcast = cluster.site.vipcast(LEADER, &spec)?;
+    wait_lifetimes(&node, Option::is_some)?;
+    vipcast.never_logged(&event("address_bound"))?;
+
+    vipcast.kill();
+    let killed_at = clock::now();
+    wait::promptly("the VIPs to expire", EXPIRY_BOUND, || {
+        VIPS.into_iter().try_for_each(|vip| node.expect_unbound(LO, vip))
+    })?;
+    print_timing("kill to the expiry of the VIPs", clock::since(killed_at));
+    Ok(())
+}
+
+fn wait_lifetimes(node: &Host, is_expected: fn(&Option<Duration>) -> bool) -> Result<()> {
+    wait::until("the lifetimes of the VIPs", TIMEOUT, || {
+        for vip in VIPS {
+            let lifetime = node.lifetime(LO, vip)?;
+            ensure!(is_expected(&lifetime), "that of {vip} is {lifetime:?}");
+        }
+        Ok(())
+    })
 }

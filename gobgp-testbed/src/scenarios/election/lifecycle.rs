@@ -176,7 +176,7 @@ fn wait_session_closed(router: &Router) -> Result<()> {
     })
 }
 
-/// After SIGKILL the kernel closes the leader's sessions, but its address stays until vipcast runs there again.
+/// After SIGKILL the kernel closes the leader's sessions, and the next process there removes its address.
 pub(super) fn kill(cluster: &mut Cluster) -> Result<()> {
     let fixture = Fixture::start(cluster, THREE_NODES)?;
     let first_med = wait_only_route(&fixture.gobgpd, FIRST_LEADER)?;
@@ -190,7 +190,7 @@ pub(super) fn kill(cluster: &mut Cluster) -> Result<()> {
     wait_only_route(&fixture.bird, successor)?;
     expect_lower_med(second_med, first_med)?;
 
-    // The killed leader's address stays bound until vipcast restarts there as a follower.
+    // The killed leader's address has yet to expire when vipcast restarts there as a follower.
     cluster.site.node(FIRST_LEADER)?.expect_bound(LO, VIP_ADDRESS)?;
     cluster.site.vipcast(FIRST_LEADER, &cluster.spec(FIRST_LEADER, &[&fixture.gobgpd, &fixture.bird])?)?;
     wait::until("the old address to be cleaned", TIMEOUT, || {

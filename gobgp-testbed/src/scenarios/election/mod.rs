@@ -229,6 +229,13 @@ pub(super) const SCENARIOS: &[Scenario] = &[
         run: Run::Cluster(crashes::crash_loop),
     },
     Scenario {
+        name: "43-expiry",
+        description: "an elected BGP VIP stays while its leader runs, even without file descriptors, and expires after \
+             a kill; an upgrade and a rollback adopt it",
+        tags: Tags::full(),
+        run: Run::Cluster(crashes::expiry),
+    },
+    Scenario {
         name: "44-drain",
         description: "`vipcast drain` marks, withdraws and unbinds the VIP with no session reset or packet loss; \
              undrain restores it",

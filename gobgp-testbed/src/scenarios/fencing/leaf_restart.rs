@@ -2,7 +2,7 @@
 //! throughout. The same restart runs with kube-vip and with vipcast, and each client's outages are compared.
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::Ipv4Addr;
 use std::thread::sleep;
 use std::time::Duration;
 
@@ -10,9 +10,8 @@ use anyhow::{Context, Result, bail, ensure};
 
 use crate::cluster::Cluster;
 use crate::events::event;
-use crate::expect::NetworkChange;
+use crate::expect::{LO, NetworkChange};
 use crate::fabric::{Fabric, Layout};
-use crate::host::Host;
 use crate::lab::VIP;
 use crate::outcome::{SetupFailed, timing};
 use crate::parts::client_go::Timing;
@@ -36,6 +35,8 @@ const DEFERRAL: Duration = Duration::from_secs(15);
 const OBSERVATION: Duration = Duration::from_secs(6);
 /// How much longer than with kube-vip a client may wait.
 const TOLERANCE: Duration = Duration::from_secs(1);
+/// More than the lifetime of a leader's VIP, and less than that of a retained address.
+const MAX_LEADER_LIFETIME: Duration = Duration::from_secs(60);
 /// kube-vip waits for up to 10 s before it connects to a router.
 const KUBE_VIP_TIMEOUT: Duration = Duration::from_secs(40);
 /// The node that starts first, and so leads.
@@ -157,18 +158,23 @@ fn with_vipcast(cluster: &mut Cluster, layout: Layout, fence: &str) -> Result<Ou
         ensure!(updates.len() == 1, "{label}: n{successor} has sent {updates:#?}");
 
         for address in [VIP, service] {
-            ensure!(!is_permanent(node, address.into())?, "{label}: {address} is retained without a lifetime");
+            let lifetime = node.lifetime(LO, address.into())?;
+            ensure!(
+                lifetime > Some(MAX_LEADER_LIFETIME),
+                "{label}: {address} is retained with the lifetime {lifetime:?}"
+            );
         }
         Ok(())
     })?;
     drop(clients);
 
-    // The former leader gets the VIP back, which must then not expire.
+    // The former leader gets the VIP back, and with it a leader's lifetime.
     for other in layout.nodes().skip(1) {
         racks.fixture.nodes.vipcast(other)?.terminate(TIMEOUT)?;
     }
-    wait::until("the VIP to be bound without a lifetime", TIMEOUT, || {
-        ensure!(is_permanent(node, VIP.into())?, "it has one");
+    wait::until("the VIP to be bound again", TIMEOUT, || {
+        let lifetime = node.lifetime(LO, VIP.into())?.context("it is permanent")?;
+        ensure!(lifetime <= MAX_LEADER_LIFETIME, "its lifetime is {lifetime:?}");
         Ok(())
     })?;
     racks.remove(cluster)?;
@@ -184,10 +190,4 @@ fn service_of_leader(cluster: &Cluster, racks: &Racks) -> Result<Ipv4Addr> {
         }
     }
     bail!("n{LEADER} serves no Service")
-}
-
-/// Whether the address, which must be bound, has no lifetime.
-fn is_permanent(node: &Host, address: IpAddr) -> Result<bool> {
-    node.expect_bound("lo", address)?;
-    Ok(node.ip(&format!("address show dev lo to {address}"))?.contains("valid_lft forever"))
 }

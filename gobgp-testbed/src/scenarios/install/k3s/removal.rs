@@ -70,16 +70,17 @@ fn uninstall_drained(rig: &mut Rig<'_>, router: &Router) -> Result<()> {
     rejoin(rig, leader)
 }
 
-/// The VIP stays on `lo`, so the host reaches the other servers only after the guide's removal.
+/// The VIP expires, so the host reaches the other servers. The guide's removal is for addresses without a lifetime.
 fn uninstall_undrained(rig: &mut Rig<'_>, router: &Router) -> Result<()> {
     let [_, _, remove_address] = MODE.steps(SECTION)?;
     let server = SocketAddr::new(VIP_ADDRESS, apiserver::PORT);
     let leader = wait_leader(rig, router)?;
     rig.run(leader, "k3s-uninstall.sh")?;
     wait::until("another server at the VIP", TIMEOUT, || connect(&rig.cluster.site.lab.client, server))?;
-    rig.host(leader)?.expect_bound(LO, VIP_ADDRESS)?;
-    ensure!(connect(rig.host(leader)?, server).is_err(), "n{leader} reaches the VIP although it has the address");
+    wait::until("the host to reach another server", TIMEOUT, || connect(rig.host(leader)?, server))?;
 
+    rig.host(leader)?.ip(&format!("address add {VIP_ADDRESS}/32 dev {LO}"))?;
+    ensure!(connect(rig.host(leader)?, server).is_err(), "n{leader} reaches the VIP although it has the address");
     rig.run(leader, &remove_address)?;
     rejoin(rig, leader)
 }
