@@ -10,7 +10,6 @@ apiPort: 6443
 
 bgp:
   localAS: 65000
-  holdTimeSeconds: 9
   peerDefaults:
     passwordFile: /etc/vipcast/password
     bfd: {receiveMilliseconds: 100, transmitMilliseconds: 100}

@@ -19,6 +19,22 @@ pub const BGP_PORT: u16 = 179;
 pub const MIN_HOLD_SECONDS: u64 = 3;
 /// The ratio that RFC 4271 §4.4 suggests.
 pub const KEEPALIVES_PER_HOLD_TIME: u32 = 3;
+/// The hold time that is offered if no timer is configured.
+pub const DEFAULT_HOLD_TIME: Duration = Duration::from_secs(12);
+/// The KEEPALIVE interval in that case. Nearly all of the hold time is then left when a path fails.
+pub const DEFAULT_KEEPALIVE: Duration = Duration::from_secs(1);
+/// The longest hold time that is offered to a router which rejects a shorter one. RFC 4271 §10 suggests it.
+pub const LAST_FALLBACK_HOLD_TIME: Duration = Duration::from_secs(90);
+
+/// The hold time to offer after the router has answered `rejected` with Unacceptable Hold Time, if one is left.
+pub fn fallback_hold_time(rejected: Duration) -> Option<Duration> {
+    [Duration::from_secs(30), LAST_FALLBACK_HOLD_TIME].into_iter().find(|offer| *offer > rejected)
+}
+
+/// The longest hold time that a session can have if `first_offer` is offered first. Zero is the longest of all.
+pub fn longest_hold_time(first_offer: Duration) -> Duration {
+    if first_offer.is_zero() { first_offer } else { first_offer.max(LAST_FALLBACK_HOLD_TIME) }
+}
 
 /// The configuration of a peer.
 #[derive(Clone, Debug)]
@@ -83,6 +99,7 @@ pub struct SpeakerOverrides {
     pub router_id: Option<Ipv4Addr>,
     pub hold_time: Duration,
     pub keepalive: Duration,
+    pub patience: Option<Duration>,
     pub graceful_restart: bool,
 }
 
@@ -183,6 +200,8 @@ pub struct DeclaredPeer {
     /// Whole seconds: 0 or at least 3.
     pub hold_time: Duration,
     pub keepalive: Duration,
+    /// How long this node waits for a silent router, if no timer is configured.
+    pub patience: Option<Duration>,
     /// Whether Graceful Restart (RFC 4724) is offered.
     pub graceful_restart: bool,
 }

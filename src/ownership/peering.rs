@@ -72,12 +72,12 @@ pub fn watch_silent_sessions(peers: publish::Receiver<BTreeMap<PeerKey, PeerStat
     receiver
 }
 
-/// When the router has missed two KEEPALIVEs. No other node's hold timer expires earlier.
+/// When the router has missed at least two KEEPALIVEs. No other node's hold timer expires earlier.
 fn silent_at(status: &PeerStatus) -> Option<Instant> {
-    let hold_time = status.session()?.hold_time?;
+    let patience = status.session()?.patience?;
     let last_message = status.traffic.counts().last_received_at?;
-    // Routers send a KEEPALIVE every third of the hold time.
-    Some(last_message + hold_time * 2 / 3)
+    // Routers send a KEEPALIVE every third of the hold time, which is no longer than the patience.
+    Some(last_message + patience * 2 / 3)
 }
 
 /// Publishes the number of silent sessions.

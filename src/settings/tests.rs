@@ -75,8 +75,8 @@ fn the_defaults() {
     assert_eq!(vip_attributes, BTreeMap::new());
     let vip = Vip::new(Ipv4Addr::new(10, 88, 0, 40).into());
     assert_eq!((node_name.as_str(), vips, interface, api_port), ("node-1", vec![vip], None, 6443));
-    let hold = Duration::from_secs(30);
-    let keepalive = Duration::from_secs(10);
+    let hold = Duration::from_secs(12);
+    let keepalive = Duration::from_secs(1);
     assert_eq!((bgp.local_as, bgp.router_id, bgp.hold_time, bgp.keepalive), (65000, None, hold, keepalive));
     assert_eq!((bgp.standby, bgp.as_path_fence, election), (false, None, None));
     assert_eq!(health, Some(health::own()));
@@ -233,6 +233,19 @@ fn the_keepalive_follows_a_shorter_hold_time_unless_it_is_given() {
     assert_eq!(keepalive(&[("bgpHoldTimer", "3")]), 1);
     assert_eq!(keepalive(&[("bgpHoldTimer", "90")]), 10);
     assert_eq!(keepalive(&[("bgpHoldTimer", "9"), ("bgpKeepAliveInterval", "8")]), 8);
+}
+
+#[test]
+fn either_configured_timer_ends_the_defaults() {
+    let timers = |flags: &[(&str, &str)]| {
+        let BgpConfig { hold_time, keepalive, patience, .. } = config(flags, &[]).bgp;
+        (hold_time.as_secs(), keepalive.as_secs(), patience.map(|time| time.as_secs()))
+    };
+    let shown = [options::HOLD_TIME.default, options::KEEPALIVE.default].map(|text| text.parse().unwrap());
+    assert_eq!(timers(&[]), (shown[0], shown[1], Some(30)));
+    assert_eq!(timers(&[("bgpHoldTimer", "12")]), (12, 4, None));
+    assert_eq!(timers(&[("bgpKeepAliveInterval", "1")]), (30, 1, None));
+    assert_eq!(timers(&[("bgpKeepAliveInterval", "15")]), (30, 15, None));
 }
 
 #[test]

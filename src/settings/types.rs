@@ -298,10 +298,12 @@ pub struct BgpConfig {
     pub router_id: Option<Ipv4Addr>,
     /// The interface whose IPv4 address is the default router ID.
     pub router_interface: Option<String>,
-    /// The hold time we offer: zero, or 3 s and more (RFC 4271 §4.2). Whole seconds.
+    /// The hold time we offer first: zero, or 3 s and more (RFC 4271 §4.2). Whole seconds.
     pub hold_time: Duration,
     /// The keepalive interval. Sessions cap it at a third of the negotiated hold time.
     pub keepalive: Duration,
+    /// How long this node waits for a silent router, if no timer is configured.
+    pub patience: Option<Duration>,
     /// The port for incoming connections, bound only if a peer may initiate one. Never 0.
     pub listen_port: u16,
     /// Whether followers advertise less preferred standby routes.

@@ -37,6 +37,7 @@ pub fn settings(config: &Config, router_id: Ipv4Addr) -> SpeakerConfig {
         router_id,
         hold_time: config.bgp.hold_time,
         keepalive: config.bgp.keepalive,
+        patience: config.bgp.patience,
         listen_port: config.bgp.listen_port,
         peers,
     }

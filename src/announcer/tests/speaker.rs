@@ -30,6 +30,7 @@ fn declared(port: u16) -> DeclaredPeer {
         local_as: 65001,
         router_id: None,
         hold_time: Duration::ZERO,
+        patience: None,
         keepalive: Duration::from_secs(30),
         graceful_restart: true,
     }
@@ -113,8 +114,15 @@ fn declared_peers_get_graceful_restart_unless_it_would_keep_the_route_of_the_con
 async fn a_long_hold_time_is_logged_once_for_each_peer_and_one_that_never_expires_is_a_warning() {
     let established = |port, hold_time| {
         let families = [Family::Ipv4Unicast].into();
-        let negotiated =
-            Negotiated { hold_time, keepalive: None, families, extended_next_hop: false, session: Session::default() };
+        let negotiated = Negotiated {
+            hold_time,
+            patience: hold_time,
+            rejected_hold_time: None,
+            keepalive: None,
+            families,
+            extended_next_hop: false,
+            session: Session::default(),
+        };
         let status = PeerStatus::unknown(now(), false);
         (
             declared(port).settings.key(),

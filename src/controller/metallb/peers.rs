@@ -19,7 +19,8 @@ use super::store::Store;
 use crate::pools::model::AnyOf;
 use vipcast_base::message::Message;
 use vipcast_base::peer::{
-    BGP_PORT, BfdSettings, DeclaredPeer, Hops, KEEPALIVES_PER_HOLD_TIME, LocalEnd, MIN_HOLD_SECONDS, PeerSettings,
+    BGP_PORT, BfdSettings, DEFAULT_HOLD_TIME, DEFAULT_KEEPALIVE, DeclaredPeer, Hops, KEEPALIVES_PER_HOLD_TIME,
+    LocalEnd, MIN_HOLD_SECONDS, PeerSettings,
 };
 use vipcast_base::vip::PeerHost;
 use vipcast_settings::{is_interface_name, password_rules, shortened};
@@ -27,8 +28,8 @@ use vipcast_wire::bgp::Family;
 
 /// The type of a password Secret.
 const BASIC_AUTH: &str = "kubernetes.io/basic-auth";
-/// The hold time in seconds that RFC 4271 §10 suggests.
-const DEFAULT_HOLD_TIME: u64 = 90;
+/// How long a node waits for a silent router if no timer is set: the hold time of MetalLB's native backend.
+const PATIENCE: Duration = Duration::from_secs(90);
 /// The shortest delay between connection attempts, in seconds.
 const MIN_CONNECT_TIME: u64 = 1;
 /// The longest timer, in seconds.
@@ -70,7 +71,7 @@ impl ParsedPeer {
         if router_id.is_some_and(|id| id.is_unspecified()) {
             return Err(Invalid::new("routerID 0.0.0.0 is invalid", "expected another IPv4 address"));
         }
-        let Timers { hold_time, keepalive } = parse_timers(&spec, warnings)?;
+        let Timers { hold_time, keepalive, patience } = parse_timers(&spec, warnings)?;
         let connect_seconds = parse_seconds("connectTime", &spec.connect_time)?;
         settings.connect_retry = connect_seconds.map(|seconds| Duration::from_secs(seconds.max(MIN_CONNECT_TIME)));
         settings.vrf = parse_interface("vrf", &spec.vrf)?;
@@ -82,6 +83,7 @@ impl ParsedPeer {
             router_id,
             hold_time,
             keepalive,
+            patience,
             graceful_restart: spec.graceful_restart,
         };
         Ok(Self { peer, nodes: any_of("nodeSelectors", spec.node_selectors)? })
@@ -187,6 +189,7 @@ fn read_secret(store: &Store, name: &str) -> Result<String, Invalid> {
 struct Timers {
     hold_time: Duration,
     keepalive: Duration,
+    patience: Option<Duration>,
 }
 
 /// Parses `holdTime` and `keepaliveTime`. If only one is set, the other is derived from it.
@@ -195,7 +198,9 @@ fn parse_timers(spec: &PeerSpec, warnings: &mut Vec<Message>) -> Result<Timers, 
     let ratio = u64::from(KEEPALIVES_PER_HOLD_TIME);
     let implied_hold = configured_keepalive.map(|keepalive| (keepalive * ratio).min(MAX_TIMER));
     let configured_hold = parse_seconds("holdTime", &spec.hold_time)?;
-    let hold = configured_hold.or(implied_hold).unwrap_or(DEFAULT_HOLD_TIME);
+    let Some(hold) = configured_hold.or(implied_hold) else {
+        return Ok(Timers { hold_time: DEFAULT_HOLD_TIME, keepalive: DEFAULT_KEEPALIVE, patience: Some(PATIENCE) });
+    };
     if hold != 0 && hold < MIN_HOLD_SECONDS {
         return Err(Invalid::new(
             format!("holdTime {hold}s is too short"),
@@ -219,7 +224,7 @@ fn parse_timers(spec: &PeerSpec, warnings: &mut Vec<Message>) -> Result<Timers, 
             return Err(Invalid::new(format!("keepaliveTime {keepalive}s exceeds holdTime {hold}s"), "lower it"));
         }
     };
-    Ok(Timers { hold_time: Duration::from_secs(hold), keepalive: Duration::from_secs(keepalive) })
+    Ok(Timers { hold_time: Duration::from_secs(hold), keepalive: Duration::from_secs(keepalive), patience: None })
 }
 
 /// Parses a Go duration into whole seconds. The empty text is no value.

@@ -196,7 +196,7 @@ fn either_timer_implies_the_other() {
         let peers = Cluster::new().put(Kind::Peer, "r", peer(spec)).peers;
         peers.first().map(|peer| (peer.hold_time.as_secs(), peer.keepalive.as_secs()))
     };
-    assert_eq!(timers(json!({})), Some((90, 30)));
+    assert_eq!(timers(json!({})), Some((12, 1)));
     assert_eq!(timers(json!({"holdTime": "0h2m0s", "keepaliveTime": "0s"})), Some((120, 40)));
     assert_eq!(timers(json!({"keepaliveTime": "4500ms"})), Some((12, 4)));
     assert_eq!(timers(json!({"holdTime": "0s"})), Some((0, 0)));
@@ -204,6 +204,13 @@ fn either_timer_implies_the_other() {
         assert_eq!(timers(json!({"holdTime": hold})), None, "{hold}");
     }
     assert_eq!(timers(json!({"holdTime": "9s", "keepaliveTime": "10s"})), None);
+}
+
+#[test]
+fn only_a_peer_without_timers_waits_longer_than_it_offers() {
+    let specs = [json!({}), json!({"holdTime": "12s"}), json!({"keepaliveTime": "1s"})];
+    let patience = specs.map(|spec| Cluster::new().put(Kind::Peer, "r", peer(spec)).peers[0].patience);
+    assert_eq!(patience.map(|time| time.map(|time| time.as_secs())), [Some(90), None, None]);
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! Derives the settings of placement from the configuration. Performs no I/O.
 
+use vipcast_base::peer::longest_hold_time;
 use vipcast_base::vip::Interface;
 use vipcast_ownership::stale_routes::stale_bound;
 use vipcast_ownership_core::liveness::AnnounceMode;
@@ -80,7 +81,7 @@ fn static_profile(
             OriginFence::Off | OriginFence::Pinned(_) => OriginSource::Setting,
         });
         // How long routers may keep the routes of this node after it has failed.
-        profile.stale_seconds = stale_bound(Some(bgp.hold_time)).as_secs();
+        profile.stale_seconds = stale_bound(Some(longest_hold_time(bgp.hold_time))).as_secs();
     }
     profile
 }

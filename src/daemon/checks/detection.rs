@@ -1,4 +1,4 @@
-//! Finds heartbeats and BFD sessions that do not work, so that a failover would be slow. Performs no I/O.
+//! Finds heartbeats, BFD sessions and hold times that do not work, so that a failover would be slow. Performs no I/O.
 
 use std::time::Duration;
 
@@ -38,6 +38,7 @@ impl DetectionCheck {
         findings.extend(self.check_receiver(now, snapshot, evidence));
         findings.extend(check_patience(snapshot));
         findings.extend(self.check_bfd(now, snapshot));
+        findings.extend(check_hold_times(snapshot));
         findings
     }
 
@@ -87,6 +88,11 @@ impl DetectionCheck {
         }
         findings
     }
+}
+
+/// Reports the sessions whose router has rejected the configured hold time.
+fn check_hold_times(snapshot: &Snapshot) -> impl Iterator<Item = Finding> {
+    snapshot.peers.iter().filter_map(|(key, peer)| peer.session()?.hold_time_finding(&key.to_string(), &peer.names))
 }
 
 /// Reports that a false alarm has slowed the failover of a lease that this node holds.

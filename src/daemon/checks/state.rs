@@ -246,7 +246,8 @@ fn check_lapses(config: &Config, snapshot: &Snapshot, now: Instant) -> Option<Fi
 fn check_fence(config: &Config, snapshot: &Snapshot) -> Option<Finding> {
     let node = snapshot.elections.all.values().find_map(|election| election.incomparable_node.as_ref())?;
     let has_local_daemon = snapshot.peers.iter().any(|(key, peer)| is_on_this_host(key, peer));
-    let (wait, remedies) = advise_on_med(config, has_local_daemon)?;
+    let hold_times = snapshot.peers.values().filter_map(|peer| peer.session()?.hold_time);
+    let (wait, remedies) = advise_on_med(config, has_local_daemon, hold_times.max())?;
     let cause = format!(
         "routers cannot compare this node's MED with that of {node}, so after a power loss clients wait {wait}"
     );
@@ -516,7 +517,7 @@ mod tests {
             check_fence(&config, &snapshot).map(|advice| (advice.severity, advice.message()))
         };
         let message = "routers cannot compare this node's MED with that of n2, so after a power loss clients wait up to \
-                       60.1 s (twice the hold time of 30 s); use BFD or --bgpFence origin on all nodes, unless their \
+                       24.1 s (twice the hold time of 12 s); use BFD or --bgpFence origin on all nodes, unless their \
                        routers exchange these routes by iBGP";
         assert_eq!(advice(Some("n2"), &[]), Some((Severity::Advice, message.to_owned())));
         assert_eq!(advice(None, &[]), None);

@@ -216,6 +216,8 @@ mod tests {
             peer.state = StateName::Established;
             peer.negotiated = Some(Negotiated {
                 hold_time: hold_seconds.map(Duration::from_secs),
+                patience: hold_seconds.map(Duration::from_secs),
+                rejected_hold_time: None,
                 keepalive: None,
                 families: [].into(),
                 extended_next_hop: false,

@@ -316,7 +316,12 @@ fn add_peers(scrape: &Scrape, peers: &[Peer], route_counts: &[usize]) {
     scrape.gauge("vipcast_bgp_routes", "Number of routes advertised to the peer.", &["peer"], routes);
 
     let hold_times_left = peer_samples(peers, hold_seconds_left);
-    scrape.gauge("vipcast_bgp_hold_left_seconds", "Seconds until the hold timer expires.", &["peer"], hold_times_left);
+    scrape.gauge(
+        "vipcast_bgp_hold_left_seconds",
+        "Seconds left of the negotiated hold time.",
+        &["peer"],
+        hold_times_left,
+    );
 
     add_bfd(scrape, peers);
     add_messages(scrape, peers);

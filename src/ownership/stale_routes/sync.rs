@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::peering::is_on_this_host;
+use vipcast_base::peer::longest_hold_time;
 use vipcast_base::time::Instant;
 use vipcast_base::vip::{NodeHealth, Retention};
 use vipcast_ownership_core::liveness::{Contact, Evidence};
@@ -90,7 +91,9 @@ pub struct RouterSync {
 }
 
 impl RouterSync {
-    pub fn new(now: Instant, hold_time: Duration) -> Self {
+    pub fn new(now: Instant, first_offer: Duration) -> Self {
+        // A previous process may have fallen back to a longer hold time.
+        let hold_time = longest_hold_time(first_offer);
         Self {
             previous_sessions_end: now + if hold_time.is_zero() { STALE_ROUTE_LIFETIME } else { hold_time },
             peers: BTreeMap::new(),
@@ -296,11 +299,16 @@ mod tests {
     }
 
     #[test]
-    fn a_new_session_replaces_all_routes_and_an_unseen_peer_gets_one_hold_time() {
+    fn a_new_session_replaces_all_routes_and_an_unseen_peer_gets_the_longest_hold_time() {
         let sync = &mut new_sync();
         assert_eq!(update(sync, 0, &[(LEAF, Down), (SECOND_LEAF, Down)], Reachability::Full), None);
-        assert_eq!(update(sync, 1, &[(LEAF, Up), (SECOND_LEAF, Down)], Reachability::Full), Some(9));
+        assert_eq!(update(sync, 1, &[(LEAF, Up), (SECOND_LEAF, Down)], Reachability::Full), Some(90));
         assert_eq!(update(sync, 2, &[(LEAF, Up), (SECOND_LEAF, Up)], Reachability::Full), Some(2));
+
+        for (first_offer, expected) in [(12, 90), (30, 90), (180, 180), (0, 600)] {
+            let sync = &mut RouterSync::new(at(0), Duration::from_secs(first_offer));
+            assert_eq!(update(sync, 1, &[(LEAF, Up), (SECOND_LEAF, Down)], Reachability::Full), Some(expected));
+        }
     }
 
     #[test]

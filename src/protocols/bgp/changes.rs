@@ -149,8 +149,9 @@ fn effect_of_change(old: &PeerSettings, new: &PeerSettings) -> Effect {
 /// Whether the speaker settings that every session depends on are equal. The listen port is not among them.
 fn has_same_session_parameters(old: &SpeakerConfig, new: &SpeakerConfig) -> bool {
     // The pattern is exhaustive, so that a new field does not compile until it is classified.
-    let SpeakerConfig { local_as, router_id, hold_time, keepalive, listen_port: _, peers: _ } = *old;
-    local_as == new.local_as && router_id == new.router_id && hold_time == new.hold_time && keepalive == new.keepalive
+    let SpeakerConfig { local_as, router_id, hold_time, keepalive, patience, listen_port: _, peers: _ } = *old;
+    let has_same_timers = hold_time == new.hold_time && keepalive == new.keepalive && patience == new.patience;
+    local_as == new.local_as && router_id == new.router_id && has_same_timers
 }
 
 #[cfg(test)]
@@ -173,6 +174,7 @@ mod tests {
             router_id: Ipv4Addr::new(10, 0, 0, 9),
             hold_time: Duration::from_secs(9),
             keepalive: Duration::from_secs(3),
+            patience: None,
             listen_port: 179,
             peers,
         }

@@ -167,10 +167,11 @@ fn join_session(
 
 /// The validated settings of a declared peer, with the derived ones filled in.
 fn validated_settings(peer: &DeclaredPeer, config: &SpeakerConfig) -> Result<PeerSettings, Error> {
-    let DeclaredPeer { local_as, router_id, hold_time, keepalive, graceful_restart, .. } = *peer;
+    let DeclaredPeer { local_as, router_id, hold_time, keepalive, patience, graceful_restart, .. } = *peer;
     let mut settings = peer.settings.clone();
     settings.names = Arc::new([peer.name.clone()].into());
-    settings.overrides = Some(SpeakerOverrides { local_as, router_id, hold_time, keepalive, graceful_restart });
+    settings.overrides =
+        Some(SpeakerOverrides { local_as, router_id, hold_time, keepalive, patience, graceful_restart });
     // The VRF then also applies to the route lookup that selects the source address.
     if let (LocalEnd::Any, Some(vrf)) = (&settings.source, &settings.vrf) {
         settings.source = LocalEnd::Interface(vrf.clone());

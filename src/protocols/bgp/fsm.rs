@@ -36,7 +36,7 @@ use std::time::Duration;
 pub(crate) use fallback::Objection;
 pub use fallback::needed_family;
 pub use negotiation::Negotiated;
-pub(super) use negotiation::families_of;
+pub(super) use negotiation::{families_of, hold_seconds};
 pub(crate) use peering::{Admission, Peering};
 pub(crate) use side::{BySide, Side};
 
@@ -57,8 +57,8 @@ pub(crate) const OPEN_TIMEOUT: Duration = Duration::from_secs(240);
 /// closes the session right after Established.
 pub(crate) const STABLE_AFTER: Duration = Duration::from_secs(10);
 
-/// The SendHoldTime (RFC 9687) if the hold time is zero. Otherwise the hold time is used, because a peer that has not
-/// read for that long has missed every KEEPALIVE.
+/// The SendHoldTime (RFC 9687) if the hold time is zero. Otherwise that of the HoldTimer is used, because a peer that
+/// has not read for that long has missed every KEEPALIVE.
 pub(crate) const SEND_HOLD_WITHOUT_HOLD: Duration = Duration::from_secs(90);
 
 /// The session parameters of the state machine.
@@ -74,6 +74,10 @@ pub(crate) struct Config {
     pub(crate) hold_time: u16,
     /// The longest interval between two KEEPALIVEs; a third of the negotiated hold time if that is shorter.
     pub(crate) keepalive: Duration,
+    /// How long to wait for a silent peer, if no timer is configured. The peer's own hold time limits it.
+    pub(crate) patience: Option<Duration>,
+    /// What is proposed instead of `hold_time` since the peer has rejected that.
+    pub(crate) fallback_hold_time: Option<Duration>,
     /// The address families advertised in the OPEN.
     pub(crate) families: BTreeSet<Family>,
     /// Whether to reject a peer that does not support all of `families` (RFC 5492 §5).

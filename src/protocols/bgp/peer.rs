@@ -158,7 +158,8 @@ impl Peer {
         Ok(Self {
             local_as: fsm_config.local_as,
             ibgp: fsm_config.is_ibgp(),
-            conflict: Conflict::new(Duration::from_secs(fsm_config.hold_time.into())),
+            // A predecessor with default timers has offered a hold time as long as the patience.
+            conflict: Conflict::new(fsm_config.patience.unwrap_or(fsm_config.first_hold_time())),
             fsm,
             rotation: Rotation::new(settings.password.clone()),
             dialer: Dialer::new(target, &settings)?,

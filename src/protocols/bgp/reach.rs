@@ -13,11 +13,13 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::error::Error;
+use super::fsm::hold_seconds;
 use super::other_speaker::{self, Endpoints, OtherSpeaker};
 use super::settings::{PeerSettings, SpeakerConfig};
 use super::socket::{STEP_CONNECT, STEP_FIND_ROUTE};
 use super::{BGP_PORT, Mismatch};
-use vipcast_wire::bgp::{Inbox, MAX_LEN, Message, Notification, Outgoing, Session, decode, encode};
+use vipcast_base::peer::LAST_FALLBACK_HOLD_TIME;
+use vipcast_wire::bgp::{Inbox, MAX_LEN, Message, Notification, Open, Outgoing, Session, decode, encode};
 
 /// How far an attempt goes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -120,6 +122,8 @@ async fn classify_connection(
     let mut inbox = Inbox::default();
     let mut asn = None;
     let mut may_send_open = probe == Probe::Open;
+    // With the default timers, it only matters whether any offer is accepted. A rejection can make a router back off.
+    let hold_time = if config.patience.is_some() { LAST_FALLBACK_HOLD_TIME } else { config.hold_time };
     loop {
         let message = match timeout(MESSAGE_TIMEOUT, read_message(&mut stream, &mut inbox)).await {
             Ok(Ok(message)) => message,
@@ -129,7 +133,7 @@ async fn classify_connection(
         };
         let is_first_open = match message {
             Some(Message::Notification(notification)) => {
-                return Ok(match Mismatch::reported_by(&notification, config.local_as, &peer.families) {
+                return Ok(match Mismatch::reported_by(&notification, config.local_as, hold_time, &peer.families) {
                     Some(mismatch) if probe == Probe::Open => Reach::Mismatch(mismatch),
                     Some(_) | None => Reach::Rejects(notification),
                 });
@@ -146,7 +150,7 @@ async fn classify_connection(
         }
         if may_send_open {
             may_send_open = false;
-            let open = Outgoing::Open(config.fsm_config(peer, 0).open());
+            let open = Outgoing::Open(Open { hold_time: hold_seconds(hold_time), ..config.fsm_config(peer, 0).open() });
             stream.write_all(&encode(&open, &Session::default())).await?;
         }
     }

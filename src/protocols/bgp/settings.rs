@@ -22,6 +22,8 @@ pub struct SpeakerConfig {
     pub hold_time: Duration,
     /// The maximum interval between KEEPALIVEs.
     pub keepalive: Duration,
+    /// How long this node waits for a silent router, if no timer is configured.
+    pub patience: Option<Duration>,
     /// The port for incoming connections. Zero selects a free port.
     pub listen_port: u16,
     /// The configured peers.
@@ -32,10 +34,11 @@ impl SpeakerConfig {
     /// The settings as they apply to the session with `peer`, without peers.
     pub(super) fn for_peer(&self, peer: &PeerSettings) -> Self {
         let from_flags = Self { peers: Vec::new(), ..*self };
-        let Some(SpeakerOverrides { local_as, router_id, hold_time, keepalive, .. }) = peer.overrides else {
+        let Some(SpeakerOverrides { local_as, router_id, hold_time, keepalive, patience, .. }) = peer.overrides else {
             return from_flags;
         };
-        Self { local_as, router_id: router_id.unwrap_or(self.router_id), hold_time, keepalive, ..from_flags }
+        let router_id = router_id.unwrap_or(self.router_id);
+        Self { local_as, router_id, hold_time, keepalive, patience, ..from_flags }
     }
 }
 

@@ -11,11 +11,14 @@ use super::{effects, enabled, fences, peers};
 use crate::options::{ARP, HOLD_TIME, KEEPALIVE, LISTEN_PORT, LOCAL_AS, ROUTER_ID, ROUTER_INTERFACE, STANDBY, Spec};
 use crate::scalar::decimal;
 use crate::{BgpConfig, PeerSettings, before_colon, peer};
-use vipcast_base::peer::{KEEPALIVES_PER_HOLD_TIME, MIN_HOLD_SECONDS};
+use vipcast_base::peer::{DEFAULT_HOLD_TIME, DEFAULT_KEEPALIVE, KEEPALIVES_PER_HOLD_TIME, MIN_HOLD_SECONDS};
 use vipcast_base::vip::Vip;
 
 /// The longest hold time (RFC 4271 §4.2).
 const MAX_HOLD_SECONDS: u64 = 65_535;
+/// kube-vip's timers. Each applies if only the other one is set.
+const KUBE_VIP_HOLD_SECONDS: u64 = 30;
+const KUBE_VIP_KEEPALIVE_SECONDS: u64 = 10;
 
 /// The BGP configuration.
 pub(super) fn parse_bgp(
@@ -41,7 +44,7 @@ pub(super) fn parse_bgp(
         );
     }
 
-    let Timers { hold_time, keepalive } = timers?;
+    let Timers { hold_time, keepalive, patience } = timers?;
     let listen_port = listen_port?;
     Ok(BgpConfig {
         is_on: enabled::has_bgp(reader),
@@ -50,6 +53,7 @@ pub(super) fn parse_bgp(
         router_interface: router_interface?,
         hold_time,
         keepalive,
+        patience,
         listen_port,
         // Standby routes need BGP, and with ARP only the leader may have the address.
         standby: standby? && enabled::has_bgp(reader) && !has_arp,
@@ -103,17 +107,25 @@ fn parse_router_id(reader: &mut Reader<'_>) -> Validated<Option<Ipv4Addr>> {
 struct Timers {
     hold_time: Duration,
     keepalive: Duration,
+    patience: Option<Duration>,
 }
 
 fn parse_timers(reader: &mut Reader<'_>) -> Validated<Timers> {
-    let hold = parse_hold_time(reader);
-    let keepalive: Validated<u64> = reader.number(&KEEPALIVE);
+    let has_hold_time = !reader.is_default(&HOLD_TIME);
+    let has_keepalive = !reader.is_default(&KEEPALIVE);
+    if !has_hold_time && !has_keepalive {
+        let patience = Some(Duration::from_secs(KUBE_VIP_HOLD_SECONDS));
+        return Ok(Timers { hold_time: DEFAULT_HOLD_TIME, keepalive: DEFAULT_KEEPALIVE, patience });
+    }
+
+    let hold = if has_hold_time { parse_hold_time(reader) } else { Ok(KUBE_VIP_HOLD_SECONDS) };
+    let keepalive = if has_keepalive { reader.number(&KEEPALIVE) } else { Ok(KUBE_VIP_KEEPALIVE_SECONDS) };
     let hold = hold?;
     let keepalive = keepalive?;
 
     // Without a hold timer, no interval is too long.
     let keepalive = if hold == 0 { keepalive } else { fit_keepalive_to_hold_time(reader, keepalive, hold)? };
-    Ok(Timers { hold_time: Duration::from_secs(hold), keepalive: Duration::from_secs(keepalive) })
+    Ok(Timers { hold_time: Duration::from_secs(hold), keepalive: Duration::from_secs(keepalive), patience: None })
 }
 
 /// The keepalive interval for a hold time other than zero. All values are in seconds.

@@ -111,12 +111,12 @@ fn bfd_option(reader: &Reader<'_>) -> &'static Spec {
 fn warn_of_slow_detection(reader: &mut Reader<'_>, config: &Config, lease: &LeaseConfig) {
     /// Detection times up to this many lease durations cause no warning.
     const MAX_LEASE_DURATIONS: u32 = 2;
-    // The operator has not tuned anything, so there is nothing to correct.
-    if reader.is_default(&HOLD_TIME) && reader.is_default(&LEASE_DURATION) {
+    // The operator has chosen no hold time, so there is nothing to correct.
+    if reader.is_default(&HOLD_TIME) {
         return;
     }
 
-    let detections = config.bgp.peers.iter().map(|peer| (peer.name(), node_detection(peer, config.bgp.hold_time)));
+    let detections = config.bgp.peers.iter().map(|peer| (peer.name(), node_detection(peer, &config.bgp)));
     let slowest = detections.max_by_key(|(_, detection)| detection.time);
     let Some((name, Detection { time, mechanism })) = slowest else { return };
     // Detection is unbounded only with a hold time of 0, which has its own warning.

@@ -189,22 +189,29 @@ options! { BGP_ROWS:
         .file_key("bgp.listenPort")
         .reloads(reload::bgp);
 
-        HOLD_TIME = value("bgpHoldTimer", &["bgp_hold_time"], "SECONDS", "BGP hold time: 0, or 3 to 65535")
-            .default("30")
-            .kube_vip_since("v0.7.0")
-            .file_key("bgp.holdTimeSeconds")
-            .file_type(ValueType::number(0, 65535))
-            .kube_vip_keys(&["bgpConfig.holdTime"])
-            .reloads(reload::bgp);
+        HOLD_TIME = value(
+            "bgpHoldTimer",
+            &["bgp_hold_time"],
+            "SECONDS",
+            "BGP hold time: 0, or 3 to 65535; 30 if only the keepalive interval is set",
+        )
+        .default("12")
+        .kube_vip_since("v0.7.0")
+        .differs("12 instead of 30 if no timer is set; 30 and then 90 are offered to a router that rejects it")
+        .file_key("bgp.holdTimeSeconds")
+        .file_type(ValueType::number(0, 65535))
+        .kube_vip_keys(&["bgpConfig.holdTime"])
+        .reloads(reload::bgp);
 
         KEEPALIVE = value(
             "bgpKeepAliveInterval",
             &["bgp_keepalive_interval"],
             "SECONDS",
-            "BGP keepalive interval; the default is capped at a third of the hold time",
+            "BGP keepalive interval; if only the hold time is set, a third of that and at most 10",
         )
-        .default("10")
+        .default("1")
         .kube_vip_since("v0.7.0")
+        .differs("1 instead of 10 if no timer is set")
         .number(0..=65535, "a number of seconds")
         .file_key("bgp.keepaliveSeconds")
         .kube_vip_keys(&["bgpConfig.keepaliveInterval"])

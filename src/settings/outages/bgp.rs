@@ -62,7 +62,7 @@ fn routers(config: &Config) -> Vec<Router> {
 /// The estimates if only the holder of `lease` advertises. Empty without peers.
 pub(super) fn with_election(config: &Config, lease: &LeaseConfig) -> Vec<OutageEstimate> {
     // The leader hands over only when its last session is down.
-    let detections = config.bgp.peers.iter().map(|peer| node_detection(peer, config.bgp.hold_time));
+    let detections = config.bgp.peers.iter().map(|peer| node_detection(peer, &config.bgp));
     let Some(local_detection) = detections.max_by_key(|detection| detection.time) else { return Vec::new() };
     ElectedBgp { lease, local_detection, standby: config.bgp.standby, routers: routers(config) }.outages()
 }
@@ -96,15 +96,22 @@ fn describe_remedies(config: &Config, has_local_daemon: bool) -> Option<String> 
 }
 
 /// How long clients wait after a power loss if routers cannot compare two nodes' MEDs, and which settings shorten that.
-/// `None` if the operator has chosen another fence or BFD, or if no route is elected.
-pub fn advise_on_med(config: &Config, has_local_daemon: bool) -> Option<(String, String)> {
+/// `None` if the operator has chosen another fence or BFD, or if no route is elected. `negotiated` is the longest hold
+/// time of the sessions, which exceeds the configured one after a fallback.
+pub fn advise_on_med(
+    config: &Config,
+    has_local_daemon: bool,
+    negotiated: Option<Duration>,
+) -> Option<(String, String)> {
     let elects_services = config.services.is_some() && !has_unelected_services(config);
     let has_elected_routes = config.election.is_some() || elects_services;
     let relies_on_med = config.bgp_fence == FenceMode::Med && config.origin_fence() == OriginFence::Off;
     if !has_elected_routes || !relies_on_med || has_bfd(config, has_local_daemon) {
         return None;
     }
-    Some((describe_wait(config, has_local_daemon)?, describe_remedies(config, has_local_daemon)?))
+    let mut effective = config.clone();
+    effective.bgp.hold_time = config.bgp.hold_time.max(negotiated.unwrap_or_default());
+    Some((describe_wait(&effective, has_local_daemon)?, describe_remedies(config, has_local_daemon)?))
 }
 
 /// What a failure that leaves a stale route costs in a fabric, where routers cannot compare MED. `None` without peers.

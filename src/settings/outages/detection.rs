@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use super::{Outage, ROUTER_SLACK, seconds};
-use crate::PeerSettings;
+use crate::{BgpConfig, PeerSettings};
 
-/// This node ends a silent session after exactly the hold time.
+/// This node ends a silent session after exactly the hold time, if that is configured.
 const LOCAL_SLACK: u32 = 1;
 
 /// The time and mechanism for detecting a failed path.
@@ -25,9 +25,11 @@ pub(crate) fn router_detection(peer: &PeerSettings, hold: Duration) -> Detection
 }
 
 /// How this node detects a failed path, assuming that the router's BFD uses the local receive interval and multiplier.
-pub(crate) fn node_detection(peer: &PeerSettings, hold: Duration) -> Detection {
+pub(crate) fn node_detection(peer: &PeerSettings, bgp: &BgpConfig) -> Detection {
     let bfd = peer.bfd.map(|bfd| bfd_detection(bfd.rx, bfd.multiplier));
-    fastest(bfd, hold_detection(hold, LOCAL_SLACK))
+    let Some(patience) = bgp.patience else { return fastest(bfd, hold_detection(bgp.hold_time, LOCAL_SLACK)) };
+    let mechanism = format!("its own hold timer of {}", seconds(patience));
+    fastest(bfd, Detection { time: Outage::AtMost(patience), mechanism })
 }
 
 fn bfd_detection(interval: Duration, multiplier: u8) -> Detection {

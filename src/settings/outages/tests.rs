@@ -18,6 +18,13 @@ fn worst(flags: &[(&str, &str)]) -> Vec<(Failure, Option<u128>)> {
 }
 
 #[test]
+fn the_advice_on_med_counts_a_hold_time_that_a_router_has_raised() {
+    let wait = |seconds| advise_on_med(&config(&[LEASE], &[]), false, Some(Duration::from_secs(seconds))).unwrap().0;
+    assert_eq!(wait(12), "up to 24.1 s (twice the hold time of 12 s)");
+    assert_eq!(wait(90), "up to 180.1 s (twice the hold time of 90 s)");
+}
+
+#[test]
 fn anycast_outages_depend_on_router_detection() {
     let detected = "routers detect it by twice the hold time of 9 s and use the other nodes";
     let row = |failure, worst, how: &str| (failure, Some(worst), how.to_owned());
@@ -51,7 +58,11 @@ fn the_lease_bounds_all_outages_but_a_silent_uplink() {
             row(Failure::Frozen, 5_300, format!("{lease}{wins}")),
             row(Failure::CutOff, 5_300, format!("{lease}{wins}")),
             row(Failure::NoCarrier, 600, format!("{handover}{wins}")),
-            row(Failure::UplinkSilent, 31_600, format!("detected by the hold time of 30 s, then {handover}{wins}")),
+            row(
+                Failure::UplinkSilent,
+                31_600,
+                format!("detected by its own hold timer of 30 s, then {handover}{wins}")
+            ),
             row(Failure::ApiLost, 1_550, format!("it withdraws 4 s after its last renewal; {lease}")),
             row(Failure::ServerDead, 5_500, checks),
         ]

@@ -72,10 +72,10 @@ fn with_start_the_file_overrides_flags() {
     assert_eq!(layered(&flags, &[]), (65002, 9, 1, vec![output.to_owned()]));
     let output = "--bgppeers (bgp_peers): is ignored: with `start`, the file takes precedence over flags and lists peers at \
          /f.yaml:6:10 bgp.peers";
-    assert_eq!(layered(&[("bgppeers", "10.0.0.8:1,10.0.0.9:1")], &[]), (65002, 30, 1, vec![output.to_owned()]));
+    assert_eq!(layered(&[("bgppeers", "10.0.0.8:1,10.0.0.9:1")], &[]), (65002, 12, 1, vec![output.to_owned()]));
     let output = "bgp_peers (--bgppeers): the peers of /f.yaml:6:10 bgp.peers are ignored: variables and flags take \
          precedence over the file";
-    assert_eq!(layered(&[], &[("bgp_peers", "10.0.0.8:1,10.0.0.9:1")]), (65002, 30, 2, vec![output.to_owned()]));
+    assert_eq!(layered(&[], &[("bgp_peers", "10.0.0.8:1,10.0.0.9:1")]), (65002, 12, 2, vec![output.to_owned()]));
 }
 
 #[test]

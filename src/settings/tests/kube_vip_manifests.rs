@@ -19,15 +19,6 @@ fn owned(lines: &[&str]) -> Vec<String> {
     lines.iter().map(|line| (*line).to_owned()).collect()
 }
 
-/// The warning about kube-vip's default hold time if the lease duration is set.
-fn slow(peer: &str) -> String {
-    format!(
-        "--bgpHoldTimer (bgp_hold_time): {peer}:179: a silent uplink failure is detected after 30 s, by the hold \
-         time of 30 s, which exceeds the lease of 5 s and, without heartbeats, causes an outage of up to 31.6 s; \
-         enable BFD for this peer, or use a hold time of 10 s or less"
-    )
-}
-
 /// v1.2.3's `manifest daemonset --bgp --controlplane --leaderElection`.
 const CURRENT: &[(&str, &str)] = &[
     ("vip_arp", "false"),
@@ -182,7 +173,7 @@ fn manifests_of_0_8() {
         ("prometheus_server", ":2112"),
     ];
     let notes = owned(&[]);
-    assert_eq!(outcome(Command::Manager, &variables), Ok((3, true, vec![slow("10.0.0.9")], notes)));
+    assert_eq!(outcome(Command::Manager, &variables), Ok((3, true, vec![], notes)));
 }
 
 /// v0.3.7's `args: [manager]`: without election it carries raft's variables, with BGP as well.
@@ -245,7 +236,7 @@ fn start_of_0_3() {
     let with = |more: &[(&'static str, &'static str)]| common.iter().chain(more).copied().collect::<Vec<_>>();
     assert_eq!(outcome(Command::Start, &with(&[("vip_arp", "true")])), Ok((0, true, vec![], vec![])));
     let bgp = with(&[("bgp_enable", "true"), ("bgp_peeraddress", "10.0.0.1"), ("bgp_peeras", "65001")]);
-    assert_eq!(outcome(Command::Start, &bgp), Ok((1, true, vec![slow("10.0.0.1")], vec![])));
+    assert_eq!(outcome(Command::Start, &bgp), Ok((1, true, vec![], vec![])));
 }
 
 /// Raft peers imply ARP mode, although no option enables it.

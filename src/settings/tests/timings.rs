@@ -38,9 +38,12 @@ fn a_hold_time_far_beyond_the_lease_is_named_with_the_worst_case() {
         )]
     };
     assert_eq!(warnings(&[LEASE, ("bgpHoldTimer", "11")], &[]), text("11 s", "12.6 s", "10 s", "5 s"));
-    assert_eq!(warnings(&[LEASE, ("leaseDuration", "6")], &[]), text("30 s", "31.6 s", "12 s", "6 s"));
-    let quiet: [&[(&str, &str)]; 5] = [
+    let configured = [LEASE, ("leaseDuration", "6"), ("bgpHoldTimer", "30")];
+    assert_eq!(warnings(&configured, &[]), text("30 s", "31.6 s", "12 s", "6 s"));
+    let quiet: [&[(&str, &str)]; 7] = [
         &[LEASE],
+        &[LEASE, ("leaseDuration", "5")],
+        &[LEASE, ("leaseDuration", "6")],
         &[LEASE, ("bgpHoldTimer", "10")],
         &[LEASE, ("leaseDuration", "15")],
         &[("bgpHoldTimer", "90")],

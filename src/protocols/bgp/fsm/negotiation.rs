@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::{Config, SEND_HOLD_WITHOUT_HOLD};
-use vipcast_base::peer::KEEPALIVES_PER_HOLD_TIME;
+use vipcast_base::peer::{KEEPALIVES_PER_HOLD_TIME, fallback_hold_time};
 use vipcast_wire::bgp::{AS_TRANS, Capability, Family, MULTIPROTOCOL, Notification, Open, Session, error};
 
 /// KEEPALIVEs are never sent more often than this (RFC 4271 §4.4), jitter included.
@@ -15,6 +15,11 @@ pub(super) const MIN_KEEPALIVE: Duration = Duration::from_secs(1);
 pub struct Negotiated {
     /// The shorter of both hold times; `None` is 0: no KEEPALIVEs and no hold timer.
     pub hold_time: Option<Duration>,
+    /// How long this node waits for the peer. Unlike in RFC 4271 §4.2, that can exceed a hold time that nobody has
+    /// configured. `None` if the hold time is zero.
+    pub patience: Option<Duration>,
+    /// The configured hold time, if the peer has rejected it.
+    pub rejected_hold_time: Option<Duration>,
     /// The KEEPALIVE interval before jitter, or `None` if the hold time is zero.
     pub keepalive: Option<Duration>,
     /// The negotiated address families.
@@ -28,7 +33,7 @@ pub struct Negotiated {
 impl Negotiated {
     /// The SendHoldTime: how long writes may stay blocked.
     pub(super) fn send_hold(&self) -> Duration {
-        self.hold_time.unwrap_or(SEND_HOLD_WITHOUT_HOLD)
+        self.patience.unwrap_or(SEND_HOLD_WITHOUT_HOLD)
     }
 }
 
@@ -41,21 +46,43 @@ impl Config {
         if self.offers_extended_next_hop() {
             capabilities.push(Capability::ExtendedNextHop);
         }
-        Open { asn: self.local_as, hold_time: self.hold_time, id: self.router_id, capabilities }
+        Open { asn: self.local_as, hold_time: hold_seconds(self.offered_hold_time()), id: self.router_id, capabilities }
+    }
+
+    /// Raises the hold time of later OPENs after Unacceptable Hold Time. Returns whether a longer one was left.
+    ///
+    /// The offer is never lowered again, because each rejection would delay a session: by a minute with BIRD.
+    pub(super) fn raise_hold_time(&mut self) -> bool {
+        let Some(next) = fallback_hold_time(self.offered_hold_time()) else { return false };
+        self.fallback_hold_time = Some(next);
+        true
+    }
+
+    fn offered_hold_time(&self) -> Duration {
+        self.fallback_hold_time.unwrap_or(self.first_hold_time())
+    }
+
+    pub(in crate::bgp) fn first_hold_time(&self) -> Duration {
+        Duration::from_secs(self.hold_time.into())
     }
 
     /// Negotiates the session parameters, or returns the NOTIFICATION that rejects the peer's OPEN.
     pub(super) fn negotiate(&self, open: &Open) -> Result<Negotiated, Notification> {
         self.validate_open(open)?;
         // RFC 4271 §4.2: the smaller Hold Time applies, and zero disables the timers.
-        let hold_time = self.hold_time.min(open.hold_time);
-        let hold_time = if hold_time == 0 { None } else { Some(Duration::from_secs(hold_time.into())) };
+        let peer_hold_time = Duration::from_secs(open.hold_time.into());
+        let hold_time = self.offered_hold_time().min(peer_hold_time);
+        let hold_time = if hold_time.is_zero() { None } else { Some(hold_time) };
+        let patience = hold_time.map(|hold| self.patience.unwrap_or(hold).clamp(hold, peer_hold_time));
+        let is_setting_rejected = self.patience.is_none() && self.fallback_hold_time.is_some();
         let families = families_of(open).intersection(&self.families).copied().collect();
         let four_octet_as = open.capabilities.iter().any(|c| matches!(c, Capability::FourOctetAs(_)));
         // RFC 4271 §4.4: at most a third of the Hold Time.
         let keepalive = hold_time.map(|hold| (hold / KEEPALIVES_PER_HOLD_TIME).min(self.keepalive).max(MIN_KEEPALIVE));
         Ok(Negotiated {
             hold_time,
+            patience,
+            rejected_hold_time: is_setting_rejected.then_some(self.first_hold_time()),
             keepalive,
             families,
             extended_next_hop: self.offers_extended_next_hop()
@@ -100,6 +127,11 @@ impl Config {
     fn offers_extended_next_hop(&self) -> bool {
         self.extended_next_hop && self.families.contains(&Family::Ipv4Unicast)
     }
+}
+
+/// The Hold Time field of an OPEN.
+pub(in crate::bgp) fn hold_seconds(hold_time: Duration) -> u16 {
+    u16::try_from(hold_time.as_secs()).unwrap_or(u16::MAX)
 }
 
 /// The families that the sender supports: only IPv4 unicast if it sent no Multiprotocol capability (RFC 4760 §8).

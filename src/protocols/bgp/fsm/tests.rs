@@ -9,6 +9,7 @@ use super::*;
 use vipcast_wire::bgp::{Capability, Open, Outcome, ReceivedUpdate, error};
 
 mod families;
+mod hold_time;
 mod pair;
 mod peering;
 mod random;
@@ -39,6 +40,8 @@ fn config() -> Config {
         peer_as: Some(65000),
         hold_time: 9,
         keepalive: secs(3),
+        patience: None,
+        fallback_hold_time: None,
         families: both(),
         require_families: false,
         extended_next_hop: false,
@@ -66,6 +69,8 @@ fn peer_open() -> Open {
 fn negotiated() -> Negotiated {
     Negotiated {
         hold_time: Some(HOLD),
+        patience: Some(HOLD),
+        rejected_hold_time: None,
         keepalive: Some(secs(3)),
         families: [Family::Ipv4Unicast].into(),
         extended_next_hop: false,

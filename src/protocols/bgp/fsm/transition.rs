@@ -169,7 +169,7 @@ impl Fsm {
             Input::Down(reason) => self.on_connection_lost(now, FROM, reason),
             Input::Malformed(notification) => self.close_with_error(now, FROM, notification),
             Input::Received(Message::Keepalive) => {
-                timers.hold = negotiated.hold_time.map(|hold| now + hold);
+                timers.hold = negotiated.patience.map(|patience| now + patience);
                 self.push_action(Action::Up(negotiated.clone()));
                 let up = SessionState::Established { negotiated, timers, since: now };
                 self.enter(FROM, up, Reason::KeepaliveReceived)
@@ -266,7 +266,7 @@ impl Fsm {
         self.push_action(Action::Send(Outgoing::Keepalive));
         let timers = Timers {
             // Even with a zero hold time, the peer's KEEPALIVE must arrive eventually.
-            hold: Some(now + negotiated.hold_time.unwrap_or(OPEN_TIMEOUT)),
+            hold: Some(now + negotiated.patience.unwrap_or(OPEN_TIMEOUT)),
             keepalive: self.next_keepalive(now, &negotiated),
             send: None,
         };
@@ -328,6 +328,12 @@ impl Fsm {
     /// Handles a received NOTIFICATION, which is never answered, even if invalid (RFC 4271 §6.4).
     fn on_notification(&mut self, now: Instant, from: StateName, notification: Notification) -> SessionState {
         self.push_action(Action::Close(Close::Drop));
+        if notification.error() == error::UNACCEPTABLE_HOLD_TIME {
+            let has_new_offer = self.config.raise_hold_time();
+            if has_new_offer {
+                self.reset_backoff();
+            }
+        }
         self.retry_after_failure(now, from, Reason::Received(notification))
     }
 
@@ -429,7 +435,7 @@ struct EstablishedState {
 impl EstablishedState {
     /// Restarts the HoldTimer.
     fn restart_hold_timer(mut self, now: Instant) -> SessionState {
-        self.timers.hold = self.negotiated.hold_time.map(|hold| now + hold);
+        self.timers.hold = self.negotiated.patience.map(|patience| now + patience);
         self.into()
     }
 }

@@ -43,6 +43,7 @@ impl Port {
             router_id: Ipv4Addr::new(10, 0, 0, 1),
             hold_time: Duration::from_secs(90),
             keepalive: Duration::from_secs(30),
+            patience: None,
             listen_port: self.at(V4).port(),
             peers: peers.to_vec(),
         }

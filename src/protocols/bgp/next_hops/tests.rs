@@ -12,6 +12,8 @@ fn settings() -> PeerSettings {
 fn negotiated(extended_next_hop: bool) -> Negotiated {
     Negotiated {
         hold_time: None,
+        patience: None,
+        rejected_hold_time: None,
         keepalive: None,
         families: BTreeSet::new(),
         extended_next_hop,

@@ -86,6 +86,11 @@ impl Conflict {
         }
     }
 
+    /// Notes the hold time of a session, which a fallback can have raised.
+    pub(super) fn allow_for(&mut self, hold_time: Duration) {
+        self.stale_session_time = self.stale_session_time.max(hold_time);
+    }
+
     pub(super) const fn is_blocked(&self) -> bool {
         self.block.is_some()
     }

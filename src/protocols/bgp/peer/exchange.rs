@@ -32,8 +32,9 @@ impl Peer {
         let Some(next_hops) = self.next_hops(side, negotiated) else { return };
         let loopback_next_hop = self.allows_loopback_next_hop(side);
         let Link::Connected(link) = &mut self.links[side] else { return };
-        // The TCP timeout now follows the hold time. If this fails, the timeout from the setup stays in force.
-        let _ = socket::set_user_timeout(link.connection.stream(), user_timeout(negotiated.hold_time));
+        // The TCP timeout now follows the hold timer. If this fails, the timeout from the setup stays in force.
+        let _ = socket::set_user_timeout(link.connection.stream(), user_timeout(negotiated.patience));
+        self.conflict.allow_for(negotiated.hold_time.unwrap_or_default());
 
         let adj_out = link.adj_out.insert(AdjOut::new(Profile {
             peer: self.settings.host.clone(),

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use ipnetwork::IpNetwork;
 
@@ -30,6 +31,8 @@ pub(super) struct Reporter {
     repeated_failure: RepeatedFailure,
     /// The address families in the last OPEN that was sent.
     offered: BTreeSet<Family>,
+    /// The hold time in that OPEN.
+    offered_hold_time: Duration,
 }
 
 impl Reporter {
@@ -39,6 +42,7 @@ impl Reporter {
             status,
             repeated_failure: RepeatedFailure::default(),
             offered: BTreeSet::new(),
+            offered_hold_time: Duration::ZERO,
         }
     }
 
@@ -58,7 +62,9 @@ impl Reporter {
             return self.traffic.remote_id().filter(|id| !id.is_unspecified()).map(Mismatch::SameRouterId);
         }
         let Reason::Received(notification) = reason else { return None };
-        Mismatch::reported_by(notification, local_as, &self.offered)
+        let mismatch = Mismatch::reported_by(notification, local_as, self.offered_hold_time, &self.offered)?;
+        // The router may accept the next offer.
+        if mismatch.next_hold_time().is_some() { None } else { Some(mismatch) }
     }
 
     pub(super) fn log_transition(&mut self, transition: &Transition, settings: &PeerSettings) {
@@ -178,6 +184,7 @@ impl Reporter {
     pub(super) fn record_sent(&mut self, now: Instant, message: &Outgoing, settings: &PeerSettings) {
         if let Outgoing::Open(open) = message {
             self.offered = families_of(open);
+            self.offered_hold_time = Duration::from_secs(open.hold_time.into());
         }
         if let Outgoing::Notification(notification) = message {
             let record = StatusMessage { at: now, text: notification.to_string() };

@@ -34,9 +34,11 @@ pub(super) fn peer_with(settings: PeerSettings, routes: publish::Receiver<RouteS
         router_id: Ipv4Addr::new(10, 0, 0, 1),
         hold_time: Duration::from_secs(90),
         keepalive: Duration::from_secs(30),
+        patience: None,
         listen_port: 0,
         peers: Vec::new(),
     };
+    let config = config.for_peer(&settings);
     let key = settings.key();
     let statuses = Statuses::new([(key.clone(), PeerStatus::unknown(clock::now(), false))].into());
     let context = PeerContext {
@@ -390,12 +392,30 @@ async fn a_mismatch_is_explained_and_shown_until_a_session_is_established() {
 }
 
 #[tokio::test]
+async fn with_default_timers_the_tcp_timeout_follows_the_patience() {
+    let overrides = SpeakerOverrides {
+        local_as: LOCAL_AS,
+        router_id: None,
+        hold_time: Duration::from_secs(12),
+        keepalive: Duration::from_secs(1),
+        patience: Some(Duration::from_secs(30)),
+        graceful_restart: false,
+    };
+    for (router_hold_time, seconds) in [(180, 27), (10, 9)] {
+        let mut session = Connected::open("127.0.0.1", Side::Outgoing, |peer| peer.overrides = Some(overrides)).await;
+        session.establish(router_hold_time).await;
+        assert_eq!(session.socket().tcp_user_timeout().unwrap(), Some(Duration::from_secs(seconds)));
+    }
+}
+
+#[tokio::test]
 async fn only_a_declared_peer_prefers_an_ipv4_next_hop_to_an_extended_one() {
     let overrides = SpeakerOverrides {
         local_as: LOCAL_AS,
         router_id: None,
         hold_time: HOUR,
         keepalive: HOUR,
+        patience: None,
         graceful_restart: false,
     };
     for overrides in [None, Some(overrides)] {

@@ -12,7 +12,15 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 
 fn config() -> SpeakerConfig {
     let router_id = Ipv4Addr::new(10, 0, 0, 1);
-    SpeakerConfig { local_as: 65001, router_id, hold_time: TIMEOUT, keepalive: TIMEOUT, listen_port: 0, peers: vec![] }
+    SpeakerConfig {
+        local_as: 65001,
+        router_id,
+        hold_time: TIMEOUT,
+        keepalive: TIMEOUT,
+        patience: None,
+        listen_port: 0,
+        peers: vec![],
+    }
 }
 
 fn router() -> (TcpListener, PeerSettings) {

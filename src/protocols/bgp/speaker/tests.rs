@@ -123,6 +123,7 @@ pub(super) fn config(peers: Vec<PeerSettings>) -> SpeakerConfig {
         router_id: Ipv4Addr::new(10, 0, 0, 1),
         hold_time: Duration::from_secs(90),
         keepalive: Duration::from_secs(30),
+        patience: None,
         listen_port: 0,
         peers,
     }

@@ -43,7 +43,7 @@ fn the_example_of_the_reference_on_three_nodes() {
         (config.interface.as_deref(), config.bgp.local_as, config.log.level),
         (Some("lo"), 65000, LogLevel::Info)
     );
-    assert_eq!((config.bgp.hold_time, config.election.is_some()), (Duration::from_secs(9), true));
+    assert_eq!((config.bgp.hold_time, config.election.is_some()), (Duration::from_secs(12), true));
     assert!(config.depends_on_labels);
 
     let config = on("/f.yaml", EXAMPLE, "cp-3", Some(&[(RACK, "r2")])).unwrap().config;
@@ -67,7 +67,7 @@ fn labels_that_are_not_known_yet_are_waited_for() {
         (config.is_learned(), config.is_complete(&RuntimeInputs::default()), config.bgp.peers.len()),
         (true, false, 0)
     );
-    let output = "/f.yaml:36:5 overrides[0]: selects nodes by label, and this node's labels are not known yet";
+    let output = "/f.yaml:35:5 overrides[0]: selects nodes by label, and this node's labels are not known yet";
     assert_eq!(lines(&warnings), vec![output]);
 }
 

@@ -60,6 +60,8 @@ fn generate_pod(cluster: &Cluster) -> Result<Value> {
         --localAS 65000 --bgppeers 10.77.0.1:65001::false --peerAddress 10.77.0.2 --peerAS 65002";
     let mut args: Vec<&str> = command.split_whitespace().collect();
     args.extend(["--peerPass", PASSWORD, "--bgpPeerOptions", "10.77.0.1;bfd"]);
+    // This gives the daemon a finding, which `check` must quote.
+    args.extend(["--bgpHoldTimer", "30"]);
     let (yaml, output) = run(&cluster.site.lab.ops, &args)?;
 
     let shows_password = yaml.contains(PASSWORD_FRAGMENT) || output.contains(PASSWORD_FRAGMENT);
@@ -147,11 +149,11 @@ fn check_inside_pod(pod: &Pod) -> Result<()> {
     let args = ["--bgp", "--leaderElection", "--interface=lo", "--address=10.88.0.40", "--bgppeers=10.77.0.1:65001"];
     let command = [&["/vipcast", "check"][..], &args].concat();
 
-    // The daemon warns about its default hold time. That makes the command fail, and the error carries its output.
+    // The daemon warns about its long hold time. That makes the command fail, and the error carries its output.
     let output = wait::until("the check to quote the daemon's finding", TIMEOUT, || {
         let result = pod.kubelet.exec(&pod.process, &command);
         let output = result.err().context("the check has passed")?.to_string();
-        ensure!(output.contains("and reports --bgpHoldTimer"), "the output is {output}");
+        ensure!(output.contains("and reports bgp_hold_time (--bgpHoldTimer)"), "the output is {output}");
         Ok(output)
     })?;
     ensure!(output.contains("has a session with the running vipcast"), "the output is {output}");

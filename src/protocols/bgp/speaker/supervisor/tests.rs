@@ -66,10 +66,18 @@ async fn a_peer_that_cannot_be_started_fails_a_reload_but_only_itself_if_it_is_d
     assert!(matches!(supervisor.configure(config(vec![peer.clone()])).await, Err(Error::Timer(..))));
     assert!(supervisor.statuses.get().is_empty());
 
-    let SpeakerConfig { local_as, hold_time, keepalive, .. } = config(Vec::new());
+    let SpeakerConfig { local_as, hold_time, keepalive, patience, .. } = config(Vec::new());
     let (name, settings) = ("a".into(), peer.clone());
-    let declared =
-        DeclaredPeer { name, settings, local_as, router_id: None, hold_time, keepalive, graceful_restart: false };
+    let declared = DeclaredPeer {
+        name,
+        settings,
+        local_as,
+        router_id: None,
+        hold_time,
+        keepalive,
+        patience,
+        graceful_restart: false,
+    };
     supervisor.declare(vec![declared]).await;
     let problem = supervisor.problems.get()["a"].to_string();
     assert!(problem.contains("Too many open files"), "{problem}");

@@ -19,6 +19,7 @@ fn declared(name: &str, listener: &TcpListener) -> DeclaredPeer {
         router_id: None,
         hold_time: Duration::from_secs(90),
         keepalive: Duration::from_secs(30),
+        patience: None,
         graceful_restart: false,
     }
 }
