@@ -1,7 +1,7 @@
 #!/bin/sh
 # Prints the RBAC objects and control-plane DaemonSet for the server/manifests directory of k3s or RKE2.
 # Arguments are passed to `vipcast manifest`. The interface lo selects BGP; any other selects ARP:
-#   vipAddress=10.88.0.40 vipInterface=lo sh k3s.sh --localAS 65000 --bgppeers 10.77.0.1:65001 --bgpHoldTimer 9
+#   vipAddress=10.88.0.40 vipInterface=lo sh k3s.sh --localAS 65000 --bgppeers 10.77.0.1:65001 --bgpPeerOptions '*;bfd'
 #   vipAddress=192.168.0.75 vipInterface=ens192 sh k3s.sh
 #
 # The default lease does not outlast an election in their etcd. The pods therefore get the timers for slow disks, unless

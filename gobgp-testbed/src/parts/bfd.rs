@@ -23,6 +23,11 @@ pub struct Bfd {
     pub multiplier: u8,
 }
 
+impl Bfd {
+    /// The defaults of vipcast and FRR.
+    pub const DEFAULT: Self = Self { tx: 300, rx: 300, multiplier: 3 };
+}
+
 /// A BFD session as reported by the router.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Session {

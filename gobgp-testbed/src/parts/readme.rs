@@ -10,11 +10,20 @@ use anyhow::{Context, Result};
 use super::router::RouterKind;
 use crate::lab::Net;
 
-/// The router that the adapted commands peer with. It is also the client's gateway.
+/// The router that the adapted commands peer with. It is also the client's gateway, and has no BFD.
 pub const ROUTER: RouterKind = RouterKind::Bird;
 
 /// The host number at which the documented pools start.
 pub const FIRST_POOL_HOST: u8 = 200;
+
+/// The option with which the documented commands enable BFD.
+const BFD_OPTION: &str = " --bgpPeerOptions '*;bfd'";
+
+/// Omits BFD from a documented command, as the guide advises for a router without it.
+#[must_use]
+pub fn without_bfd(command: &str) -> String {
+    command.replace(BFD_OPTION, "")
+}
 
 /// Moves the documented pools for ARP, and the addresses in them, into the lab's LAN.
 #[must_use]
@@ -54,7 +63,7 @@ pub fn manifest_command(arguments: &[&str], vip: IpAddr) -> Result<String> {
 fn find_and_adapt_command(text: &str, arguments: &[&str], vip: IpAddr) -> Option<String> {
     // Join the lines of each command.
     let text = text.replace("\\\n", " ").replace("&&\n", "&& ").replace("|\n", "| ");
-    let command = text.lines().find(|line| is_manifest_command_with(line, arguments))?;
+    let command = without_bfd(text.lines().find(|line| is_manifest_command_with(line, arguments))?);
 
     let mut adapted_tokens = Vec::new();
     let mut previous = "";

@@ -4,6 +4,7 @@ use std::net::Ipv4Addr;
 
 use super::{Generation, Neighbor, RouterKind};
 use crate::lab::{Net, node_address, node_numbers};
+use crate::parts::bfd::Bfd;
 
 /// The well-known TCP port of BGP.
 pub(crate) const BGP_PORT: u16 = 179;
@@ -98,6 +99,15 @@ impl RouterConfig {
             restarts_gracefully: false,
             text: None,
         }
+    }
+
+    /// Enables BFD for all neighbors. With a literal `text`, that only starts FRR's bfdd.
+    #[must_use]
+    pub fn with_bfd(mut self) -> Self {
+        for neighbor in &mut self.neighbors {
+            neighbor.bfd = Some(Bfd::DEFAULT);
+        }
+        self
     }
 
     /// The keepalive interval.

@@ -1,6 +1,7 @@
 //! Runs the router configurations and the Calico guide of docs/configure/routers.md.
 
 use std::net::Ipv4Addr;
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
@@ -8,6 +9,7 @@ use crate::cluster::Cluster;
 use crate::events::event;
 use crate::expect::{PREFIX6, peer_name};
 use crate::lab::{NODE_AS, Net, VIP, VIP6, node_address, node_address6, node_ipv4};
+use crate::parts::bfd;
 use crate::parts::readme::repository_file;
 use crate::parts::router::{Neighbor, RouterConfig, RouterKind};
 use crate::site::{PREFIX, Site};
@@ -32,6 +34,10 @@ const POOL_ADDRESS: &str = "10.88.1.1";
 const FOREIGN_IPV4: &str = "10.99.0.1";
 const FOREIGN_IPV6: &str = "fd99::1";
 
+/// The routers whose documented configuration has BFD, and the detection time that the manual gives.
+const BFD_ROUTERS: [RouterKind; 2] = [RouterKind::Frr, RouterKind::Bird];
+const BFD_DETECTION: Duration = Duration::from_millis(900);
+
 /// Starts each router with its documented configuration. It must accept both VIPs and filter out other addresses.
 pub(super) fn configurations(site: &mut Site) -> Result<()> {
     let text = repository_file(PAGE)?;
@@ -40,10 +46,12 @@ pub(super) fn configurations(site: &mut Site) -> Result<()> {
         site.spec(1, &[]).flag("address", format!("{VIP},{VIP6},{POOL_ADDRESS},{FOREIGN_IPV4},{FOREIGN_IPV6}"));
     for (title, kind) in ROUTERS {
         let block = first_block(&text, title).with_context(|| format!("{PAGE} has no configuration for {title}"))?;
-        routers.push(site.router(kind, RouterConfig { text: Some(block.to_owned()), ..RouterConfig::new(kind) })?);
+        let conf = RouterConfig { text: Some(block.to_owned()), ..RouterConfig::new(kind) };
+        routers.push(site.router(kind, if BFD_ROUTERS.contains(&kind) { conf.with_bfd() } else { conf })?);
         spec = spec.plain_peer(kind.address(), ROUTERS_AS);
     }
 
+    let spec = spec.without("bgpHoldTimer").without("bgpKeepAliveInterval").flag("bgpPeerOptions", "*;bfd");
     let vipcast = site.vipcast(1, &spec)?;
     for router in &routers {
         router.wait_best(PREFIX, node_address(1), TIMEOUT)?;
@@ -57,6 +65,11 @@ pub(super) fn configurations(site: &mut Site) -> Result<()> {
             let paths = router.paths(&prefix)?;
             ensure!(paths.is_empty(), "{} accepted {paths:?}", router.kind());
         }
+    }
+
+    for router in routers.iter().filter(|router| BFD_ROUTERS.contains(&router.kind())) {
+        let is_fast = |session: &bfd::Session| session.is_up() && session.detection_time == BFD_DETECTION;
+        router.wait_bfd(node_address(1), "up", TIMEOUT, is_fast)?;
     }
     Ok(())
 }

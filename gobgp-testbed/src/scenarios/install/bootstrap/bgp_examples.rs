@@ -66,7 +66,7 @@ fn use_password_and_multihop(site: &mut Site, machine: &Node) -> Result<()> {
     let lines = blocks(PAGE, MULTIHOP, "text")?.concat().replace("10.80.0.254", &Net::Far.v4(MIDDLE).to_string());
     let paragraphs: Vec<&str> = lines.split("# ").skip(1).filter_map(|part| Some(part.split_once('\n')?.1)).collect();
     let [frr, frr_top, bird, bird_top] = paragraphs[..] else { bail!("expected four groups of lines in {lines}") };
-    let bird = insert(&usual_config(RouterKind::Bird)?, "  hold time", bird)? + bird_top;
+    let bird = insert(&usual_config(RouterKind::Bird)?, "  error wait", bird)? + bird_top;
     let frr = insert(&usual_config(RouterKind::Frr)?, " bgp listen", &frr.replace(PASSWORD, NEW_PASSWORD))? + frr_top;
 
     let probe = Probe::start(&client, VIP.into(), PING_INTERVAL)?;
@@ -124,10 +124,12 @@ fn insert(config: &str, next: &str, lines: &str) -> Result<String> {
     Ok(format!("{before}{lines}{next}{after}"))
 }
 
-/// Starts a router, and waits until it has the VIP's route, and the node's status shows the session.
+/// Starts a router, and waits until it has the VIP's route and BFD, and the node's status shows the session.
 fn start_router(site: &mut Site, machine: &Node, host: &Host, kind: RouterKind, config: String) -> Result<Rc<Router>> {
-    let router = site.router_on(host, kind, RouterConfig { text: Some(config), ..RouterConfig::new(kind) })?;
+    let router =
+        site.router_on(host, kind, RouterConfig { text: Some(config), ..RouterConfig::new(kind).with_bfd() })?;
     router.wait_best(PREFIX, node_address(FIRST_NODE), POD_TIMEOUT)?;
+    router.wait_bfd(node_address(FIRST_NODE), "up", TIMEOUT, |session| session.is_up())?;
     wait::until("the status to show the session", TIMEOUT, || machine.run("vipcast status | grep Established"))?;
     Ok(router)
 }

@@ -52,7 +52,7 @@ pub(crate) fn run(site: &mut Site) -> Result<()> {
 fn options(addresses: &str, peers: &str) -> String {
     format!(
         "--interface lo --address {addresses} --controlplane --bgp --leaderElection --localAS {NODE_AS} \
-         --bgppeers {peers} --bgpHoldTimer 9"
+         --bgppeers {peers}"
     )
 }
 

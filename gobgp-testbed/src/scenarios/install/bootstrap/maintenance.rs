@@ -58,7 +58,7 @@ fn nodes() -> [IpAddr; 2] {
 }
 
 fn bgp_options(peers: &str) -> String {
-    format!("--addressRange {RANGE} --bgp --localAS {NODE_AS} --bgppeers {peers} --bgpHoldTimer 9")
+    format!("--addressRange {RANGE} --bgp --localAS {NODE_AS} --bgppeers {peers}")
 }
 
 fn peer() -> String {

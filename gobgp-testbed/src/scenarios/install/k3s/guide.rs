@@ -8,7 +8,7 @@ use crate::expect::VIP_ADDRESS;
 use crate::json::Lookup as _;
 use crate::lab::Net;
 use crate::lan;
-use crate::parts::readme::{ROUTER, adapt_range, repository_file};
+use crate::parts::readme::{ROUTER, adapt_range, repository_file, without_bfd};
 use crate::support::manifests::first_document;
 use crate::support::markdown::blocks;
 
@@ -63,7 +63,7 @@ fn bgp_example() -> Result<String> {
     let script = repository_file("docs/examples/k3s.sh")?;
     let example = script.lines().find(|line| line.contains("vipInterface=lo")).context("k3s.sh has no BGP example")?;
     let peer = format!("{}:{}", ROUTER.address(), ROUTER.asn());
-    Ok(example.trim_start_matches('#').replace("10.77.0.1:65001", &peer))
+    Ok(without_bfd(example).trim_start_matches('#').replace("10.77.0.1:65001", &peer))
 }
 
 /// The block of the README's quick start that contains `text`.

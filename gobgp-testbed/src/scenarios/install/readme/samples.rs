@@ -21,7 +21,10 @@ pub(super) fn start_and_compare(cluster: &mut Cluster, pod: &Value) -> Result<Ve
     let [node_sample, cluster_sample] = &blocks("README.md", "Quick start", "text")?[..] else {
         bail!("expected two samples in the README's quick start")
     };
-    let router = cluster.site.router(RouterKind::Gobgpd, RouterConfig::new(RouterKind::Gobgpd))?;
+    // The README's router has the address and the AS of the lab's GoBGP, and BFD.
+    let host = cluster.site.router_host(RouterKind::Gobgpd)?;
+    let conf = RouterConfig { asn: RouterKind::Gobgpd.asn(), ..RouterConfig::new(RouterKind::Bird).with_bfd() };
+    let router = cluster.site.router_on(&host, RouterKind::Bird, conf)?;
     let leader_kubelet = kubelet(cluster, LEADER)?;
     let leader = leader_kubelet.start(pod)?;
     cluster.wait_leader(TIMEOUT)?;
