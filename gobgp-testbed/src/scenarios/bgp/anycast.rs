@@ -30,7 +30,7 @@ fn kernel_hops(router: &Router) -> Result<BTreeSet<IpAddr>> {
 }
 
 /// Waits for equal-cost paths through exactly `nodes`. A forwarding router must also install all of them.
-fn wait_ecmp(router: &Router, nodes: &[u8]) -> Result<()> {
+pub(super) fn wait_ecmp(router: &Router, nodes: &[u8]) -> Result<()> {
     wait_equal(router, nodes)?;
     if router.kind().forwards() {
         let expected: BTreeSet<IpAddr> = nodes.iter().map(|number| node_address(*number)).collect();

@@ -8,6 +8,7 @@ mod coexistence;
 mod conformance;
 mod current_routers;
 mod decoders;
+mod default_timers;
 mod documented;
 mod encodings;
 mod graceful_restart;
@@ -166,6 +167,19 @@ pub(super) const SCENARIOS: &[Scenario] = &[
              accepts their routes",
         tags: Tags::full().one_per_cpu(),
         run: Run::Site(restarts::stalled_frr::run),
+    },
+    Scenario {
+        name: "10-default-timers",
+        description: "default timers outlast a stalled BIRD and a cut of 4 s, and routers drop a failed ECMP node within \
+                      12.4 s",
+        tags: Tags::full().one_per_cpu(),
+        run: Run::Site(default_timers::faults),
+    },
+    Scenario {
+        name: "10-minimum-hold-time",
+        description: "a router that rejects the hold time gets 30 s and then 90 s; a configured time causes a finding",
+        tags: Tags::full(),
+        run: Run::Site(default_timers::minimum_hold_time),
     },
     Scenario {
         name: "10-documented",
