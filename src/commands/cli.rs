@@ -13,8 +13,9 @@ pub(crate) mod manifest;
 mod processes;
 
 use std::io::{IsTerminal as _, Write as _, stderr, stdout};
+use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
-use std::process::ExitCode;
+use std::process::{Command, ExitCode};
 
 use crate::commands::preflight::{Layout, PreflightReport};
 use crate::daemon::reload::ConfigLoader;
@@ -167,9 +168,17 @@ fn run_daemon(args: DaemonArgs) -> Result<ExitCode, ConfigErrors> {
     let file = invocation.raw.file_path().map(Path::to_path_buf);
     let token_files = [&METAL_KEY_FILE, &PROVIDER_CONFIG].map(|spec| PathBuf::from(invocation.raw.get(spec).text));
     let loader = ConfigLoader::new(move |inputs| invocation.read(inputs));
-    let code = app::run(config, loader.with_file(file).with_token_files(token_files.into()));
+    let code = app::run(config, loader.with_file(file).with_token_files(token_files.into()), own_command());
     telemetry::flush();
     Ok(code)
+}
+
+/// This process's command line. With `/proc/self/exe` as the program, `ps` and `pkill` would know it as `exe`.
+fn own_command() -> Command {
+    let mut arguments = std::env::args_os();
+    let mut command = Command::new(std::env::current_exe().unwrap_or_default());
+    command.arg0(arguments.next().unwrap_or_default()).args(arguments);
+    command
 }
 
 /// Inside a daemon's container, `check` without options checks that daemon. `kubectl exec` passes on the daemon's

@@ -6,6 +6,8 @@ mod announcing;
 mod channels;
 mod cleanup;
 mod identifier;
+mod interface;
+mod restart;
 mod rlimit;
 mod shutdown;
 mod summary;
@@ -13,7 +15,7 @@ mod systemd;
 mod wiring;
 
 use std::net::IpAddr;
-use std::process::ExitCode;
+use std::process::{Command, ExitCode};
 use std::sync::Arc;
 
 use crate::daemon::checks::mounts::{MountTable, MountedFiles};
@@ -22,6 +24,8 @@ use crate::daemon::control::starting::WaitingNode;
 use crate::daemon::http::{self, Alive, NodeAddresses};
 use crate::daemon::reload::{ConfigLoader, ReloadInputs, startup};
 use crate::daemon::shutdown::{SignalStream, Signals, death_on_demand, die, hang_on_demand};
+use restart::Restart;
+use shutdown::Daemon;
 use vipcast_base::vip::Facts;
 use vipcast_host::listen::wildcard;
 use vipcast_host::net::{self, LinkWatch};
@@ -56,19 +60,28 @@ enum Error {
     NoRouterInterface { name: String },
     #[error("failed to detect the LAN interface: this host has no default route; set --interface (vip_interface)")]
     NoLanInterface,
+    #[error("failed to restart: {0}")]
+    Restart(std::io::Error),
     #[error("failed to {0}")]
     Store(#[from] store::OpenError),
     #[error(transparent)]
     Task(#[from] tasks::Error),
 }
 
-/// Runs the daemon until a signal stops it. `loader` rebuilds the configuration on reload.
-pub(crate) fn run(config: Config, loader: ConfigLoader) -> ExitCode {
+/// Why the running daemon shuts down.
+enum Ending {
+    Exit(Result<(), Error>),
+    Restart,
+}
+
+/// Runs the daemon until a signal stops it. `loader` rebuilds the configuration on reload, and `own_command` replaces the
+/// process on a restart.
+pub(crate) fn run(config: Config, loader: ConfigLoader, own_command: Command) -> ExitCode {
     // The image runs the binary as /kube-vip. Set the name by which `ps` and `vipcast check` identify the process.
     let _ = rustix::thread::set_name(c"vipcast");
     rlimit::raise();
 
-    match run_on_runtime(config, loader) {
+    match run_on_runtime(config, loader, own_command) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             tracing::error!(event = "fatal", "{error}");
@@ -77,15 +90,15 @@ pub(crate) fn run(config: Config, loader: ConfigLoader) -> ExitCode {
     }
 }
 
-fn run_on_runtime(config: Config, loader: ConfigLoader) -> Result<(), Error> {
+fn run_on_runtime(config: Config, loader: ConfigLoader, own_command: Command) -> Result<(), Error> {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(WORKER_THREADS).enable_all().build()?;
-    let result = runtime.block_on(run_daemon(config, loader));
+    let result = runtime.block_on(run_daemon(config, loader, own_command));
     // Dropping the runtime would wait for blocking tasks, which may hang.
     runtime.shutdown_background();
     result
 }
 
-async fn run_daemon(config: Config, loader: ConfigLoader) -> Result<(), Error> {
+async fn run_daemon(config: Config, loader: ConfigLoader, own_command: Command) -> Result<(), Error> {
     let mut signals = Signals::new()?;
     let reload_signal = SignalStream::to_reload()?;
     let mut tasks = Tasks::default();
@@ -109,7 +122,7 @@ async fn run_daemon(config: Config, loader: ConfigLoader) -> Result<(), Error> {
         start_components(config, inputs, mounted, vips, &nodes, &mut tasks).await
     };
     // Providers may never respond, so a signal must be able to interrupt startup.
-    let mut daemon = tokio::select! {
+    let daemon = tokio::select! {
         started = startup => started?,
         signal = signals.next() => {
             tracing::info!(signal, event = "shutdown_before_start", "shutting down before startup completed");
@@ -122,26 +135,46 @@ async fn run_daemon(config: Config, loader: ConfigLoader) -> Result<(), Error> {
     systemd::ready(&mut tasks);
     tokio::spawn(memory::release_after_changes());
 
-    let result = tokio::select! {
+    match wait_for_ending(&daemon, &mut signals, &mut tasks).await {
+        Ending::Exit(result) => {
+            systemd::stopping();
+            tokio::spawn(signals.exit_at_next());
+            shut_down(daemon, tasks).await;
+            result
+        }
+        Ending::Restart => {
+            let restart = Restart::begin(signals);
+            shut_down(daemon, tasks).await;
+            restart.finish(own_command).map_err(Error::Restart)
+        }
+    }
+}
+
+async fn wait_for_ending(daemon: &Daemon, signals: &mut Signals, tasks: &mut Tasks) -> Ending {
+    tokio::select! {
         signal = signals.next() => {
             tracing::info!(
                 signal,
                 event = "shutdown_started",
                 "shutting down gracefully; a second signal forces an immediate exit"
             );
-            Ok(())
+            Ending::Exit(Ok(()))
         }
         error = tasks.next_failure() => {
             tracing::error!(event = "task_failed", "{error}");
-            Err(error.into())
+            Ending::Exit(Err(error.into()))
+        }
+        reason = daemon.restart.reason() => {
+            tracing::info!(reason, event = "restart_started", "restarting gracefully");
+            Ending::Restart
         }
         // These two inject faults in test builds, and never return.
-        () = hang_on_demand() => Ok(()),
-        () = exit_when_leading(daemon.facts.subscribe()) => Ok(()),
-    };
+        () = hang_on_demand() => Ending::Exit(Ok(())),
+        () = exit_when_leading(daemon.facts.subscribe()) => Ending::Exit(Ok(())),
+    }
+}
 
-    systemd::stopping();
-    tokio::spawn(signals.exit_at_next());
+async fn shut_down(mut daemon: Daemon, mut tasks: Tasks) {
     let return_path = daemon.return_path.take();
     daemon.shut_down(&mut tasks).await;
     // Replies need the return path until nothing attracts traffic.
@@ -150,7 +183,6 @@ async fn run_daemon(config: Config, loader: ConfigLoader) -> Result<(), Error> {
     }
     tasks.abort_all().await;
     tracing::info!(event = "shutdown_complete", "shutdown complete");
-    result
 }
 
 /// Waits for providers to complete the initial configuration, and returns it with a channel of their updates. Meanwhile

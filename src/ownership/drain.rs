@@ -43,6 +43,11 @@ impl DrainState {
         self.manual.is_some() || self.cordoned
     }
 
+    /// Whether a manual drain is requested that a restart would end.
+    pub fn is_temporary(&self) -> bool {
+        self.manual.is_some_and(|manual| !manual.persistent)
+    }
+
     /// Applies a change of the requests, and returns whether the state differs. The first request starts a new
     /// graceful shutdown period, and the end of the last one ends the drain.
     fn update(&mut self, at: Instant, change: impl FnOnce(&mut Self)) -> bool {

@@ -6,6 +6,7 @@ use futures::future::OptionFuture;
 use tokio::task::AbortHandle;
 
 use super::cleanup::Cleanup;
+use super::restart::RestartRequest;
 use vipcast_announcer::bgp::restart;
 use vipcast_announcer::return_path;
 use vipcast_announcer::unbinding::{is_foreign, is_unbinding};
@@ -71,6 +72,7 @@ pub(super) struct Daemon {
     /// Removed last, once nothing attracts traffic.
     pub(super) return_path: Option<return_path::Handle>,
     pub(super) cleanup: Cleanup,
+    pub(super) restart: RestartRequest,
 }
 
 impl Daemon {

@@ -6,11 +6,13 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use super::Error;
 use super::announcing::{AnnouncerHandles, start_announcer};
 use super::channels::{Channels, OtherSources};
 use super::cleanup::Cleanup;
+use super::restart::RestartRequest;
 use super::shutdown::{Daemon, GracefulRestart};
+use super::{Error, interface};
+use crate::daemon::checks::Checks;
 use crate::daemon::checks::mounts::MountedFiles;
 use crate::daemon::control::endpoints::serve_endpoints;
 use crate::daemon::control::running::RunningNode;
@@ -96,6 +98,7 @@ pub(super) async fn start_components(
     };
     let sources = channels.for_status(controller, &elections, conditions, others);
     let checks = channels.for_checks(targets.current.subscribe(), interface, sources.clone());
+    let restart = watch_for_restart(tasks, &checks);
     checks.start(tasks, api.map(|kubernetes| kubernetes.api.clone()), mounted);
     let node = record_history(tasks, &config, sources, kubernetes, speaker.clone(), drain_control, netlink_failures);
     tasks.spawn("status endpoints", serve_endpoints(&config, channels.for_endpoints(&config), node));
@@ -114,6 +117,7 @@ pub(super) async fn start_components(
         graceful_restart,
         return_path,
         cleanup: Cleanup { elastic_ips, labels_removed, hooks },
+        restart,
     })
 }
 
@@ -136,6 +140,17 @@ fn start_return_path(
     }
     let inputs = channels.for_return_path(controller.carried.subscribe());
     Some(return_path::start(tasks, inputs, interface, config.egress.fwmark_mask))
+}
+
+/// Watches the conditions under which a decision of the start must be made again.
+fn watch_for_restart(tasks: &mut Tasks, checks: &Checks) -> RestartRequest {
+    let restart = RestartRequest::default();
+    let Checks { config, links, sources, .. } = checks;
+    if interface::is_detected(&config.get()) {
+        let cause = interface::wait_for_lan(checks.interface.clone(), config.clone(), links.clone(), sources.clone());
+        tasks.spawn("interface watch", restart.after(cause));
+    }
+    restart
 }
 
 /// Starts the event history. Returns what the status endpoints serve.

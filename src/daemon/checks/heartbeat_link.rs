@@ -45,9 +45,6 @@ pub(crate) fn check(config: &Config, links: &Links, interface: &str, claims: &Se
     if numbered.is_none() {
         return Some(finding(Severity::Advice, remedy));
     }
-    if config.interface.is_none() {
-        remedy = format!("{remedy}; if vipcast started before {name} had the default route, a restart is enough");
-    }
     Some(finding(Severity::Warning, remedy))
 }
 
@@ -149,16 +146,15 @@ mod tests {
     }
 
     #[test]
-    fn services_on_another_link_get_its_name_and_the_offer_of_a_restart() {
+    fn services_on_another_link_get_its_name() {
         let found = finding(&services_config(), "eth0", &["eth1", "eth1", "none"]).unwrap();
         let message = "use eth0, but the Services are announced on eth1, so they miss a failure there; set --interface \
-                       (vip_interface) to eth1; if vipcast started before eth1 had the default route, a restart is \
-                       enough";
+                       (vip_interface) to eth1";
         assert_eq!((found.severity, found.message().as_str()), (Severity::Warning, message));
     }
 
     #[test]
-    fn a_configured_interface_needs_no_restart_and_several_links_keep_their_selection() {
+    fn several_links_keep_their_selection() {
         let config = Config { interface: Some("eth0".to_owned()), ..services_config() };
         let remedy = finding(&config, "eth0", &["spare", "eth1.7", "eth1"]).unwrap().remedy;
         assert_eq!(remedy, "set --interface (vip_interface) to eth1, and keep --serviceInterface auto");

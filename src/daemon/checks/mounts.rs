@@ -90,7 +90,7 @@ impl MountedFiles {
             let replaced = self.next_replaced().await;
             publisher.set(replaced.iter().map(|file| file.finding(&tolerated)).collect());
             // A restart would end this drain, and a drained node serves nothing.
-            if checks.sources.drains.get().manual.is_some_and(|drain| !drain.persistent) {
+            if checks.sources.drains.get().is_temporary() {
                 continue;
             }
 

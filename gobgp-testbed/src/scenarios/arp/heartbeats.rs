@@ -6,6 +6,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::{Value, json};
 
+use super::late_link::wait_start_on_lan;
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::heartbeats::{self, MAX_SUCCESSORS, Role};
@@ -47,8 +48,8 @@ fn wait_advice(cluster: &Cluster, number: u8, spec: &VipcastSpec, interface: &st
         finding(cluster, number, ELSEWHERE)?.context("it is absent")
     })?;
     let remedy = found.text_at("/remedy");
-    let is_complete = found.text_at("/cause").starts_with(&format!("use {interface},")) && remedy.contains("restart");
-    ensure!(is_complete && remedy.starts_with(REMEDY), "the finding is {found}");
+    let names_interface = found.text_at("/cause").starts_with(&format!("use {interface},"));
+    ensure!(names_interface && remedy.starts_with(REMEDY), "the finding is {found}");
 
     let node = cluster.site.node(number)?;
     let socket = vipcast::socket("vipcast", node);
@@ -89,14 +90,14 @@ pub(super) fn two_networks(cluster: &mut Cluster) -> Result<()> {
         nodes.start(&mut cluster.site, number, spec.clone())?;
         specs.push(spec);
     }
-    let [first, second, _] = &specs[..] else { bail!("expected three nodes") };
+    let [first, _, _] = &specs[..] else { bail!("expected three nodes") };
     expect_no_advice(cluster, &[1, 2, 3])?;
     cluster.site.node(2)?.ip(&format!("route add default via {}", Net::Data.v4(2)))?;
 
     let api = cluster.api(1)?;
     ready_service(&api, "web", lan_address(WEB_HOST), &[])?;
     wait_advice(cluster, 1, first, Net::Management.device())?;
-    wait_advice(cluster, 2, second, Net::Management.device())?;
+    wait_start_on_lan(nodes.vipcast(2)?)?;
     // `check` needs no running process for that.
     expect_check_advises(cluster, 1, first)?;
 
@@ -104,12 +105,9 @@ pub(super) fn two_networks(cluster: &mut Cluster) -> Result<()> {
     expect_no_advice(cluster, &[1, 2, 3])?;
     internal.delete()?;
 
-    // Each node follows its remedy.
-    for number in [1, 2] {
-        nodes.vipcast(number)?.terminate(TIMEOUT)?;
-    }
+    // n1 follows the remedy.
+    nodes.vipcast(1)?.terminate(TIMEOUT)?;
     nodes.start(&mut cluster.site, 1, first.clone().flag("interface", Net::Data.device()))?;
-    nodes.restart(&mut cluster.site, 2)?;
     expect_no_advice(cluster, &[1, 2, 3])?;
     let owner = wait_owner(cluster, lan_address(WEB_HOST))?;
     heartbeats::wait_ready(nodes.vipcast(owner)?, Role::ServiceOwner, MAX_SUCCESSORS, TIMEOUT).map(drop)

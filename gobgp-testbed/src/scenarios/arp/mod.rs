@@ -7,6 +7,7 @@ mod dual_stack;
 mod failover;
 mod fixture;
 mod heartbeats;
+mod late_link;
 mod links;
 mod renewal;
 mod with_bgp;
@@ -181,6 +182,12 @@ pub(super) const SCENARIOS: &[Scenario] = &[
         description: "nodes that start before their IPv4 address has come move their heartbeats to it",
         tags: Tags::full(),
         run: Run::Cluster(|cluster| heartbeats::restoring(cluster, heartbeats::late_ipv4)),
+    },
+    Scenario {
+        name: "71-lan-late-link",
+        description: "without --interface, nodes that start before the LAN's link has its address change to that link",
+        tags: Tags::full(),
+        run: Run::Cluster(|cluster| heartbeats::restoring(cluster, late_link::run)),
     },
     Scenario {
         name: "71-lan-partial-ipv6",

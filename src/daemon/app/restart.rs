@@ -1,0 +1,65 @@
+//! Replaces the process by a new one, in order to make a decision of the start again.
+//!
+//! The process shuts down gracefully and executes its own binary. It keeps its ID, so it needs no supervisor, and a
+//! kubelet neither counts a restart nor backs off.
+
+use std::convert::Infallible;
+use std::io;
+use std::os::unix::process::CommandExt as _;
+use std::process::Command;
+
+use super::systemd;
+use crate::daemon::shutdown::Signals;
+use crate::daemon::telemetry;
+use vipcast_runtime::publish;
+
+/// The reason for a restart, once there is one.
+#[derive(Default)]
+pub(super) struct RestartRequest(publish::Sender<Option<String>>);
+
+impl RestartRequest {
+    /// A task that requests a restart once `cause` yields a reason.
+    pub(super) fn after<F: Future<Output = String>>(&self, cause: F) -> impl Future<Output = Infallible> + use<F> {
+        let request = self.0.clone();
+        async move {
+            request.send(Some(cause.await));
+            std::future::pending().await
+        }
+    }
+
+    /// Waits for a request. Cancel-safe.
+    pub(super) async fn reason(&self) -> String {
+        let request = self.0.subscribe().wait_for(Option::is_some).await;
+        // The channel stays open, because `self` is a sender.
+        request.ok().and_then(|reason| Option::clone(&reason)).unwrap_or_default()
+    }
+}
+
+/// A restart whose shutdown is in progress.
+pub(super) struct Restart {
+    is_cancelled: publish::Receiver<bool>,
+}
+
+impl Restart {
+    /// From now on, a signal turns the restart into an ordinary shutdown.
+    pub(super) fn begin(mut signals: Signals) -> Self {
+        let (cancel, is_cancelled) = publish::channel(false);
+        tokio::spawn(async move {
+            let signal = signals.next().await;
+            cancel.send(true);
+            tracing::info!(signal, event = "restart_cancelled", "shutting down instead of restarting");
+            systemd::stopping();
+            signals.exit_at_next().await;
+        });
+        Self { is_cancelled }
+    }
+
+    /// Executes `own_command`. Returns only if that fails, or if the restart was cancelled.
+    pub(super) fn finish(self, mut own_command: Command) -> io::Result<()> {
+        telemetry::flush();
+        if *self.is_cancelled.get() {
+            return Ok(());
+        }
+        Err(own_command.exec())
+    }
+}
