@@ -4,7 +4,9 @@ use std::io;
 use std::net::SocketAddr;
 
 use netlink_packet_sock_diag::inet::{ExtensionFlags, InetRequest, InetResponseHeader, SocketId, StateFlags};
-use netlink_packet_sock_diag::{AF_INET, AF_INET6, IPPROTO_TCP, SockDiagMessage, TCP_ESTABLISHED, TCP_SYN_SENT};
+use netlink_packet_sock_diag::{
+    AF_INET, AF_INET6, IPPROTO_TCP, SockDiagMessage, TCP_ESTABLISHED, TCP_FIN_WAIT1, TCP_FIN_WAIT2, TCP_SYN_SENT,
+};
 use rtnetlink::packet_core::{Emitable as _, NetlinkBuffer, NlasIterator, Parseable as _};
 use rtnetlink::sys::protocols::NETLINK_SOCK_DIAG;
 use rtnetlink::sys::{AsyncSocket as _, AsyncSocketExt as _, TokioSocket};
@@ -25,6 +27,8 @@ const SEND_BUFFER_OFFSET: usize = 12;
 const DESTROY_GROUPS: u32 = 0b101;
 /// The offset of `idiag_dport` in a netlink message.
 const REMOTE_PORT_OFFSET: u32 = 22;
+/// INET_DIAG_NOCOOKIE, which matches any socket.
+const ANY_COOKIE: [u8; 8] = [0xff; 8];
 
 /// A TCP socket. IPv4-mapped addresses are given as IPv4.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,13 +48,47 @@ pub struct TcpSocket {
     pub has_sent_data: bool,
 }
 
+impl TcpSocket {
+    /// Looks the connection up again, which unlike [`list`] walks no table. `None` if it is gone or the lookup fails.
+    pub fn current_state(&self) -> Option<TcpState> {
+        let socket_id = SocketId {
+            source_port: self.local.port(),
+            destination_port: self.remote.port(),
+            source_address: self.local.ip(),
+            destination_address: self.remote.ip(),
+            interface_id: self.interface,
+            cookie: ANY_COOKIE,
+        };
+        let family = if self.local.is_ipv4() { AF_INET } else { AF_INET6 };
+        let extensions = ExtensionFlags::empty();
+        let request = InetRequest { family, protocol: IPPROTO_TCP, extensions, states: StateFlags::all(), socket_id };
+
+        let mut netlink = Socket::open(NETLINK_SOCK_DIAG).ok()?;
+        let header: InetResponseHeader = netlink.get(SockDiagMessage::InetRequest(request)).ok()??;
+        Some(TcpState::of(&header))
+    }
+}
+
 /// The state of a [`TcpSocket`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TcpState {
     Connecting,
     Established,
-    /// Listening, closing or closed.
+    /// This end has closed the connection, and the other has not.
+    FinWait,
+    /// Listening, closed, or closed by the other end.
     Other,
+}
+
+impl TcpState {
+    const fn of(header: &InetResponseHeader) -> Self {
+        match header.state {
+            TCP_SYN_SENT => Self::Connecting,
+            TCP_ESTABLISHED => Self::Established,
+            TCP_FIN_WAIT1 | TCP_FIN_WAIT2 => Self::FinWait,
+            _ => Self::Other,
+        }
+    }
 }
 
 /// Which sockets to list. The kernel applies the filter.
@@ -121,18 +159,12 @@ impl ClosedSockets {
 
 fn parse(payload: &[u8]) -> Option<TcpSocket> {
     let header = InetResponseHeader::parse(payload).ok()?;
-    let state = match header.state {
-        TCP_SYN_SENT => TcpState::Connecting,
-        TCP_ESTABLISHED => TcpState::Established,
-        _ => TcpState::Other,
-    };
-
     let id = &header.socket_id;
     let mut socket = TcpSocket {
         local: SocketAddr::new(id.source_address.to_canonical(), id.source_port),
         remote: SocketAddr::new(id.destination_address.to_canonical(), id.destination_port),
         interface: id.interface_id,
-        state,
+        state: TcpState::of(&header),
         inode: header.inode,
         cgroup: None,
         send_buffer: None,

@@ -57,7 +57,7 @@ pub struct OtherSpeaker {
 }
 
 impl Endpoints {
-    fn has_addresses_of(&self, socket: &TcpSocket) -> bool {
+    pub(super) fn has_addresses_of(&self, socket: &TcpSocket) -> bool {
         // Several links can have the same link-local addresses.
         let is_same_link = match self.remote {
             SocketAddr::V6(remote) if remote.scope_id() != 0 => socket.interface == remote.scope_id(),
@@ -77,7 +77,8 @@ impl Endpoints {
         }
         // A closing socket, such as that of a previous vipcast process, is no session. Nor is one with inode 0, which
         // no process has open.
-        sockets.retain(|socket| socket.state != TcpState::Other && socket.inode != 0 && self.has_addresses_of(socket));
+        sockets.retain(|socket| matches!(socket.state, TcpState::Connecting | TcpState::Established));
+        sockets.retain(|socket| socket.inode != 0 && self.has_addresses_of(socket));
         sockets.retain(|socket| socket.send_buffer != Some(PROBE_SEND_BUFFER));
         Ok(sockets)
     }

@@ -43,8 +43,21 @@ impl Peer {
         }
         match self.dialer.start_lookup() {
             Some(lookup) => self.links.outgoing = Link::Discovering(lookup),
-            None => self.connect(now),
+            None => self.connect_after_close(now),
         }
+    }
+
+    /// Connects, but first waits if the router has yet to close its end of an earlier connection.
+    fn connect_after_close(&mut self, now: Instant) {
+        let wait = self.outgoing_endpoints().and_then(|endpoints| self.dialer.start_close_wait(now, endpoints));
+        let Some(wait) = wait else { return self.connect(now) };
+        tracing::info!(
+            peer = %self.settings.key(),
+            description = self.settings.description(),
+            event = "bgp_close_awaited",
+            "waiting for the router to close the previous connection"
+        );
+        self.links.outgoing = Link::Waiting(wait);
     }
 
     /// Opens the TCP connection, unless another speaker on this node or BFD strict mode rules it out.
@@ -70,16 +83,21 @@ impl Peer {
 
     /// Returns the reason if another speaker rules out an outgoing connection.
     fn outgoing_conflict(&mut self, now: Instant) -> Option<String> {
-        // Without a route or a source address, the attempt itself reports the error.
+        let endpoints = self.outgoing_endpoints()?;
+        self.check_conflict(now, endpoints)
+    }
+
+    /// `None` without a route or a source address. The attempt itself then reports the error.
+    fn outgoing_endpoints(&self) -> Option<Endpoints> {
         let (local, remote) = self.dialer.target.ends(&self.is_vip()).ok()?;
-        self.check_conflict(now, Endpoints { local, remote })
+        Some(Endpoints { local, remote })
     }
 
     /// Connects to the discovered router of an unnumbered peer, whose address may have changed.
     pub(super) fn on_discovered(&mut self, now: Instant, address: Ipv6Addr) {
         self.links.outgoing = Link::None;
         self.dialer.set_discovered_address(address, &self.settings, &self.context.status);
-        self.connect(now);
+        self.connect_after_close(now);
     }
 
     /// Makes the completed outgoing connection a link, and reports it to the state machine.
@@ -302,9 +320,17 @@ impl Peer {
         }
     }
 
-    /// Advances a graceful close: shuts down the write half once flushed, then waits for EOF or the deadline.
+    /// Advances a graceful close: shuts down the write half once flushed, then waits for EOF or the deadline. Also
+    /// starts the attempt that has waited for the router's close.
     pub(super) fn check_closing(&mut self, side: Side) {
         let now = clock::now();
+        if let Link::Waiting(wait) = &mut self.links[side]
+            && wait.poll(now)
+        {
+            self.links[side] = Link::None;
+            return self.connect(now);
+        }
+
         let Link::Connected(link) = &mut self.links[side] else { return };
         let Some(deadline) = link.close_deadline else { return };
         if link.connection.is_flushed() && !link.is_write_shut_down {
@@ -333,7 +359,9 @@ impl Peer {
     fn drop_link(&mut self, side: Side) {
         match &self.links[side] {
             Link::Connected(link) if !link.connection.is_delivered() => self.reset_link(side),
-            Link::Connected(_) | Link::Discovering(_) | Link::Dialing(_) | Link::None => self.forget_link(side),
+            Link::Connected(_) | Link::Discovering(_) | Link::Waiting(_) | Link::Dialing(_) | Link::None => {
+                self.forget_link(side);
+            }
         }
     }
 

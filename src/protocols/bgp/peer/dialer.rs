@@ -3,6 +3,8 @@
 //! A wrong TCP-MD5 key or TTL makes the kernel drop segments silently. An attempt therefore records the kernel's drop
 //! counters when it starts, so that a timeout can be explained.
 
+mod previous;
+
 use std::io;
 use std::net::{IpAddr, Ipv6Addr};
 use std::time::Duration;
@@ -11,6 +13,7 @@ use secrecy::SecretString;
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 
+use self::previous::PreviousConnections;
 use super::link::connect_result;
 use super::status::StatusWriter;
 use crate::bgp::discovery::{Discovery, PendingLookup};
@@ -18,12 +21,15 @@ use crate::bgp::error::Error;
 use crate::bgp::fsm::{CONNECT_TIMEOUT, Reason, StateName};
 use crate::bgp::gtsm;
 use crate::bgp::md5::{Counters, Diagnosis, ProbeResult};
+use crate::bgp::other_speaker::Endpoints;
 use crate::bgp::settings::{Hops, PeerSettings};
 use crate::bgp::socket::Target;
 use vipcast_base::message::Message;
 use vipcast_base::time::Instant;
 use vipcast_host::sockopt;
 use vipcast_runtime::clock::{self, sleep_until};
+
+pub(super) use previous::CloseWait;
 
 /// The hint for an eBGP peer that is not directly connected (RFC 4271 §5.1.3).
 const HINT_MULTIHOP_OFF: &str = "the peer is not directly connected, and multihop is off";
@@ -47,6 +53,7 @@ pub(super) struct Dialer {
     attempt: Option<Attempt>,
     /// The TCPMinTTLDrop counter at the start of the last attempt.
     ttl_drops_before: Option<u64>,
+    previous: PreviousConnections,
 }
 
 #[derive(Debug)]
@@ -61,12 +68,17 @@ struct Attempt {
 impl Dialer {
     pub(super) fn new(target: Target, settings: &PeerSettings) -> io::Result<Self> {
         let discovery = settings.host.interface().map(Discovery::start).transpose()?;
-        Ok(Self { target, discovery, attempt: None, ttl_drops_before: None })
+        Ok(Self { target, discovery, attempt: None, ttl_drops_before: None, previous: PreviousConnections::default() })
     }
 
     /// Starts looking for the router, if the peer is unnumbered.
     pub(super) fn start_lookup(&self) -> Option<PendingLookup> {
         self.discovery.as_ref().map(Discovery::start_lookup)
+    }
+
+    /// Starts to wait for the router to close an earlier connection between `endpoints`, if it has yet to.
+    pub(super) fn start_close_wait(&mut self, now: Instant, endpoints: Endpoints) -> Option<CloseWait> {
+        self.previous.start_wait(now, endpoints)
     }
 
     /// Starts an attempt with `password`, and prepares the diagnosis of a timeout.

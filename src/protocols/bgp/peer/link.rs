@@ -8,6 +8,7 @@ use tokio::net::TcpStream;
 
 use super::connection::Connection;
 use super::deferral::Deferral;
+use super::dialer::CloseWait;
 use crate::bgp::adj_out::AdjOut;
 use crate::bgp::discovery::{self, PendingLookup};
 use crate::bgp::watchdog::Guard;
@@ -25,6 +26,8 @@ pub(super) enum Link {
     None,
     /// Router discovery for an unnumbered peer is in progress.
     Discovering(PendingLookup),
+    /// An outgoing attempt waits for the router to close an earlier connection.
+    Waiting(CloseWait),
     /// An outgoing connection attempt is in progress.
     Dialing(TcpStream),
     /// The TCP connection is open, or is being closed.
@@ -85,7 +88,7 @@ impl Link {
     /// Waits for the next event. Never completes if the link is idle.
     pub(super) async fn event(&mut self) -> Event {
         match self {
-            Self::None => std::future::pending().await,
+            Self::None | Self::Waiting(_) => std::future::pending().await,
             Self::Discovering(lookup) => Event::Discovered(lookup.outcome().await),
             Self::Dialing(stream) => Event::Dialed(connect_result(stream).await),
             Self::Connected(link) => match link.connection.ready().await {
@@ -128,7 +131,7 @@ impl Link {
         match self {
             Self::Connected(link) if link.is_closing() => true,
             Self::Connected(link) => link.adj_out.as_ref().is_none_or(|adj_out| adj_out.outstanding().is_empty()),
-            Self::None | Self::Discovering(_) | Self::Dialing(_) => true,
+            Self::None | Self::Discovering(_) | Self::Waiting(_) | Self::Dialing(_) => true,
         }
     }
 
@@ -148,8 +151,13 @@ impl Link {
     }
 
     pub(super) fn next_deadline(&self) -> Option<Instant> {
-        let Self::Connected(link) = self else { return None };
-        [link.expiry(), link.delivery.poll_at, link.close_deadline].into_iter().flatten().min()
+        match self {
+            Self::Connected(link) => {
+                [link.expiry(), link.delivery.poll_at, link.close_deadline].into_iter().flatten().min()
+            }
+            Self::Waiting(wait) => Some(wait.next_deadline()),
+            Self::None | Self::Discovering(_) | Self::Dialing(_) => None,
+        }
     }
 }
 

@@ -1,4 +1,4 @@
-//! Another BGP speaker on this node.
+//! Another BGP speaker on this node, and the connections that an earlier one has left.
 
 use std::os::fd::OwnedFd;
 use std::process::{Command, Stdio};
@@ -27,8 +27,35 @@ fn the_session_stays_down_while_another_process_is_connected_to_the_router() {
 
     other.wait().unwrap();
     theirs.expect_end();
+    drop(theirs);
     // A speaker that does not listen may be the predecessor, and is not awaited.
     assert_eq!(running.wait(&peer, |status| status.state == StateName::OpenSent).last_error, Some(error));
+    drop(Script::with_route(&listener));
+    running.stop("");
+}
+
+#[test]
+fn a_connection_waits_until_the_router_has_closed_that_of_the_predecessor_or_of_a_reset_session() {
+    let listener = listen();
+    drop(TcpStream::connect(listener.local_addr().unwrap()).unwrap());
+    let predecessor = Script::accept(&listener);
+    let peer = settings(&listener);
+    let running = Running::start(vec![peer.clone()], routes(Until::Forever));
+    running.wait(&peer, |status| status.state == StateName::Connect);
+    expect_no_connection(&listener);
+    drop(predecessor);
+    let first = Script::with_route(&listener);
+
+    // An OPEN is an error now. The router does not react to the NOTIFICATION.
+    first.send(&peer_open());
+    first.recv().unwrap();
+    first.expect_end();
+    running.wait(&peer, |status| status.state == StateName::Connect);
+    let window = Duration::from_secs(2);
+    socket2::SockRef::from(&listener).set_read_timeout(Some(window)).unwrap();
+    assert_eq!(listener.accept().map(drop).map_err(|error| error.kind()), Err(ErrorKind::WouldBlock));
+
+    // The wait has a limit.
     drop(Script::with_route(&listener));
     running.stop("");
 }
