@@ -21,17 +21,20 @@ const DEFAULT_ARP_INTERVAL: Duration = Duration::from_secs(3);
 
 /// How the announcer binds addresses.
 pub fn bind_policy(config: &Config) -> BindPolicy {
+    // A route in the routing table and an Elastic IP outlast the process, so their address must too.
+    let has_only_sessions = config.bgp.is_on && config.arp.is_none() && config.table.is_none() && config.eip.is_none();
     BindPolicy {
         expires: config.arp.is_some(),
+        route_hold_time: if has_only_sessions { Some(config.bgp.hold_time) } else { None },
         detects_conflicts: config.arp.as_ref().is_some_and(|arp| !arp.take_address),
         binds_services: config.metallb_namespace.is_none(),
     }
 }
 
-/// Selects the interface and address form. In ARP mode, addresses expire with the lease.
+/// Selects the interface and address form.
 pub async fn addresses(config: &Config) -> Result<Addresses, net::Error> {
     let lengths = config.prefix_lengths;
-    let form = Form { lengths: (lengths.v4, lengths.v6), expires: config.arp.is_some() };
+    let form = Form { lengths: (lengths.v4, lengths.v6), uses_arp: config.arp.is_some() };
 
     // Only ARP needs the interface to be in the VIPs' subnet.
     let lan_vips: &[Vip] = if config.arp.is_some() { &config.vips } else { &[] };
@@ -131,7 +134,7 @@ mod tests {
     #[test]
     fn the_mode_decides_how_addresses_are_bound() {
         let policy = |config: &Config| {
-            let BindPolicy { expires, detects_conflicts, binds_services } = bind_policy(config);
+            let BindPolicy { expires, detects_conflicts, binds_services, .. } = bind_policy(config);
             [expires, detects_conflicts, binds_services]
         };
         assert_eq!(policy(&config(&[], &[])), [false, false, true]);
@@ -140,6 +143,14 @@ mod tests {
         assert_eq!(policy(&by_arp), [true, true, true]);
         by_arp.arp.as_mut().unwrap().take_address = true;
         assert_eq!(policy(&by_arp), [true, false, true]);
+    }
+
+    #[test]
+    fn a_vip_outlasts_the_hold_time_only_if_sessions_alone_attract_its_traffic() {
+        let hold_time = |flags: &[(&str, &str)]| bind_policy(&config(flags, &[])).route_hold_time;
+        assert_eq!(hold_time(&[("bgpHoldTimer", "20")]), Some(Duration::from_secs(20)));
+        assert_eq!(hold_time(&[("arp", "true")]), None);
+        assert_eq!(hold_time(&[("table", "true"), ("bgp", "false")]), None);
     }
 
     #[test]

@@ -72,7 +72,7 @@ impl Binder for Addresses {
     }
 
     async fn limit_lifetimes(&self, bindings: &[Binding]) -> Outcomes {
-        outcomes(Self::limit_lifetimes(self, bindings).await)
+        outcomes(Ok(Self::limit_lifetimes(self, bindings).await))
     }
 
     async fn left(&self, addresses: &[IpAddr]) -> Outcomes {

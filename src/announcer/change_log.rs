@@ -58,8 +58,8 @@ fn log_change(operation: Operation, vip: Option<Vip>, count: Option<usize>) {
         Operation::Bind | Operation::Share(_) | Operation::Renew => {
             tracing::info!(vip, count, event = "address_bound", "address bound");
         }
-        // A probe changes nothing.
-        Operation::Probe => {}
+        // These add and remove nothing.
+        Operation::Probe | Operation::Refresh => {}
         Operation::Retain => tracing::info!(
             vip,
             count,

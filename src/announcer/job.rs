@@ -34,7 +34,7 @@ impl Job {
                 Operation::Share(until) => await_kernel(binder.bind_shared(&bindings, until)).await,
                 Operation::Renew => await_kernel(binder.renew(&bindings)).await,
                 Operation::Probe => await_kernel(binder.probe(&bindings)).await,
-                Operation::Retain => await_kernel(binder.limit_lifetimes(&bindings)).await,
+                Operation::Refresh | Operation::Retain => await_kernel(binder.limit_lifetimes(&bindings)).await,
                 Operation::Unbind => await_kernel(binder.unbind(&addresses)).await,
                 // `left` reports which addresses a previous run left bound.
                 Operation::Check => await_kernel(binder.left(&addresses)).await,

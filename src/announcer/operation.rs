@@ -13,7 +13,7 @@ use vipcast_host::net::Binding;
 pub struct Request {
     pub operation: Operation,
     pub vips: Vec<Vip>,
-    /// One for each VIP, if the operation binds, renews or retains. A probe has one for each interface of each VIP.
+    /// One for each VIP, if the operation binds or sets a lifetime. A probe has one for each interface of each VIP.
     pub bindings: Vec<Binding>,
 }
 
@@ -27,6 +27,8 @@ pub enum Operation {
     Share(Until),
     /// Extend their lifetimes.
     Renew,
+    /// Set the lifetimes of elected BGP VIPs again. See [`super::reconciler::expiry`].
+    Refresh,
     /// Probe their LANs for other hosts, and bind nothing.
     Probe,
     /// Give them a lifetime, because they stay bound without an owner's grant.
@@ -41,7 +43,7 @@ pub enum Operation {
 impl fmt::Display for Operation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::Bind | Self::Share(_) | Self::Renew => "bind",
+            Self::Bind | Self::Share(_) | Self::Renew | Self::Refresh => "bind",
             Self::Probe => "answer for",
             Self::Retain => "retain",
             Self::Unbind => "unbind",

@@ -7,7 +7,8 @@
 //! queues into jobs, and [`outcome`] applies their results.
 //!
 //! In ARP mode the kernel expires each address with its lease. Many VIPs may share the lifetime of one *anchor* address;
-//! [`shared_lifetime`] explains that, and when a member of it is *overdue*.
+//! [`shared_lifetime`] explains that, and when a member of it is *overdue*. An elected BGP VIP has a longer lifetime;
+//! see [`expiry`].
 //!
 //! A VIP that the process *answers for* needs nothing from the kernel. It counts as bound once its conflict probe, if it
 //! needs one, has found no other host.
@@ -16,6 +17,7 @@
 //!
 //! Each input marks the VIPs that it affects, and [`Reconciler::reconcile`] evaluates only those. A renewal marks none.
 
+mod expiry;
 mod inputs;
 mod next_job;
 mod outcome;
@@ -28,6 +30,7 @@ mod verification;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use self::expiry::Expiry;
 use self::pending::{Pending, Queue, Step};
 use self::retention::Retained;
 use self::round_robin::RoundRobin;
@@ -52,6 +55,9 @@ const ANCHOR: Vip = Vip::new(net::ANCHOR);
 pub struct BindPolicy {
     /// Whether the kernel removes an address when its ownership expires.
     pub expires: bool,
+    /// Otherwise, how long routers keep the route of a process that hangs. An elected control-plane VIP expires after
+    /// that. `None` if the node can attract traffic for longer.
+    pub(crate) route_hold_time: Option<Duration>,
     /// Whether an address conflict prevents the first bind of a VIP.
     pub(crate) detects_conflicts: bool,
     /// Whether the addresses of Services are ever bound. If not, an unmarked one on this host is the administrator's.
@@ -112,6 +118,8 @@ pub struct Reconciler {
     retained: Retained,
     /// When the kernel expires each address.
     lifetimes: Lifetimes,
+    /// The VIPs that have a lifetime without ARP.
+    expiry: Expiry,
     /// The VIPs that share the lifetime of the anchor.
     sharing: Sharing,
     /// When bound addresses are next verified.
@@ -155,6 +163,7 @@ impl Reconciler {
             expiring: BTreeSet::new(),
             retained: Retained::default(),
             lifetimes: Lifetimes::default(),
+            expiry: Expiry::new(now),
             sharing: Sharing::default(),
             verification: Verification::new(now),
             job: None,
@@ -315,6 +324,7 @@ impl Reconciler {
         if !should_be_bound && !is_bound && !is_shared && !self.is_to_be_answered(&vip) {
             self.state.failures.put(vip, None);
             self.absent.remove(&vip);
+            self.expiry.forget(&vip);
         }
         // Another host may take the address before its next claim.
         if !is_bound && !self.is_claimed(vip) {
@@ -390,6 +400,7 @@ impl Reconciler {
         if self.job.is_none() {
             timers.extend(self.verification.times());
             timers.push(self.retry_at);
+            timers.extend(self.expiry.next_refresh());
             timers.retain(|timer| now < *timer);
         }
         timers.extend(self.lifetimes.next(&self.renewable_addresses(), now));

@@ -56,7 +56,8 @@ enum Sharing {
 
 impl FakeKernel {
     fn policy(&self) -> BindPolicy {
-        BindPolicy { expires: self.sharing != Sharing::Unneeded, detects_conflicts: true, binds_services: true }
+        let expires = self.sharing != Sharing::Unneeded;
+        BindPolicy { expires, route_hold_time: None, detects_conflicts: true, binds_services: true }
     }
 
     fn record(&self, call: String) {

@@ -52,14 +52,17 @@ impl Reconciler {
 
         let mut bindings = Vec::new();
         for &vip in &vips {
-            // Any job establishes whether the address is present.
-            self.missing.remove(&vip);
+            // Any other job establishes whether the address is present and in its place.
+            if operation != Operation::Refresh {
+                self.missing.remove(&vip);
+            }
             match operation {
                 Operation::Bind | Operation::Renew => bindings.extend(self.start_binding(now, vip)),
                 Operation::Share(_) => {
                     bindings.extend(self.start_binding(now, vip));
                     self.join_shared_lifetime(vip);
                 }
+                Operation::Refresh => bindings.push(self.refresh(now, vip)),
                 Operation::Probe => bindings.extend(self.probes(vip)),
                 Operation::Retain => bindings.extend(self.start_retention(vip)),
                 Operation::Unbind => {
@@ -121,7 +124,7 @@ impl Reconciler {
         self.most_urgent_job(now, Vec::new(), max_probes).or_else(|| NextJob::new(Operation::Renew, renewals))
     }
 
-    /// In order of urgency: renew the shared lifetime, unbind, renew, bind, verify, probe, retain, and check.
+    /// In order of urgency: renew the shared lifetime, unbind, renew, refresh, bind, verify, probe, retain, and check.
     fn most_urgent_job(&mut self, now: Instant, renewals: Vec<Vip>, max_probes: usize) -> Option<NextJob> {
         let may_retry = now >= self.retry_at;
 
@@ -136,6 +139,9 @@ impl Reconciler {
             }
         }
         if let Some(job) = NextJob::new(Operation::Renew, renewals) {
+            return Some(job);
+        }
+        if let Some(job) = NextJob::new(Operation::Refresh, self.due_refreshes(now)) {
             return Some(job);
         }
 
@@ -350,9 +356,11 @@ impl Reconciler {
 
     /// Builds the bind request, and records its lifetime and that the kernel may have the address.
     fn start_binding(&mut self, now: Instant, vip: Vip) -> Option<Binding> {
-        let until = self.bound_until(&vip)?;
+        let mut until = self.bound_until(&vip)?;
         if self.policy.expires {
             self.lifetimes.record(vip, until, now);
+        } else {
+            until = self.start_expiry(now, vip, until);
         }
         if vip != ANCHOR && !self.state.bound.contains(&vip) {
             self.unconfirmed.insert(vip);

@@ -26,6 +26,10 @@ impl Reconciler {
                 self.record_anchor(&outcome);
                 continue;
             }
+            if operation == Operation::Refresh {
+                self.record_refresh(now, vip, outcome == Ok(true));
+                continue;
+            }
             // A removal that was reported during the job may have followed its request.
             if outcome.is_ok() && !self.missing.contains(&vip) {
                 self.absent.remove(&vip);
@@ -133,7 +137,7 @@ impl Reconciler {
                 }
                 self.state.bound.insert(vip);
             }
-            Operation::Probe | Operation::Retain => {
+            Operation::Probe | Operation::Refresh | Operation::Retain => {
                 self.ever_bound.insert(vip);
             }
             // The check found the address. Unless that was known, a previous run left it.

@@ -1,5 +1,6 @@
 //! Compares the incremental decisions with those of a full pass, and counts the VIPs that an input affects.
 
+mod expiry;
 mod jobs;
 mod lasting_failures;
 mod retention;
@@ -57,7 +58,8 @@ struct Node {
 
 impl Node {
     fn new(expires: bool, leftover: BTreeSet<Vip>) -> Self {
-        Self::with_policy(BindPolicy { expires, detects_conflicts: true, binds_services: true }, leftover)
+        let policy = BindPolicy { expires, route_hold_time: None, detects_conflicts: true, binds_services: true };
+        Self::with_policy(policy, leftover)
     }
 
     fn with_policy(policy: BindPolicy, leftover: BTreeSet<Vip>) -> Self {
@@ -97,7 +99,9 @@ impl Node {
             match operation {
                 Operation::Share(_) => self.shared.insert(*vip),
                 Operation::Bind | Operation::Unbind => self.shared.remove(vip),
-                Operation::Renew | Operation::Probe | Operation::Retain | Operation::Check => false,
+                Operation::Renew | Operation::Refresh | Operation::Probe | Operation::Retain | Operation::Check => {
+                    false
+                }
             };
         }
         self.reconciler.finish(self.now, FinishedJob { operation, vips, outcomes }, |vip| self.shared.contains(&vip));
@@ -347,7 +351,7 @@ fn a_renewal_can_change_which_claim_of_an_address_wins() {
 
 /// A node whose flags do not enable ARP.
 fn node_with_lan_claims(leftover: BTreeSet<Vip>) -> Node {
-    let policy = BindPolicy { expires: false, detects_conflicts: false, binds_services: false };
+    let policy = BindPolicy { expires: false, route_hold_time: None, detects_conflicts: false, binds_services: false };
     let mut node = Node::with_policy(policy, leftover);
     node.facts.grants.insert(Nodes::All, advertise(Until::Forever, Tenure::Settled));
     node.renew_role();

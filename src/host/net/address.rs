@@ -7,7 +7,7 @@
 //! ```
 //!
 //! - An address carries a [mark](super::mark) with the number of its [`Owner`], the process that bound it.
-//! - In ARP mode it has a kernel lifetime, so that it expires even if this process dies.
+//! - It can have a kernel lifetime, so that it expires even if this process dies.
 //! - It is *relocated* if it is not on its configured interface: on `lo`, so that it cannot become the node IP, or a
 //!   local route.
 //! - Local routes are *shared*: the lifetime of one [anchor](super::anchor) address limits them all.
@@ -63,19 +63,19 @@ pub struct Binding {
     pub gives_way: bool,
 }
 
-/// The prefix lengths and the lifetime with which addresses are bound.
+/// What decides the prefix length and the interface of an address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Form {
     /// The IPv4 and IPv6 prefix lengths.
     pub lengths: (u8, u8),
-    /// Whether the kernel removes the addresses when ownership expires.
-    pub expires: bool,
+    /// Whether the kernel has to answer ARP requests for the addresses.
+    pub uses_arp: bool,
 }
 
 impl Default for Form {
-    /// Permanent /32 and /128 addresses.
+    /// /32 and /128 addresses without ARP.
     fn default() -> Self {
-        Self { lengths: (IpVersion::V4.host_prefix_length(), IpVersion::V6.host_prefix_length()), expires: false }
+        Self { lengths: (IpVersion::V4.host_prefix_length(), IpVersion::V6.host_prefix_length()), uses_arp: false }
     }
 }
 
@@ -298,7 +298,7 @@ mod tests {
 
     #[tokio::test]
     async fn the_prefix_length_applies_only_in_a_subnet_of_the_node() {
-        let form = Form { lengths: (24, 64), expires: true };
+        let form = Form { lengths: (24, 64), uses_arp: true };
         let addresses = Addresses::open(Some("lo"), &[]).await.unwrap().in_form(form);
         let node = |index, length| AddressEntry { index, length, ..AddressEntry::default() };
         let vip = |index, length| AddressEntry { is_vip: true, is_never_source: true, ..node(index, length) };

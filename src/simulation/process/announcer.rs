@@ -15,7 +15,7 @@ use vipcast_announcer::backends::bind_policy;
 use vipcast_announcer::operation::{FinishedJob, JobError, Operation, Request};
 use vipcast_announcer::reconciler::Reconciler;
 use vipcast_base::observed::{AnnouncerState, BackendStatus, BindFailure};
-use vipcast_base::time::{Instant, lifetime};
+use vipcast_base::time::{Instant, Until, lifetime};
 use vipcast_base::vip::{Facts, Nodes, Vip};
 use vipcast_host::net::Binding;
 
@@ -45,7 +45,7 @@ impl Announcer {
         let policy = bind_policy(&settings.config);
         let bound_addresses: BTreeSet<Vip> = host.addresses.keys().copied().collect();
         Self {
-            sets_lifetimes: policy.expires && settings.topology.defect != Some(Defect::NoLifetime),
+            sets_lifetimes: settings.topology.defect != Some(Defect::NoLifetime),
             probing: None,
             reconciler: Reconciler::new(now, policy, bound_addresses.clone()),
             arp,
@@ -127,7 +127,9 @@ impl Announcer {
     /// Carries out a kernel request. Each outcome is whether it has added or removed the address, or found it.
     fn run(&self, context: &mut Context<'_>, request: Request) -> FinishedJob {
         let Request { operation, vips, bindings } = request;
-        if context.network.has(FaultKind::NetlinkFailure(context.node)) {
+        // A lifetime is set through a socket that is already open.
+        let needs_socket = !matches!(operation, Operation::Refresh | Operation::Retain);
+        if needs_socket && context.network.has(FaultKind::NetlinkFailure(context.node)) {
             let failure = || Err(JobError::Unknown(BindFailure::local("open a netlink socket: Too many open files")));
             let outcomes = vips.iter().map(|_| failure()).collect();
             return FinishedJob { operation, vips, outcomes };
@@ -140,7 +142,7 @@ impl Announcer {
                 Operation::Bind | Operation::Share(_) | Operation::Renew => {
                     self.bind(context, &bindings[position]).map(|()| !was_bound).map_err(JobError::Refused)
                 }
-                Operation::Retain => {
+                Operation::Refresh | Operation::Retain => {
                     context.host.bind(context.now, *vip, lifetime(bindings[position].until, context.now));
                     Ok(true)
                 }
@@ -166,7 +168,7 @@ impl Announcer {
         }
 
         let mut seconds = None;
-        if self.sets_lifetimes {
+        if self.sets_lifetimes && binding.until != Until::Forever {
             seconds = Some(lifetime(binding.until, context.now).ok_or_else(|| BindFailure::local("bind: too late"))?);
         }
         context.host.bind(context.now, vip, seconds);

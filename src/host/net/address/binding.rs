@@ -69,7 +69,7 @@ impl Addresses {
         let address = binding.address;
         let entries = host_addresses.get(&address);
         let previous = self.placement(address);
-        let is_relocated = topology.needs_loopback(address, configured_index, self.form.expires);
+        let is_relocated = topology.needs_loopback(address, configured_index, self.form.uses_arp);
         let placement = if is_relocated {
             topology.place(address, LOOPBACK, host_prefix_length(address))
         } else {
@@ -79,7 +79,7 @@ impl Addresses {
         // Add or update the entry on the chosen interface.
         let existing_entry = entry_on(entries, placement.index);
         let usable_entry = existing_entry.filter(|entry| is_usable(address, entry, placement, previous, topology));
-        let is_up_to_date = usable_entry.is_some_and(|entry| entry.is_up_to_date(self.form.expires));
+        let is_up_to_date = usable_entry.is_some_and(|entry| entry.is_up_to_date(binding.until != Until::Forever));
         if !is_up_to_date {
             // The kernel cannot change the scope, position or prefix length in place.
             let can_update = usable_entry.is_some_and(|entry| entry.length == placement.length);
@@ -136,7 +136,7 @@ impl Addresses {
     async fn add(&self, binding: &Binding, placement: Placement, mut is_bound: bool) -> Result<(), Error> {
         let address = binding.address;
         let Placement { index, length, scope } = placement;
-        let until = if self.form.expires { binding.until } else { Until::Forever };
+        let until = binding.until;
         // The netlink thread sends what is queued without reading the clock, even after a pause of the process.
         let _slot = if until == Until::Forever { None } else { self.lifetime_slot.acquire().await.ok() };
 

@@ -232,7 +232,7 @@ mod tests {
 
     #[tokio::test]
     async fn the_address_of_an_expired_prefix_is_no_vip() {
-        let form = Form { lengths: (24, 64), expires: true };
+        let form = Form { lengths: (24, 64), uses_arp: true };
         let addresses = Addresses::open(Some("lo"), &[]).await.unwrap().in_form(form);
         let is_vip = |valid_lifetime, metric: Option<u32>| {
             let mut lifetimes = CacheInfo::default();

@@ -36,13 +36,15 @@ impl Addresses {
 
     /// Gives bound addresses a lifetime, whatever their form, until they are bound again. Each result is `false` if
     /// this process has not bound the address.
-    pub async fn limit_lifetimes(&self, bindings: &[Binding]) -> Result<Vec<Result<bool, Error>>, Error> {
-        let addresses = self.reopened()?;
+    pub async fn limit_lifetimes(&self, bindings: &[Binding]) -> Vec<Result<bool, Error>> {
+        // The socket that is already open serves a process that has run out of file descriptors.
+        let reopened = self.reopened().ok();
+        let addresses = reopened.as_ref().unwrap_or(self);
         let mut outcomes = Vec::new();
         for binding in bindings {
             outcomes.push(addresses.limit_lifetime(binding).await);
         }
-        Ok(outcomes)
+        outcomes
     }
 
     async fn limit_lifetime(&self, binding: &Binding) -> Result<bool, Error> {
@@ -53,7 +55,7 @@ impl Addresses {
         let mut request = self.handle.address().add(placement.index, address, placement.length).replace();
         request.message_mut().header.scope = placement.scope;
         mark(request.message_mut(), &self.owner, lifetime);
-        request.execute().await.map_err(self.on_rejection("retain", address))?;
+        request.execute().await.map_err(self.on_rejection("set the lifetime of", address))?;
         Ok(true)
     }
 
