@@ -37,6 +37,7 @@ mod removals;
 pub mod return_path;
 mod routes;
 mod routing;
+pub(crate) mod slow_calls;
 mod step;
 pub mod tcp_sockets;
 pub mod vlan;
@@ -73,5 +74,8 @@ pub use vipcast_wire::arp::Mac;
 /// RTNL lock, which must not stall the runtime's workers.
 fn drive(connection: impl Future<Output = ()> + Send + 'static) {
     let runtime = tokio::runtime::Handle::current();
-    tokio::task::spawn_blocking(move || runtime.block_on(connection));
+    // Each poll sends the queued requests and reads their replies.
+    let mut connection = Box::pin(connection);
+    let timed = std::future::poll_fn(move |context| slow_calls::timed(|| connection.as_mut().poll(context)));
+    tokio::task::spawn_blocking(move || runtime.block_on(timed));
 }

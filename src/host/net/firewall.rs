@@ -32,6 +32,7 @@ pub use self::keeper::Keeper;
 pub use self::port_filter::{FilterTables, Guard};
 pub use self::ruleset::Ruleset;
 pub use self::unbound::{LoopLinks, Pings};
+use super::slow_calls::timed;
 use super::step::{StepError, ignore_missing};
 
 /// Runs after DNAT, so that route lookups see the same addresses as `rp_filter` and the reply do.
@@ -128,7 +129,8 @@ impl Firewall {
     }
 
     fn commit(&self, batch: Batch) -> io::Result<()> {
-        self.socket.send(&batch.end())?;
+        let datagram = batch.end();
+        timed(|| self.socket.send(&datagram))?;
         self.drain_replies()
     }
 

@@ -14,6 +14,7 @@ use rtnetlink::packet_route::AddressFamily;
 use socket2::SockRef;
 
 use super::error::{Error, refused};
+use super::slow_calls::timed;
 use vipcast_base::ip_version::IpVersion;
 
 /// The kernel sends dumps in datagrams of up to 32 KiB, unless a single message is larger.
@@ -87,11 +88,11 @@ impl Socket {
         let count = messages.len();
         let socket = SockRef::from(&self.socket);
         let datagram: Vec<u8> = messages.into_iter().flat_map(|message| encode(message, NLM_F_ACK | flags)).collect();
-        (&*socket).write_all(&datagram)?;
+        timed(|| (&*socket).write_all(&datagram))?;
 
         let mut results = Vec::with_capacity(count);
         for _ in 0..count {
-            let length = (&*socket).read(&mut self.buffer)?;
+            let length = timed(|| (&*socket).read(&mut self.buffer))?;
             let acknowledgement = self.buffer.get(..length).unwrap_or_default();
             results.push(Reply::default().read(acknowledgement, |_| ()));
         }
@@ -111,10 +112,10 @@ impl Socket {
     /// Sends a request and passes the payload of each reply message to `on_payload`, until the reply is complete.
     fn exchange(&mut self, request: &[u8], mut on_payload: impl FnMut(&[u8])) -> io::Result<Reply> {
         let socket = SockRef::from(&self.socket);
-        (&*socket).write_all(request)?;
+        timed(|| (&*socket).write_all(request))?;
         let mut reply = Reply::default();
         while !reply.is_complete {
-            let length = (&*socket).read(&mut self.buffer)?;
+            let length = timed(|| (&*socket).read(&mut self.buffer))?;
             reply.read(self.buffer.get(..length).unwrap_or_default(), &mut on_payload)?;
         }
         Ok(reply)

@@ -7,6 +7,8 @@ use nix::ifaddrs::{InterfaceAddress, getifaddrs};
 use nix::sys::socket::SockaddrStorage;
 use tokio::runtime::{Handle, RuntimeFlavor};
 
+use crate::net::slow_calls::timed;
+
 /// A local address and its netmask.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LocalAddress {
@@ -31,7 +33,7 @@ pub fn local_addresses() -> io::Result<Vec<LocalAddress>> {
 }
 
 fn list_addresses() -> io::Result<Vec<LocalAddress>> {
-    let entries = getifaddrs()?;
+    let entries = timed(getifaddrs)?;
     Ok(entries.filter_map(|entry| local_address(&entry)).collect())
 }
 

@@ -68,13 +68,15 @@ fn leader_keeps_serving(cluster: &mut Cluster) -> Result<()> {
 
     wait_released(&lock)?;
     session.expect_unchanged()?;
+    let warnings = leader.logged(&event("netlink_slow"));
+    ensure!(warnings.len() == 1, "the leader has logged {warnings:#?}");
     let outage = probe.longest_gap(start, clock::now())?;
     print_timing("longest LAN outage with RTNL locked for 3 s", outage);
     timing!(outage < MAX_GAP, "the outage lasted {outage:?}");
     vipcasts.iter().rev().try_for_each(|vipcast| vipcast.terminate(TIMEOUT))
 }
 
-/// In BGP mode the VIP has no lifetime, so it would stay forever if the process exited first.
+/// An anycast VIP has no lifetime, so it would stay forever if the process exited first.
 fn shutdown_unbinds(site: &mut Site) -> Result<()> {
     let bird = site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
     let spec = site.spec(NODE, &[&bird]);
@@ -85,6 +87,7 @@ fn shutdown_unbinds(site: &mut Site) -> Result<()> {
     vipcast.terminate(TIMEOUT)?;
     wait_released(&lock)?;
     site.node(NODE)?.expect_unbound(LO, VIP.into())?;
+    vipcast.wait_log(&event("netlink_slow"), Duration::ZERO)?;
     vipcast.never_logged(&event("shutdown_unbind_timeout"))
 }
 
