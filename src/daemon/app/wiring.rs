@@ -58,7 +58,6 @@ pub(super) async fn start_components(
     let kubernetes = Kubernetes::connect(tasks, &config, vips.subscribe());
     let api = kubernetes.as_ref();
     let channels = Channels::new(tasks, &config, &handles, &facts, vips.subscribe(), drained.subscribe());
-    let router_id = handles.router_id;
     let AnnouncerHandles { interface, speaker, state: announcer, elastic_ips, is_clean, netlink_failures, .. } =
         handles;
 
@@ -98,14 +97,13 @@ pub(super) async fn start_components(
     };
     let sources = channels.for_status(controller, &elections, conditions, others);
     let checks = channels.for_checks(targets.current.subscribe(), interface, sources.clone());
-    let restart = watch_for_restart(tasks, &checks);
-    checks.start(tasks, api.map(|kubernetes| kubernetes.api.clone()), mounted);
+    let restart = start_checks(tasks, checks, api, mounted);
     let node = record_history(tasks, &config, sources, kubernetes, speaker.clone(), drain_control, netlink_failures);
     tasks.spawn("status endpoints", serve_endpoints(&config, channels.for_endpoints(&config), node));
 
     let graceful_restart = GracefulRestart::of(&config);
     let reloader =
-        tasks.spawn("configuration reloader", Reloader::new(reload_inputs, config, router_id, targets).run());
+        tasks.spawn("configuration reloader", Reloader::new(reload_inputs, config, handles.router_id, targets).run());
     Ok(Daemon {
         facts,
         announcer,
@@ -142,14 +140,15 @@ fn start_return_path(
     Some(return_path::start(tasks, inputs, interface, config.egress.fwmark_mask))
 }
 
-/// Watches the conditions under which a decision of the start must be made again.
-fn watch_for_restart(tasks: &mut Tasks, checks: &Checks) -> RestartRequest {
+/// Starts the checks, and watches whether a decision of the start must be made again.
+fn start_checks(tasks: &mut Tasks, checks: Checks, api: Option<&Kubernetes>, mounted: MountedFiles) -> RestartRequest {
     let restart = RestartRequest::default();
-    let Checks { config, links, sources, .. } = checks;
+    let Checks { config, links, sources, .. } = &checks;
     if interface::is_detected(&config.get()) {
         let cause = interface::wait_for_lan(checks.interface.clone(), config.clone(), links.clone(), sources.clone());
         tasks.spawn("interface watch", restart.after(cause));
     }
+    checks.start(tasks, api.map(|kubernetes| kubernetes.api.clone()), mounted);
     restart
 }
 
