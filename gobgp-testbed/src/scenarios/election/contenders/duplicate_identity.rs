@@ -1,5 +1,6 @@
 //! A second candidate with the same identity as the node.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::path::Path;
 
@@ -136,12 +137,14 @@ fn watch_addresses(cluster: &Cluster) -> Result<Process> {
     Ok(monitor)
 }
 
-/// Fails if the VIP is not bound on the node, or if `monitor` has seen it removed or added.
+/// Fails if the VIP is not bound on the node, or if `monitor` has seen it removed or marked by another process.
 fn expect_address_untouched(cluster: &Cluster, monitor: &Process) -> Result<()> {
     monitor.alive()?;
     cluster.site.node(NODE)?.expect_bound("lo", IpAddr::V4(VIP))?;
     let output = monitor.output();
-    let changes: Vec<&str> = output.lines().filter(|line| line.contains(&VIP.to_string())).collect();
-    ensure!(changes.is_empty(), "the address was changed: {changes:?}");
+    // Each refresh of the lifetime is reported too, with the same line. Its metric is the mark of the process.
+    let changes: BTreeSet<&str> = output.lines().filter(|line| line.contains(&VIP.to_string())).collect();
+    let is_removed = changes.iter().any(|line| line.starts_with("Deleted"));
+    ensure!(!is_removed && changes.len() <= 1, "the address was changed: {changes:?}");
     Ok(())
 }
