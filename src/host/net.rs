@@ -60,7 +60,7 @@ pub use identity::source_towards;
 pub use identity::{Identity, router_id};
 pub use interface::{LOOPBACK, LOOPBACK_NAME, primary_name};
 pub use lan::Lan;
-pub use links::{Link, Links, without_carrier};
+pub use links::{Link, Links, is_internal_bridge, without_carrier};
 pub use links::{LinkWatch, index_of, is_routable};
 pub use ndp_responder::NdpResponder;
 pub use pacer::Pacer;

@@ -13,7 +13,7 @@ use tokio::time::sleep;
 use crate::daemon::status::snapshot::Sources;
 use vipcast_announcer::backends;
 use vipcast_base::vip::{Facts, Grant, Tenure};
-use vipcast_host::net::{GatewayCache, Link, Links};
+use vipcast_host::net::{GatewayCache, Link, Links, is_internal_bridge};
 use vipcast_ownership_core::liveness::AnnounceMode;
 use vipcast_runtime::publish;
 use vipcast_settings::Config;
@@ -79,8 +79,9 @@ fn assess(config: &Config, facts: &Facts, links: &Links, interface: &str) -> Cho
     if config.vips.is_empty() && !current.is_some_and(works) {
         return Choice::Fallback(BTreeSet::new());
     }
-    let candidates = links.values().filter(|link| link.is_on_a_lan() && is_in_subnet(link, &addresses));
-    Choice::Fallback(candidates.map(|link| link.name.clone()).collect())
+    let in_subnet = links.iter().filter(|(_, link)| link.is_on_a_lan() && is_in_subnet(link, &addresses));
+    let candidates = in_subnet.filter(|(index, _)| !is_internal_bridge(links, **index));
+    Choice::Fallback(candidates.map(|(_, link)| link.name.clone()).collect())
 }
 
 /// The first control-plane VIP, which decides at the start too, or else the Services' addresses.

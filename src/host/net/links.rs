@@ -68,6 +68,7 @@ pub struct Link {
     /// Whether it resolves addresses by broadcast, unlike a loopback, dummy or tunnel interface.
     has_arp: bool,
     is_dummy: bool,
+    is_bridge: bool,
     /// Whether it is IP over InfiniBand, whose hardware addresses have 20 bytes.
     pub is_infiniband: bool,
 }
@@ -96,6 +97,7 @@ impl Link {
             is_port: false,
             has_arp: true,
             is_dummy: false,
+            is_bridge: false,
             is_infiniband: false,
         }
     }
@@ -197,6 +199,13 @@ pub fn index_of(links: &Links, name: &str) -> Option<u32> {
     Some(*index)
 }
 
+/// Whether this link is a bridge that connects only pods or virtual machines, such as `docker0`.
+#[must_use]
+pub fn is_internal_bridge(links: &Links, index: u32) -> bool {
+    let is_bridge = links.get(&index).is_some_and(|link| link.is_bridge);
+    is_bridge && !links.values().any(|port| port.uplink_of == Some(index))
+}
+
 /// Names the interface whose missing carrier disconnects this link, if any. A bridge has carrier while any pod's port
 /// does, so only its external ports count.
 #[must_use]
@@ -262,6 +271,7 @@ pub(super) fn parse_link(message: &LinkMessage) -> Option<(u32, Link)> {
     link.is_port = message.attributes.iter().any(|attribute| matches!(attribute, LinkAttribute::Controller(_)));
     let kind = kind_of(message);
     link.is_dummy = kind == Some(&InfoKind::Dummy);
+    link.is_bridge = kind == Some(&InfoKind::Bridge);
     // These link types connect pods and virtual machines.
     let is_external = !matches!(kind, Some(InfoKind::Veth | InfoKind::Tun | InfoKind::Netkit | InfoKind::Dummy));
     let is_stacked = matches!(kind, Some(InfoKind::MacVlan | InfoKind::MacVtap | InfoKind::IpVlan | InfoKind::IpVtap));

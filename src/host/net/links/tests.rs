@@ -116,6 +116,20 @@ fn a_bridge_is_connected_while_an_external_port_has_carrier() {
 }
 
 #[test]
+fn a_bridge_is_internal_until_it_has_an_external_port() {
+    let mut links = Links::new();
+    let ports = [(InfoKind::Veth, [true, false]), (InfoKind::Tun, [true, false]), (InfoKind::Bond, [false, false])];
+    for (index, (kind, expected)) in (1..).zip([(InfoKind::Bridge, [true, false])].into_iter().chain(ports)) {
+        let mut message = message(AddressFamily::Unspec, true);
+        message.header.index = index;
+        message.attributes.extend((kind != InfoKind::Bridge).then_some(LinkAttribute::Controller(1)));
+        message.attributes.push(LinkAttribute::LinkInfo(vec![LinkInfo::Kind(kind)]));
+        apply_notification(&mut links, &RouteNetlinkMessage::NewLink(message));
+        assert_eq!([1, 2].map(|index| is_internal_bridge(&links, index)), expected, "{index}");
+    }
+}
+
+#[test]
 fn the_preferred_address_comes_first() {
     use RouteNetlinkMessage::{DelAddress, NewAddress, NewLink};
     const LASTING: AddressHeaderFlags = AddressHeaderFlags::Permanent;
