@@ -23,9 +23,10 @@ const DEFAULT_ARP_INTERVAL: Duration = Duration::from_secs(3);
 pub fn bind_policy(config: &Config) -> BindPolicy {
     // A route in the routing table and an Elastic IP outlast the process, so their address must too.
     let has_only_sessions = config.bgp.is_on && config.arp.is_none() && config.table.is_none() && config.eip.is_none();
+    let do_routes_expire = has_only_sessions && !config.bgp.hold_time.is_zero();
     BindPolicy {
         expires: config.arp.is_some(),
-        route_hold_time: if has_only_sessions { Some(config.bgp.hold_time) } else { None },
+        route_hold_time: if do_routes_expire { Some(config.bgp.hold_time) } else { None },
         detects_conflicts: config.arp.as_ref().is_some_and(|arp| !arp.take_address),
         binds_services: config.metallb_namespace.is_none(),
     }
@@ -149,6 +150,7 @@ mod tests {
     fn a_vip_outlasts_the_hold_time_only_if_sessions_alone_attract_its_traffic() {
         let hold_time = |flags: &[(&str, &str)]| bind_policy(&config(flags, &[])).route_hold_time;
         assert_eq!(hold_time(&[("bgpHoldTimer", "20")]), Some(Duration::from_secs(20)));
+        assert_eq!(hold_time(&[("bgpHoldTimer", "0")]), None);
         assert_eq!(hold_time(&[("arp", "true")]), None);
         assert_eq!(hold_time(&[("table", "true"), ("bgp", "false")]), None);
     }

@@ -45,8 +45,8 @@ pub struct Subscriptions {
     pub evidence: Receiver<Evidence>,
 }
 
-/// Keeps [`Facts::retention`] up to date. Returns whether this node's routers have just the routes that it currently
-/// advertises, which is never so without BGP.
+/// Keeps [`Facts::retention`] and [`Facts::longest_hold_time`] up to date. Returns whether this node's routers have just
+/// the routes that it currently advertises, which is never so without BGP.
 pub fn watch(config: &Config, mut inputs: Subscriptions, facts: Sender<Facts>) -> Receiver<bool> {
     if !config.bgp.is_on {
         return publish::constant(false);
@@ -61,7 +61,8 @@ pub fn watch(config: &Config, mut inputs: Subscriptions, facts: Sender<Facts>) -
         let mut has_speaker = true;
         loop {
             let now = now();
-            sync.update(now, &inputs.peers.get_and_update(), Reachability::of(&inputs.evidence.get_and_update()));
+            let peers = inputs.peers.get_and_update();
+            sync.update(now, &peers, Reachability::of(&inputs.evidence.get_and_update()));
             // The speaker stops before the process does, and the last value then stays in force.
             if has_speaker {
                 is_synced.set(sync.is_synced(now));
@@ -71,6 +72,11 @@ pub fn watch(config: &Config, mut inputs: Subscriptions, facts: Sender<Facts>) -
             policy.services = sync.retention(now, inputs.for_services.get_and_update().health);
             if retains_addresses && facts.get().retention != policy {
                 facts.update(|facts| facts.retention = policy.clone());
+            }
+
+            let hold_time = longest_hold_time(&peers);
+            if hold_time > facts.get().longest_hold_time {
+                facts.update(|facts| facts.longest_hold_time = hold_time);
             }
 
             // This timer needs no descriptor, but stops during a suspend. Being synced late is safe, and a retained
@@ -109,6 +115,11 @@ pub(crate) async fn follow_stale_bound(mut peers: Receiver<BTreeMap<PeerKey, Pee
 fn longest_bound(peers: &BTreeMap<PeerKey, PeerStatus>) -> Option<Duration> {
     let sessions = peers.values().filter_map(PeerStatus::session);
     sessions.map(|session| fence_bound(session.hold_time)).max()
+}
+
+fn longest_hold_time(peers: &BTreeMap<PeerKey, PeerStatus>) -> Duration {
+    let sessions = peers.values().filter_map(PeerStatus::session);
+    sessions.filter_map(|session| session.hold_time).max().unwrap_or_default()
 }
 
 #[cfg(test)]

@@ -87,6 +87,7 @@ impl Reconciler {
     /// When a lifetime that is set now ends. It also outlasts a job that delays the next refresh.
     fn end_of_lifetime(&self, now: Instant) -> Until {
         let Some(hold_time) = self.policy.route_hold_time else { return Until::Forever };
+        let hold_time = hold_time.max(self.facts.longest_hold_time);
         Until::At(now + REFRESH_INTERVAL + hold_time.max(KERNEL_TIMEOUT) + ROUNDING)
     }
 }

@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 use std::ops::Deref;
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::{Assignment, Claim, Grant, GrantKey, Leftovers, Nodes, RetentionPolicy, Role, RoleGrant, Vip};
 use crate::keyed::Map;
@@ -68,6 +69,8 @@ pub struct Facts {
     pub roles: Map<Role, RoleGrant>,
     /// How long addresses stay bound after their routes have ended.
     pub retention: RetentionPolicy,
+    /// The longest hold time that a BGP session has had. A router or a reload can raise it above the configured one.
+    pub longest_hold_time: Duration,
     /// Whether claims are still loading. Until they are complete, addresses from a previous run stay bound.
     pub is_incomplete: bool,
     /// Whether the process is shutting down, which overrides its grants.

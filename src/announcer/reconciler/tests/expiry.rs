@@ -41,7 +41,7 @@ fn jobs_after(node: &mut Node, seconds: u32) -> Vec<Job> {
 
 #[test]
 fn the_lifetime_outlasts_the_hold_time_and_is_refreshed_every_two_seconds() {
-    for (hold_seconds, seconds) in [(0, 12), (3, 12), (12, 14), (90, 92)] {
+    for (hold_seconds, seconds) in [(3, 12), (12, 14), (90, 92)] {
         let mut node = leader(1, hold_seconds);
         assert_eq!(jobs_after(&mut node, 0), [(Operation::Bind, vec![seconds])]);
         for _ in 0..3 {
@@ -70,6 +70,16 @@ fn a_grant_that_is_about_to_end_gives_the_same_lifetime() {
         let until = node.now + SECOND / 2;
         grant(&mut node, grant_until(until));
         assert_eq!(jobs_after(&mut node, 0), [(Operation::Bind, vec![14])]);
+    }
+}
+
+#[test]
+fn the_lifetime_follows_a_session_whose_hold_time_was_raised() {
+    let mut node = leader(1, 12);
+    assert_eq!(jobs_after(&mut node, 0), [(Operation::Bind, vec![14])]);
+    for (hold_seconds, seconds) in [(9, 14), (30, 32), (90, 92)] {
+        node.facts.longest_hold_time = SECOND * hold_seconds;
+        assert_eq!(jobs_after(&mut node, 2), [(Operation::Refresh, vec![seconds])]);
     }
 }
 
