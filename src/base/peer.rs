@@ -36,6 +36,14 @@ pub fn longest_hold_time(first_offer: Duration) -> Duration {
     if first_offer.is_zero() { first_offer } else { first_offer.max(LAST_FALLBACK_HOLD_TIME) }
 }
 
+/// How long a router keeps the routes of a silent session. The longer time is the greater.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum HoldTime {
+    Limited(Duration),
+    /// Either end has offered zero.
+    Unlimited,
+}
+
 /// The configuration of a peer.
 #[derive(Clone, Debug)]
 pub struct PeerSettings {

@@ -10,6 +10,7 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 use self::sync::{Reachability, RouterSync};
+use vipcast_base::peer::HoldTime;
 use vipcast_base::vip::{Condition, Facts, RetentionPolicy};
 use vipcast_host::net::Links;
 use vipcast_ownership_core::liveness::Evidence;
@@ -74,7 +75,7 @@ pub fn watch(config: &Config, mut inputs: Subscriptions, facts: Sender<Facts>) -
                 facts.update(|facts| facts.retention = policy.clone());
             }
 
-            let hold_time = longest_hold_time(&peers);
+            let hold_time = hold_times(&peers).max();
             if hold_time > facts.get().longest_hold_time {
                 facts.update(|facts| facts.longest_hold_time = hold_time);
             }
@@ -117,9 +118,9 @@ fn longest_bound(peers: &BTreeMap<PeerKey, PeerStatus>) -> Option<Duration> {
     sessions.map(|session| fence_bound(session.hold_time)).max()
 }
 
-fn longest_hold_time(peers: &BTreeMap<PeerKey, PeerStatus>) -> Duration {
+fn hold_times(peers: &BTreeMap<PeerKey, PeerStatus>) -> impl Iterator<Item = HoldTime> {
     let sessions = peers.values().filter_map(PeerStatus::session);
-    sessions.filter_map(|session| session.hold_time).max().unwrap_or_default()
+    sessions.map(|session| session.hold_time.map_or(HoldTime::Unlimited, HoldTime::Limited))
 }
 
 #[cfg(test)]

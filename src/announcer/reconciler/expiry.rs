@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use super::Reconciler;
 use crate::job::KERNEL_TIMEOUT;
+use vipcast_base::peer::HoldTime;
 use vipcast_base::time::{Instant, Until};
 use vipcast_base::vip::Vip;
 use vipcast_host::net::Binding;
@@ -86,8 +87,12 @@ impl Reconciler {
 
     /// When a lifetime that is set now ends. It also outlasts a job that delays the next refresh.
     fn end_of_lifetime(&self, now: Instant) -> Until {
-        let Some(hold_time) = self.policy.route_hold_time else { return Until::Forever };
-        let hold_time = hold_time.max(self.facts.longest_hold_time);
+        let Some(configured) = self.policy.route_hold_time else { return Until::Forever };
+        let hold_time = match self.facts.longest_hold_time {
+            None => configured,
+            Some(HoldTime::Limited(negotiated)) => configured.max(negotiated),
+            Some(HoldTime::Unlimited) => return Until::Forever,
+        };
         Until::At(now + REFRESH_INTERVAL + hold_time.max(KERNEL_TIMEOUT) + ROUNDING)
     }
 }

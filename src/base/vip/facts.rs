@@ -7,10 +7,10 @@
 use std::collections::BTreeMap;
 use std::ops::Deref;
 use std::sync::Arc;
-use std::time::Duration;
 
 use super::{Assignment, Claim, Grant, GrantKey, Leftovers, Nodes, RetentionPolicy, Role, RoleGrant, Vip};
 use crate::keyed::Map;
+use crate::peer::HoldTime;
 #[cfg(any(test, feature = "testing"))]
 use crate::time::Instant;
 
@@ -70,7 +70,7 @@ pub struct Facts {
     /// How long addresses stay bound after their routes have ended.
     pub retention: RetentionPolicy,
     /// The longest hold time that a BGP session has had. A router or a reload can raise it above the configured one.
-    pub longest_hold_time: Duration,
+    pub longest_hold_time: Option<HoldTime>,
     /// Whether claims are still loading. Until they are complete, addresses from a previous run stay bound.
     pub is_incomplete: bool,
     /// Whether the process is shutting down, which overrides its grants.

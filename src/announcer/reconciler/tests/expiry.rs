@@ -1,6 +1,7 @@
 //! The kernel lifetime of an elected BGP VIP.
 
 use super::*;
+use vipcast_base::peer::HoldTime;
 use vipcast_base::time::{FOREVER, lifetime};
 use vipcast_base::vip::Retention;
 
@@ -78,9 +79,17 @@ fn the_lifetime_follows_a_session_whose_hold_time_was_raised() {
     let mut node = leader(1, 12);
     assert_eq!(jobs_after(&mut node, 0), [(Operation::Bind, vec![14])]);
     for (hold_seconds, seconds) in [(9, 14), (30, 32), (90, 92)] {
-        node.facts.longest_hold_time = SECOND * hold_seconds;
+        node.facts.longest_hold_time = Some(HoldTime::Limited(SECOND * hold_seconds));
         assert_eq!(jobs_after(&mut node, 2), [(Operation::Refresh, vec![seconds])]);
     }
+}
+
+#[test]
+fn the_vip_becomes_permanent_if_a_router_has_no_hold_timer() {
+    let mut node = leader(1, 12);
+    assert_eq!(jobs_after(&mut node, 0), [(Operation::Bind, vec![14])]);
+    node.facts.longest_hold_time = Some(HoldTime::Unlimited);
+    assert_eq!(jobs_after(&mut node, 2), [(Operation::Refresh, vec![FOREVER])]);
 }
 
 #[test]
