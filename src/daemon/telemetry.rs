@@ -11,6 +11,7 @@ use std::io::{self, Write};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use serde_json::Value;
 use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::reload::{self, Handle};
@@ -18,11 +19,13 @@ use tracing_subscriber::util::SubscriberInitExt as _;
 use tracing_subscriber::{Layer as _, Registry, fmt, registry};
 
 use self::queue::Queue;
-use vipcast_base::text::{escape, escape_json};
+use vipcast_base::text::{MAX_MESSAGE, elide, escape, escape_json};
 use vipcast_settings::{LogConfig, LogFormat, LogLevel};
 
 /// The size of the log queue: several thousand lines.
 const QUEUE_BYTES: usize = 1 << 20;
+/// The most bytes of a line. It has room for a cause and a remedy of the longest kind, and for the other fields.
+const MAX_LINE: usize = 4 * MAX_MESSAGE;
 /// How long an exiting process waits for its last lines to be written.
 const FLUSH_TIMEOUT: Duration = Duration::from_millis(500);
 
@@ -92,11 +95,7 @@ struct LineWriter(LogFormat);
 
 impl Write for LineWriter {
     fn write(&mut self, event: &[u8]) -> io::Result<usize> {
-        let text = String::from_utf8_lossy(event);
-        let line = match self.0 {
-            LogFormat::Text => escape(text.trim_end()),
-            LogFormat::Json => escape_json(text.trim_end()),
-        };
+        let line = render(self.0, String::from_utf8_lossy(event).trim_end());
         match QUEUE.get() {
             Some(queue) => queue.push(&line),
             None => io::stderr().write_all((line + "\n").as_bytes())?,
@@ -107,6 +106,25 @@ impl Write for LineWriter {
     fn flush(&mut self) -> io::Result<()> {
         Ok(())
     }
+}
+
+/// An event may quote foreign text of any length. A long line loses its middle, and in JSON each long value does.
+fn render(format: LogFormat, event: &str) -> String {
+    match format {
+        LogFormat::Text => elide(&escape(event), MAX_LINE).into_owned(),
+        LogFormat::Json if event.len() <= MAX_LINE => escape_json(event),
+        LogFormat::Json => escape_json(&with_short_values(event)),
+    }
+}
+
+fn with_short_values(event: &str) -> String {
+    let Ok(Value::Object(mut fields)) = serde_json::from_str(event) else { return event.to_owned() };
+    for value in fields.values_mut() {
+        if let Value::String(text) = value {
+            *text = elide(text, MAX_MESSAGE).into_owned();
+        }
+    }
+    Value::Object(fields).to_string()
 }
 
 /// Changes the log level.
@@ -166,6 +184,26 @@ mod tests {
         let filter = filter_for(configured);
         let levels = [Level::DEBUG, Level::INFO, Level::WARN, Level::ERROR];
         levels.into_iter().filter(|level| filter.would_enable(target, level)).collect()
+    }
+
+    #[test]
+    fn a_long_quotation_costs_a_line_neither_its_event_nor_its_format() {
+        for quoted in ["x", "ä", "\u{1b}", "\"", "\n"].map(|character| character.repeat(256 * 1024)) {
+            let line = render(LogFormat::Text, &format!("WARN {quoted} is invalid event=\"finding\""));
+            assert!(line.len() <= MAX_LINE && line.starts_with("WARN ") && line.ends_with("event=\"finding\""));
+
+            let event = serde_json::json!({"message": format!("{quoted} is invalid"), "event": "finding", "count": 1});
+            let line: Value = serde_json::from_str(&render(LogFormat::Json, &event.to_string())).unwrap();
+            let message = line["message"].as_str().unwrap();
+            assert!(message.len() <= MAX_MESSAGE && message.ends_with(" is invalid"));
+            assert_eq!([&line["event"], &line["count"]], [&event["event"], &event["count"]]);
+        }
+    }
+
+    #[test]
+    fn an_ordinary_line_keeps_its_text_and_the_order_of_its_keys() {
+        let line = format!(r#"{{"timestamp":"t","message":"{}","event":"e"}}"#, "x".repeat(2 * MAX_MESSAGE));
+        assert_eq!([LogFormat::Text, LogFormat::Json].map(|format| render(format, &line)), [line.as_str(); 2]);
     }
 
     #[test]
