@@ -4,6 +4,7 @@ pub(crate) mod app;
 pub(crate) mod balance;
 pub(crate) mod checks;
 pub(crate) mod control;
+pub(crate) mod endpoint;
 pub(crate) mod hooks;
 pub(crate) mod http;
 pub(crate) mod reload;

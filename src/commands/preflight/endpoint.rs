@@ -1,39 +1,23 @@
 //! Preflight check of a change: the new options must keep the VIP through which this node reaches its cluster.
-//!
-//! Nothing else reveals that loss in time. Each changed node is healthy, and the address goes with the last one.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
-use std::path::{Path, PathBuf};
-use std::time::Duration;
-
-use tokio::time::timeout;
+use std::path::PathBuf;
 
 use super::Check;
+use crate::daemon::endpoint;
 use crate::daemon::status::document::NodeStatus;
 use vipcast_base::findings::summarize;
-use vipcast_integrations::kube::locate;
-use vipcast_protocols::dns;
 use vipcast_settings::Config;
-
-/// The kubeconfigs with which kubeadm's administrator and the node's components reach the API.
-const KUBEADM_KUBECONFIGS: [&str; 4] = [
-    "/etc/kubernetes/admin.conf",
-    "/etc/kubernetes/kubelet.conf",
-    "/etc/kubernetes/controller-manager.conf",
-    "/etc/kubernetes/scheduler.conf",
-];
-const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(super) async fn run_checks(config: &Config, running: Option<&NodeStatus>) -> Vec<Check> {
     let Some(running) = running else { return Vec::new() };
-    let kubeconfigs = KUBEADM_KUBECONFIGS.map(Path::new).into_iter().chain([config.kubeconfig.as_path()]);
-    check_endpoint(config, running, kubeconfigs).await
+    check_endpoint(config, running, endpoint::kubeconfigs(config)).await
 }
 
-async fn check_endpoint(config: &Config, running: &NodeStatus, kubeconfigs: impl Iterator<Item = &Path>) -> Vec<Check> {
+async fn check_endpoint(config: &Config, running: &NodeStatus, kubeconfigs: Vec<PathBuf>) -> Vec<Check> {
     // A process that serves only Services runs beside the control plane's.
-    if config.vips.is_empty() && config.names.is_none() {
+    if !config.has_control_plane() {
         return Vec::new();
     }
     let planned = PlannedVips::of(config).await;
@@ -43,47 +27,53 @@ async fn check_endpoint(config: &Config, running: &NodeStatus, kubeconfigs: impl
         return Vec::new();
     }
 
-    let servers = read_servers(kubeconfigs).await;
-    let mut checks = Vec::new();
-    for vip in dropped {
-        let users = servers.iter().filter(|server| server.addresses.contains(&vip));
-        let files: BTreeSet<String> = users.map(|server| server.kubeconfig.display().to_string()).collect();
-        if !files.is_empty() {
-            checks.push(describe_loss(&planned, vip, &files));
-        }
-    }
-    checks
+    let mut endpoints = endpoint::read(kubeconfigs).await;
+    endpoints.retain(|address, _| dropped.contains(address));
+    endpoints.iter().map(|(vip, kubeconfigs)| describe_loss(&planned.gap, *vip, kubeconfigs)).collect()
 }
 
 /// The control-plane VIPs of the new options.
 struct PlannedVips {
     addresses: Vec<IpAddr>,
-    /// What may provide further addresses once the daemon runs.
-    unknown_source: Option<String>,
+    gap: Gap,
+}
+
+/// Why a VIP may be missing from the planned ones.
+enum Gap {
+    NotListed,
+    NoControlPlane,
+    UnresolvedName(String),
+    /// This source may provide further addresses once the daemon runs.
+    Unpredictable(&'static str),
 }
 
 impl PlannedVips {
     async fn of(config: &Config) -> Self {
         let mut addresses = config.vip_addresses();
-        let mut unknown_source = config.depends_on_labels.then(|| "an override by Node labels".to_owned());
-        let Some(names) = &config.names else { return Self { addresses, unknown_source } };
-        for name in &names.names {
-            let resolved = resolve(name).await;
-            if names.by_dhcp {
-                unknown_source = Some("DHCP".to_owned());
-            } else if resolved.is_empty() {
-                unknown_source = Some(format!("the unresolved name {name}"));
+        let mut gap = if config.has_control_plane() { Gap::NotListed } else { Gap::NoControlPlane };
+        if let Some(names) = &config.names {
+            for name in &names.names {
+                let resolved = endpoint::resolve(name).await;
+                if names.by_dhcp {
+                    gap = Gap::Unpredictable("DHCP");
+                } else if resolved.is_empty() {
+                    gap = Gap::UnresolvedName(name.clone());
+                }
+                addresses.extend(resolved.into_iter().filter(|address| names.mode.has(*address)));
             }
-            addresses.extend(resolved.into_iter().filter(|address| names.mode.has(*address)));
         }
-        Self { addresses, unknown_source }
+        if config.depends_on_labels {
+            gap = Gap::Unpredictable("an override by Node labels");
+        }
+        Self { addresses, gap }
     }
 }
 
 /// The VIPs of the running daemon that `config` would have to name. A follower lists them too.
 fn running_vips(config: &Config, running: &NodeStatus) -> BTreeSet<IpAddr> {
     // The status does not tell a Service's own address from a control-plane VIP that it shares.
-    let keeps_service_addresses = config.services.is_some() && !config.shares_control_plane_vip;
+    let shares_own_vip = config.shares_control_plane_vip && config.has_control_plane();
+    let keeps_service_addresses = config.services.is_some() && !shares_own_vip;
     let mut vips = BTreeSet::new();
     for vip in &running.vips {
         let stays_for_service = keeps_service_addresses && !vip.services.is_empty();
@@ -94,41 +84,25 @@ fn running_vips(config: &Config, running: &NodeStatus) -> BTreeSet<IpAddr> {
     vips
 }
 
-/// The API server that a kubeconfig names.
-struct Server {
-    kubeconfig: PathBuf,
-    addresses: Vec<IpAddr>,
-}
-
-/// Omits a file that is missing or invalid, because no client uses it.
-async fn read_servers(kubeconfigs: impl Iterator<Item = &Path>) -> Vec<Server> {
-    let mut servers = Vec::new();
-    for location in kubeconfigs.filter_map(locate) {
-        if let Some(host) = &location.host {
-            servers.push(Server { addresses: resolve(host).await, kubeconfig: location.path });
-        }
-    }
-    servers
-}
-
-/// A failed lookup yields no addresses.
-async fn resolve(host: &str) -> Vec<IpAddr> {
-    let Ok(Ok(addresses)) = timeout(LOOKUP_TIMEOUT, dns::lookup(host)).await else { return Vec::new() };
-    addresses
-}
-
-fn describe_loss(planned: &PlannedVips, vip: IpAddr, kubeconfigs: &BTreeSet<String>) -> Check {
+fn describe_loss(gap: &Gap, vip: IpAddr, kubeconfigs: &BTreeSet<String>) -> Check {
     let subject = format!("endpoint {vip}");
     let usage = format!("the running vipcast serves it, and it is the server of {}", summarize(kubeconfigs));
-    if let Some(source) = &planned.unknown_source {
-        let text = format!("{usage}; these options keep it only if {source} provides it");
-        return Check::unknown(subject, text)
-            .remedy("after the first node, check that `vipcast status` still lists it");
+    match gap {
+        Gap::NotListed => Check::fail(subject, format!("--address lacks it, but {usage}")).remedy(
+            "add it to --address, or set --controlSocket if these options are for a second process; to give the \
+             address up, first point the kubeconfigs of all nodes at another one (docs/operate/changes.md#the-vip)",
+        ),
+        Gap::NoControlPlane => {
+            Check::fail(subject, format!("with Services, --address does not imply --controlplane, but {usage}"))
+                .remedy("add --controlplane, or --controlplane=false if these options are for a second process")
+        }
+        Gap::UnresolvedName(name) => Check::fail(subject, format!("{name} in --address does not resolve, but {usage}"))
+            .remedy(format!("correct the name or its DNS record, or add {vip} to --address")),
+        Gap::Unpredictable(source) => {
+            Check::unknown(subject, format!("{usage}; these options keep it only if {source} provides it"))
+                .remedy("after the first node, check that `vipcast status` still lists it")
+        }
     }
-    Check::fail(subject, format!("--address lacks it, but {usage}")).remedy(
-        "add it to --address, or set --controlSocket if these options are for a second process; to give the address \
-         up, first point the kubeconfigs of all nodes at another one (docs/operate/changes.md#the-vip)",
-    )
 }
 
 #[cfg(test)]

@@ -44,7 +44,7 @@ impl Node {
     }
 
     async fn check(&self, flags: &[(&str, &str)]) -> Vec<Check> {
-        check_endpoint(&config(flags), &self.running, self.kubeconfigs.iter().map(PathBuf::as_path)).await
+        check_endpoint(&config(flags), &self.running, self.kubeconfigs.clone()).await
     }
 
     async fn verdicts(&self, flags: &[(&str, &str)]) -> Vec<Verdict> {
@@ -117,13 +117,14 @@ async fn an_address_from_dhcp_cannot_be_predicted() {
 }
 
 #[tokio::test]
-async fn a_name_that_does_not_resolve_is_no_proof() {
+async fn a_mistyped_name_fails() {
     let node = Node::new("unresolved", &[VIP], &[VIP]);
     // The resolver rejects this domain without a query (RFC 6761).
     let checks = node.check(&[("address", "api.invalid.")]).await;
     let [check] = &checks[..] else { panic!("{checks:?}") };
-    assert_eq!(check.verdict, Verdict::Unknown);
-    assert!(check.finding.ends_with("only if the unresolved name api.invalid. provides it"), "{check:?}");
+    assert_eq!(check.verdict, Verdict::Error);
+    assert!(check.finding.starts_with("api.invalid. in --address does not resolve"), "{check:?}");
+    assert_eq!(node.verdicts(&[("address", "api.invalid.,2001:db8::40")]).await, [Verdict::Error]);
     assert_eq!(node.verdicts(&[("address", "api.invalid.,192.0.2.40")]).await, []);
 }
 
