@@ -7,6 +7,7 @@
 //! ```
 
 mod apply;
+mod endpoint;
 mod file;
 mod loader;
 pub(crate) mod passwords;
@@ -98,6 +99,8 @@ pub(crate) struct Reloader {
     targets: ReloadTargets,
     /// Removed VIPs that are still bound and must not become source addresses.
     removed_vips: BTreeSet<Vip>,
+    /// The addresses of the VIPs' host names in the running configuration.
+    resolved: BTreeSet<IpAddr>,
 }
 
 /// What triggered a reload.
@@ -130,7 +133,9 @@ impl Reloader {
         let ReloadInputs { loader, reported, reload_signal } = inputs;
         let file = loader.file.clone().map(WatchedFile::new);
         let loader = Arc::new(loader);
-        Self { loader, file, reported, reload_signal, running, router_id, targets, removed_vips: BTreeSet::new() }
+        let resolved = endpoint::resolved_addresses(&reported.get().learned);
+        let removed_vips = BTreeSet::new();
+        Self { loader, file, reported, reload_signal, running, router_id, targets, removed_vips, resolved }
     }
 
     /// Handles reload triggers until the process exits.
@@ -213,10 +218,9 @@ impl Reloader {
         };
         self.file = file;
 
-        let provider_errors = provider_data.errors();
         match result {
             Ok(checked) if checked.config.is_complete(&provider_data.learned) => {
-                self.apply(cause, checked, provider_errors).await
+                self.apply(cause, checked, &provider_data).await
             }
             // Data is missing, and none of the running providers will supply it.
             Ok(checked) if !checked.config.has_same_providers(&self.running) => {
@@ -226,7 +230,7 @@ impl Reloader {
             Ok(_) => {}
             Err(ConfigErrors(errors)) => {
                 let errors = errors.iter().map(ToString::to_string);
-                self.report_errors(cause, provider_errors, errors.collect());
+                self.report_errors(cause, provider_data.errors(), errors.collect());
             }
         }
     }

@@ -108,7 +108,8 @@ fn works(link: &Link) -> bool {
 /// Whether a new process would have the same settings and drain, and could serve what this one does.
 fn is_restart_harmless(sources: &Sources) -> bool {
     let reload = sources.reload.get();
-    let has_same_settings = reload.rejected.is_none() && reload.needs_restart.is_empty();
+    let has_same_settings =
+        reload.rejected.is_none() && reload.needs_restart.is_empty() && reload.kept_endpoints.is_empty();
     let facts = sources.facts.get();
     let mut grants = facts.all_grants();
     let is_in_holdover = grants.any(|(_, grant)| matches!(grant, Grant::Advertise { tenure: Tenure::Holdover, .. }));

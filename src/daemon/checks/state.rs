@@ -7,7 +7,7 @@ use super::health::{NODE_UNHEALTHY, check_health};
 use crate::daemon::hooks::Progress;
 use crate::daemon::reload::ReloadStatus;
 use crate::daemon::status::snapshot::Snapshot;
-use vipcast_base::findings::{Code, Finding, Kind, Severity};
+use vipcast_base::findings::{Code, Finding, Kind, Severity, summarize};
 use vipcast_base::message::Message;
 use vipcast_base::observed::BindCause;
 use vipcast_base::time::Instant;
@@ -23,6 +23,7 @@ const CONFIG_WARNING: Code = Code::new("config_warning");
 const CONFIG_REJECTED: Code = Code::new("config_rejected");
 pub(super) const PROVIDER_FAILING: Code = Code::new("provider_failing");
 const RESTART_NEEDED: Code = Code::new("restart_needed");
+const ENDPOINT_DROPPED: Code = Code::new("endpoint_dropped");
 const NODE_STARTING: Code = Code::new("node_starting");
 pub(super) const SESSION_DOWN: Code = Code::new("session_down");
 pub(super) const PEER_UNREACHABLE: Code = Code::new("peer_unreachable");
@@ -80,6 +81,12 @@ fn check_configuration(reload: &ReloadStatus) -> Vec<Finding> {
     for Diagnostic { subject, text } in reload.warnings.iter().cloned() {
         let object = Kind::Setting.named(subject);
         findings.push(text.into_finding(Severity::Warning, CONFIG_WARNING, object, "change or remove the setting"));
+    }
+    for (address, kubeconfigs) in &reload.kept_endpoints {
+        let cause = format!("the configuration has dropped it, but it is the server of {}", summarize(kubeconfigs));
+        let remedy = "list it again before the next restart, which ends it; to give it up, first point the kubeconfigs \
+                      of all nodes at another address (docs/operate/changes.md#the-vip)";
+        findings.push(Finding::warning(ENDPOINT_DROPPED, Kind::Address.named(address), cause, remedy));
     }
     let object = Kind::Setting.named("configuration");
     if let Some(rejection) = &reload.rejected {

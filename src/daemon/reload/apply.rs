@@ -7,14 +7,16 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
+use super::endpoint::{Guard, resolved_addresses};
 use super::report::describe_changes;
 use super::{Reloader, Trigger};
+use crate::daemon::endpoint::{Endpoints, kubeconfigs};
 use crate::daemon::telemetry;
 use vipcast_announcer::backends;
 use vipcast_announcer::bgp::speaker;
-use vipcast_base::message::Message;
 use vipcast_base::vip::Vip;
 use vipcast_host::net;
+use vipcast_integrations::provider::Reported;
 use vipcast_ownership::claims;
 use vipcast_protocols::bgp::{self, SpeakerConfig};
 use vipcast_settings::{Checked, Config, Diagnostic};
@@ -23,10 +25,12 @@ use vipcast_settings::{Checked, Config, Diagnostic};
 const NEEDS_RESTART: (&str, &str) = ("cannot change while vipcast runs", "restart it to apply the new value");
 
 impl Reloader {
-    /// Applies a valid configuration. If there are `provider_errors`, it has the last valid provider data.
-    pub(super) async fn apply(&mut self, cause: Trigger, checked: Checked, provider_errors: Vec<Message>) {
+    /// Applies a valid configuration. If a provider has errors, it has the last valid `provider_data`.
+    pub(super) async fn apply(&mut self, cause: Trigger, checked: Checked, provider_data: &Reported) {
         let Checked { config, mut warnings, .. } = checked;
-        let (next, needs_restart) = self.running.apply_reload(config);
+        let (mut next, needs_restart) = self.running.apply_reload(config);
+        let resolved = resolved_addresses(&provider_data.learned);
+        let kept_endpoints = self.keep_endpoints(&mut next, &resolved).await;
 
         // The steps that can fail come first, so that a rejected configuration changes nothing.
         if let Err(error) = self.check_new_vips(&next).await {
@@ -46,11 +50,22 @@ impl Reloader {
 
         let differences = describe_changes(&self.running, &next, &changes);
         self.switch_to(next);
+        self.resolved = resolved;
 
+        let provider_errors = provider_data.errors();
+        self.report_kept_endpoints(kept_endpoints);
         self.report_applied(cause, &differences, needs_restart, &provider_errors);
         if !provider_errors.is_empty() {
             self.report_errors(cause, provider_errors, Vec::new());
         }
+    }
+
+    /// Puts the cluster's endpoints back into `next`. `resolved` has the current addresses of the VIPs' host names.
+    async fn keep_endpoints(&self, next: &mut Config, resolved: &BTreeSet<IpAddr>) -> Endpoints {
+        let status = self.targets.status.get();
+        let expired = &self.resolved - resolved;
+        let guard = Guard { kubeconfigs: kubeconfigs(&self.running), kept: &status.kept_endpoints, expired };
+        guard.restore(&self.running, next).await
     }
 
     /// Makes `next` the running configuration, and passes it to the components other than the speaker.

@@ -5,6 +5,7 @@ use std::fmt;
 use super::apply::vips_not_in;
 use super::status::{Rejection, ReloadStatus};
 use super::{Reloader, Trigger};
+use crate::daemon::endpoint::Endpoints;
 use vipcast_base::message::Message;
 use vipcast_base::vip::Vip;
 use vipcast_protocols::bgp::Changes;
@@ -104,6 +105,10 @@ impl Reloader {
             }
         }
         self.targets.status.set(ReloadStatus { warnings, ..status });
+    }
+
+    pub(super) fn report_kept_endpoints(&self, kept_endpoints: Endpoints) {
+        self.targets.status.set(ReloadStatus { kept_endpoints, ..self.status() });
     }
 
     /// A copy of the published status. Only this task changes it.

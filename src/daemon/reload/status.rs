@@ -1,5 +1,6 @@
 //! What `vipcast status` shows about reloads.
 
+use crate::daemon::endpoint::Endpoints;
 use vipcast_base::message::Message;
 use vipcast_base::time::Instant;
 use vipcast_settings::Diagnostic;
@@ -14,6 +15,8 @@ pub(crate) struct ReloadStatus {
     pub(crate) rejected: Option<Rejection>,
     /// The changed settings that require a restart.
     pub(crate) needs_restart: Vec<String>,
+    /// The VIPs that are served although the configuration has dropped them. A restart ends them.
+    pub(crate) kept_endpoints: Endpoints,
     /// The warnings about the last valid configuration.
     pub(crate) warnings: Vec<Diagnostic>,
 }
@@ -43,6 +46,7 @@ impl ReloadStatus {
             last_event: ReloadEvent::default(),
             rejected: None,
             needs_restart: Vec::new(),
+            kept_endpoints: Endpoints::new(),
             warnings: Vec::new(),
         }
     }

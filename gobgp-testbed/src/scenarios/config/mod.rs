@@ -114,6 +114,12 @@ pub(super) const SCENARIOS: &[Scenario] = &[
         run: Run::Site(reload::vips::bgp_mode),
     },
     Scenario {
+        name: "52-reload-endpoint",
+        description: "a reload keeps the VIP that the node's kubeconfig names, and reports that the file lacks it",
+        tags: Tags::full(),
+        run: Run::Site(reload::vips::endpoint),
+    },
+    Scenario {
         name: "52-reload-lan",
         description: "replacing a VIP in ARP mode causes no packet loss on another VIP",
         tags: Tags::full().exclusive(),

@@ -1,5 +1,6 @@
 //! A node whose VIPs and peers come from a configuration file that the scenarios rewrite.
 
+use std::path::PathBuf;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -40,6 +41,11 @@ pub(super) fn mount_config(host: &Host, content: &str) -> Result<MountedFile> {
     MountedFile::mount(host.file("config"), "vipcast.yaml", content)
 }
 
+/// The node's kubeconfig. It exists only if a scenario writes it.
+pub(super) fn kubeconfig(host: &Host) -> PathBuf {
+    host.file("admin.conf")
+}
+
 /// The node under test.
 pub(super) struct Node {
     pub(super) config: MountedFile,
@@ -54,6 +60,7 @@ impl Node {
     pub(super) fn start(site: &mut Site, content: &str) -> Result<Self> {
         let config = mount_config(site.node(NODE)?, content)?;
         let spec = site.spec(NODE, &[]).without("address").flag("config-file", config.path().display());
+        let spec = spec.flag("k8sConfigPath", kubeconfig(site.node(NODE)?).display());
         let started = clock::now();
         let vipcast = site.vipcast(NODE, &spec)?;
         Ok(Self { config, vipcast, control: Control::of(site.node(NODE)?), started })

@@ -1,17 +1,20 @@
 //! Reloads that add and remove VIPs.
 
+use std::fs;
 use std::net::IpAddr;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use rustix::process::Signal;
+use serde_json::Value;
 
-use super::node::{NO_OPTIONS, NODE, Node, config_file, mount_config};
+use super::node::{NO_OPTIONS, NODE, Node, config_file, kubeconfig, mount_config};
 use super::{FIRST_VIP, SECOND_PREFIX, SECOND_VIP};
 use crate::clock;
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::expect::{LO, SessionWatch, print_timing, timed};
+use crate::json::Lookup as _;
 use crate::lab::{Net, node_address};
 use crate::parts::probe::Probe;
 use crate::parts::router::{RouterConfig, RouterKind};
@@ -69,6 +72,34 @@ pub(crate) fn bgp_mode(site: &mut Site) -> Result<()> {
 
     expect_own_address_refused(&node)?;
     watches.iter().try_for_each(SessionWatch::expect_unchanged)
+}
+
+/// The file loses a digit of the VIP that the node's kubeconfig names, and then gets it back.
+pub(crate) fn endpoint(site: &mut Site) -> Result<()> {
+    let peers = [(RouterKind::Bird, NO_OPTIONS)];
+    let bird = site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
+    let node = Node::start(site, &config_file(&[FIRST_VIP], &peers))?;
+    bird.wait_best(PREFIX, node_address(NODE), TIMEOUT)?;
+    let server = format!("clusters: [{{cluster: {{server: 'https://{FIRST_VIP}:6443'}}}}]");
+    fs::write(kubeconfig(site.node(NODE)?), server)?;
+
+    let mark = node.vipcast.log().mark();
+    node.reload(&config_file(&["10.88.0.4"], &peers))?;
+    bird.wait_best("10.88.0.4/32", node_address(NODE), TIMEOUT)?;
+    node.control.wait_finding_instead_of("endpoint_dropped", "restart_needed")?;
+    bird.wait_best(PREFIX, node_address(NODE), TIMEOUT)?;
+
+    node.reload(&config_file(&[FIRST_VIP], &peers))?;
+    bird.wait_gone("10.88.0.4/32", None, TIMEOUT)?;
+    wait::until("the finding to end", TIMEOUT, || {
+        let status: Value = serde_json::from_str(&node.control.run(&["status", "--json"])?.out)?;
+        let is_listed = status.items_at("/findings").iter().any(|item| item.text_at("/code") == "endpoint_dropped");
+        ensure!(!is_listed, "it is still listed");
+        Ok(())
+    })?;
+    let log = node.vipcast.log().since(mark);
+    ensure!(event("address_unbound").vip(FIRST_VIP).position(&log).is_err(), "the endpoint was unbound: {log}");
+    Ok(())
 }
 
 /// Routers must stop sending traffic before the node stops accepting it.
