@@ -1,10 +1,9 @@
 # The addresses for Services: a range such as 192.168.0.200-192.168.0.220, a CIDR, or a list of them.
-# Warning: if a DaemonSet serves the control-plane VIP, as on k3s, RKE2 or Talos, also set servicesOnly. Otherwise
-# Argo CD and `helm template | kubectl apply` replace that DaemonSet, and the VIP goes down.
 addressRange: ""
 
-# Name the objects vipcast-services, so that they can run beside any control-plane VIP. Set it only when you install.
-servicesOnly: false
+# true names the objects vipcast-services, and false kube-vip-ds, like those of a control-plane VIP. If it is unset, a
+# release without config.vips gets the first name, and an installed release keeps its own.
+# servicesOnly: true
 
 # How long the open TCP connections of Services outlast a planned move. 0 resets them; see docs/configure/services.md#open-connections.
 keepConnectionsSeconds: 0
@@ -42,7 +41,7 @@ rbac:
   leaseNamespaces: []
 serviceAccount:
   create: true
-  # Defaults to kube-vip, or to vipcast-services with servicesOnly.
+  # Defaults to kube-vip, or to vipcast-services if the other objects have that name.
   name: ""
 
 resources:

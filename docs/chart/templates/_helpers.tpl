@@ -41,9 +41,40 @@
 {{- (.Values.metallb).namespace | default ((.Values.config).services).metallbNamespace | default "" }}
 {{- end }}
 
-{{/* An object's name. Takes a list of the root context, the name from kube-vip, and the suffix with `servicesOnly`. */}}
+{{/* "true" if a DaemonSet's variables show that it serves Services. */}}
+{{- define "vipcast.servesServices" -}}
+{{- $variables := dict }}
+{{- range (first .spec.template.spec.containers).env }}
+{{- $_ := set $variables .name (.value | default "" | lower) }}
+{{- end }}
+{{- $isOn := has (get $variables "svc_enable") (list "true" "t" "1") }}
+{{- if or $isOn $variables.metallb_namespace (eq (get $variables "control_socket") "/run/vipcast/services.sock") }}true{{ end }}
+{{- end }}
+
+{{/*
+"true" if the objects are named vipcast-services, so that they replace none of the control-plane VIP's. Without
+`servicesOnly`, an installed release keeps its names, and so does a DaemonSet for Services that it takes over.
+*/}}
+{{- define "vipcast.hasOwnNames" -}}
+{{- $found := .Values.servicesOnly }}
+{{- if not (kindIs "bool" $found) }}
+{{- $found = not (include "vipcast.hasControlPlane" .) }}
+{{- range $name := list "kube-vip-ds" "vipcast-services" }}
+{{- with lookup "apps/v1" "DaemonSet" $.Release.Namespace $name }}
+{{- if eq (dig "annotations" "meta.helm.sh/release-name" "" .metadata) $.Release.Name }}
+{{- $found = eq $name "vipcast-services" }}
+{{- else if and (eq $name "kube-vip-ds") (include "vipcast.servesServices" .) }}
+{{- $found = false }}
+{{- end }}
+{{- end }}
+{{- end }}
+{{- end }}
+{{- if $found }}true{{ end }}
+{{- end }}
+
+{{/* An object's name. Takes a list of the root context, the name from kube-vip, and the suffix for vipcast-services. */}}
 {{- define "vipcast.name" -}}
-{{- if (first .).Values.servicesOnly }}vipcast-services{{ last . }}{{ else }}{{ index . 1 }}{{ end }}
+{{- if include "vipcast.hasOwnNames" (first .) }}vipcast-services{{ last . }}{{ else }}{{ index . 1 }}{{ end }}
 {{- end }}
 
 {{- define "vipcast.daemonSet" -}}
@@ -51,7 +82,8 @@
 {{- end }}
 
 {{- define "vipcast.serviceAccount" -}}
-{{- (.Values.serviceAccount).name | default (include "vipcast.name" (list . "kube-vip" "")) }}
+{{- $isForeign := not (or .Values.servicesOnly (dig "serviceAccount" "create" true .Values.AsMap)) }}
+{{- (.Values.serviceAccount).name | default (ternary "kube-vip" (include "vipcast.name" (list . "kube-vip" "")) $isForeign) }}
 {{- end }}
 
 {{- define "vipcast.image" -}}

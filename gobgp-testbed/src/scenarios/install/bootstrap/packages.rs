@@ -191,9 +191,11 @@ fn add_services_beside_k3s_daemon_set(site: &Site, machine: &Node, probe: &Probe
     machine.run(&format!("{variables} sh docs/examples/k3s.sh >vip.yaml; kubectl apply -f vip.yaml"))?;
     wait_for_kubernetes(machine, ROLLOUT)?;
 
-    let takeover = machine.run("helm install vipcast docs/chart -n kube-system --take-ownership");
+    let takeover =
+        machine.run("helm install vipcast docs/chart -n kube-system --take-ownership --set servicesOnly=false");
     let error = takeover.err().context("the chart replaced the DaemonSet of the control-plane VIP")?;
     ensure!(error.to_string().contains("set servicesOnly=true"), "unexpected error: {error}");
+    keep_installed_names(machine)?;
 
     for (page, section) in [(guides::CONTROL_PLANE, "Generated Services"), (HELM, "Helm")] {
         guides::follow(machine, page, "Services")?;
@@ -211,6 +213,21 @@ fn add_services_beside_k3s_daemon_set(site: &Site, machine: &Node, probe: &Probe
         probe.wait_reply(FIRST_NODE, clock::now(), TIMEOUT)?;
     }
     Ok(())
+}
+
+/// Without `servicesOnly`, the chart leaves the DaemonSet of the control-plane VIP alone, also if it is rendered as by
+/// Argo CD. An installed release keeps its names.
+fn keep_installed_names(machine: &Node) -> Result<()> {
+    let values = "docs/chart --set addressRange=192.0.2.0/28,nodeSelector.no=node";
+    machine.run(&format!("helm template vipcast {values} -n kube-system >synced.yaml"))?;
+    machine.run("kubectl apply -f synced.yaml && kubectl diff -f vip.yaml && kubectl delete -f synced.yaml")?;
+
+    // Earlier charts had this value by default. The other namespace has no DaemonSet to collide with.
+    let release = format!("old {values} -n default --set rbac.create=false");
+    machine.run(&format!("helm install {release} --set servicesOnly=false && helm upgrade {release}"))?;
+    let names = machine.run("kubectl -n default get daemonsets -o name && helm uninstall old -n default >/dev/null")?;
+    ensure!(names.trim() == "daemonset.apps/kube-vip-ds", "the upgrade has left {names}");
+    machine.run("kubectl diff -f vip.yaml").map(drop)
 }
 
 /// A wider range keeps an upgraded image. The way back from uninstalling also keeps the keys that were added to the pool.

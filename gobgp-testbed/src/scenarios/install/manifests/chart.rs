@@ -61,6 +61,7 @@ pub(super) fn check(host: &Host, base: &[Value]) -> Result<()> {
     check_ranges(host, &chart)?;
     check_permissions(host, &chart)?;
     check_services_only(host, &chart)?;
+    check_names(host, &chart)?;
     check_container(host, &chart)?;
     check_escaping(host, &chart)?;
     check_replaced_variables(host, &chart)?;
@@ -137,7 +138,7 @@ fn check_permissions(host: &Host, chart: &Path) -> Result<()> {
         ),
         ("metallb.namespace=metallb-system", "--metallbNamespace metallb-system"),
     ] {
-        let mut rendered = render(host, chart, values)?;
+        let mut rendered = render(host, chart, &format!("servicesOnly=false,{values}"))?;
         rendered.retain(|object| !matches!(object.text_at("/kind"), "ConfigMap" | "DaemonSet"));
         let mut args = vec!["manifest", "rbac", "--flowSchema", "v1"];
         args.extend(flags.split_whitespace());
@@ -202,6 +203,26 @@ fn check_services_only(host: &Host, chart: &Path) -> Result<()> {
     }
     for object in generated {
         ensure!(rendered.contains(&object), "the chart lacks {object:#}");
+    }
+    Ok(())
+}
+
+/// Argo CD renders the chart without the cluster. No object may then replace one of the control-plane VIP's, unless the
+/// release serves that VIP.
+fn check_names(host: &Host, chart: &Path) -> Result<()> {
+    for values in ["addressRange=192.0.2.0/28", "metallb.namespace=lb", "staticPodVIP=192.0.2.75", "podLabels.a=b"] {
+        for object in render(host, chart, values)? {
+            let name = object.text_at("/metadata/name");
+            ensure!(name.starts_with("vipcast-"), "with {values}, an object is named {name}");
+        }
+    }
+    for (values, field, expected) in [
+        (WITH_VIP, "/metadata/name", "kube-vip-ds"),
+        ("addressRange=192.0.2.0/28,servicesOnly=false", "/metadata/name", "kube-vip-ds"),
+        ("serviceAccount.create=false", "/spec/template/spec/serviceAccountName", "kube-vip"),
+    ] {
+        let actual = daemon_set_field(host, chart, values, field)?;
+        ensure!(actual == Some(json!(expected)), "with {values}, {field} is {actual:?}");
     }
     Ok(())
 }
