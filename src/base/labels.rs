@@ -3,6 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 pub const MAX_REQUIREMENTS: usize = 32;
+/// The legacy and the current label of control-plane nodes.
+pub const CONTROL_PLANE_LABELS: [&str; 2] = ["node-role.kubernetes.io/master", "node-role.kubernetes.io/control-plane"];
 
 /// The labels of an object.
 pub type Labels = BTreeMap<String, String>;

@@ -54,8 +54,8 @@ use std::path::PathBuf;
 
 use super::options::{
     ANSWER_PING, ARP_BURST_RATE, DRAIN_ON_CORDON, EXCLUDE_LABEL, HEARTBEAT_PORT, INTERFACE, KUBECONFIG,
-    KUBERNETES_ADDRESS, NODE_LABELING, PORT, PRESERVE_VIP, PUBLIC_STATUS, RETURN_PATH, SERVICES_HOLDOVER,
-    SHARE_CONTROL_PLANE_VIP,
+    KUBERNETES_ADDRESS, NODE_LABELING, PORT, PREFER_WORKERS, PRESERVE_VIP, PUBLIC_STATUS, RETURN_PATH,
+    SERVICES_HOLDOVER, SHARE_CONTROL_PLANE_VIP,
 };
 use super::{Config, ConfigErrors, Diagnostic, MetalConfig, ProviderConfig, RawConfig};
 use reader::{Reader, Validated};
@@ -180,6 +180,7 @@ fn assemble(reader: &mut Reader<'_>, command: Command) -> Validated<Config> {
     let honors_exclude_label = metallb::implied_switch(reader, &EXCLUDE_LABEL);
     let metallb_namespace = metallb::parse_namespace(reader, store.as_ref().ok());
     let shares_control_plane_vip = reader.switch(&SHARE_CONTROL_PLANE_VIP);
+    let prefers_workers = reader.switch(&PREFER_WORKERS);
     let answers_ping = reader.switch(&ANSWER_PING);
     let valid_services = services.as_ref().ok().and_then(Option::as_ref);
     let heartbeat_interval = failover::parse_heartbeat_interval(reader, valid_election, valid_services);
@@ -231,6 +232,7 @@ fn assemble(reader: &mut Reader<'_>, command: Command) -> Validated<Config> {
         selects_interface: services::selects_interface(reader),
         honors_exclude_label: honors_exclude_label?,
         shares_control_plane_vip: shares_control_plane_vip?,
+        prefers_workers: prefers_workers?,
         answers_ping: answers_ping?,
         metallb_namespace: metallb_namespace?,
         kube_proxy_health: kube_proxy_health?,

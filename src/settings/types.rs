@@ -95,6 +95,8 @@ pub struct Config {
     pub selects_interface: bool,
     /// Whether nodes labelled `node.kubernetes.io/exclude-from-external-load-balancers` yield their Services.
     pub honors_exclude_label: bool,
+    /// Whether a process that serves only Services leaves them to the cluster's workers, if it has any.
+    pub prefers_workers: bool,
     /// Whether a Service may use a control-plane VIP on another port.
     pub shares_control_plane_vip: bool,
     /// Whether the node answers pings of Service addresses that it has not bound.

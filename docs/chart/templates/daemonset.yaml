@@ -54,6 +54,11 @@ spec:
         - name: prometheus_server
           value: {{ include "vipcast.http" $ | quote }}
         {{- end }}
+        {{- $choosesNodes := or .Values.affinity (include "vipcast.selectsNodes" .) $extraEnv.svc_prefer_workers (hasKey ((.Values.config).services | default dict) "preferWorkers") }}
+        {{- if and .Values.servicesOnly (include "vipcast.hasMode" (list . "bgp_enable" "bgp")) (not $choosesNodes) }}
+        - name: svc_prefer_workers
+          value: "true"
+        {{- end }}
         {{- if .Values.extraEnv }}
         {{- include "vipcast.extraEnv" . | nindent 8 }}
         {{- end }}
@@ -126,17 +131,6 @@ spec:
             - matchExpressions:
               - key: node-role.kubernetes.io/control-plane
                 operator: Exists
-      {{- else if and .Values.servicesOnly (include "vipcast.hasMode" (list . "bgp_enable" "bgp")) (not (include "vipcast.selectsNodes" .)) }}
-      {{- /* A router accepts one session per node, and the control-plane VIP may need it. */}}
-      affinity:
-        nodeAffinity:
-          requiredDuringSchedulingIgnoredDuringExecution:
-            nodeSelectorTerms:
-            - matchExpressions:
-              - key: node-role.kubernetes.io/master
-                operator: DoesNotExist
-              - key: node-role.kubernetes.io/control-plane
-                operator: DoesNotExist
       {{- end }}
       {{- with .Values.nodeSelector }}
       nodeSelector:

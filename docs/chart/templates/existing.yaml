@@ -52,16 +52,3 @@
 {{- end }}
 {{- end }}
 {{- end }}
-
-{{- if and .Values.servicesOnly (include "vipcast.hasMode" (list . "bgp_enable" "bgp")) (not (include "vipcast.selectsNodes" .)) (not .Values.affinity) }}
-{{- $nodes := (lookup "v1" "Node" "" "").items }}
-{{- $hasWorker := false }}
-{{- range $nodes }}
-{{- if not (pick (.metadata.labels | default dict) "node-role.kubernetes.io/control-plane" "node-role.kubernetes.io/master") }}
-{{- $hasWorker = true }}
-{{- end }}
-{{- end }}
-{{- if and $nodes (not $hasWorker) }}
-{{- fail "servicesOnly with BGP runs only on workers, and this cluster has none; set nodeSelector if the control-plane VIP does not use BGP, or see docs/configure/services.md#bgp-on-control-plane-nodes" }}
-{{- end }}
-{{- end }}

@@ -134,6 +134,7 @@ static SERVICE_OPTIONS: KeyGroup = KeyGroup::Options {
         "leaveStatus",
         "bindInBGP",
         "honorExcludeLabel",
+        "preferWorkers",
         "shareControlPlaneVIP",
         "answerPing",
         "holdover",

@@ -99,6 +99,15 @@ options! { SERVICE_ROWS:
         .file_key("services.honorExcludeLabel")
         .restart_if(|old, new| old.honors_exclude_label != new.honors_exclude_label);
 
+        PREFER_WORKERS = switch(
+            "servicesPreferWorkers",
+            &["svc_prefer_workers"],
+            "keep the process idle on a control-plane node that has served no Service yet, while the cluster has workers",
+        )
+        .extension()
+        .file_key("services.preferWorkers")
+        .restart_if(|old, new| old.prefers_workers != new.prefers_workers);
+
         SHARE_CONTROL_PLANE_VIP = switch(
             "servicesShareControlPlaneVIP",
             &["svc_share_control_plane_vip"],

@@ -14,6 +14,7 @@ use super::requirements::Requirements;
 use super::secrets::Secrets;
 use super::volumes::{self, ADMIN_CONF};
 use super::{environment, probes};
+use vipcast_base::labels::CONTROL_PLANE_LABELS;
 use vipcast_settings::ConfigErrors;
 use vipcast_settings::options::{KUBECONFIG, NODE_NAME};
 
@@ -23,8 +24,6 @@ const CONTAINER: &str = "kube-vip";
 const PRIORITY_CLASS: &str = "system-node-critical";
 /// After a crash, `kubectl describe` shows the end of the log.
 const TERMINATION_MESSAGE: &str = "FallbackToLogsOnError";
-/// The legacy and the current label of control-plane nodes.
-const CONTROL_PLANE_LABELS: [&str; 2] = ["node-role.kubernetes.io/master", "node-role.kubernetes.io/control-plane"];
 const CPU_REQUEST: &str = "50m";
 const MEMORY_REQUEST: &str = "32Mi";
 
@@ -94,8 +93,6 @@ fn pod_spec(options: &Options<'_>, requirements: &Requirements, container: Conta
 
     if options.request.taint {
         spec.affinity = Some(control_plane_affinity());
-    } else if options.avoids_control_plane() {
-        spec.affinity = Some(worker_affinity());
     }
     if options.is_vipcast() {
         let grace_seconds = i64::try_from(requirements.grace_seconds).unwrap_or(i64::MAX);
@@ -152,16 +149,9 @@ fn tolerate(effect: &str) -> Toleration {
     Toleration { effect: Some(effect.to_owned()), operator: Some("Exists".to_owned()), ..Toleration::default() }
 }
 
+/// Selects the nodes that have any of the labels.
 fn control_plane_affinity() -> Affinity {
-    affinity(CONTROL_PLANE_LABELS.map(|label| term(&[label], "Exists")).to_vec())
-}
-
-fn worker_affinity() -> Affinity {
-    affinity(vec![term(&CONTROL_PLANE_LABELS, "DoesNotExist")])
-}
-
-/// Selects the nodes that match any of the terms.
-fn affinity(node_selector_terms: Vec<NodeSelectorTerm>) -> Affinity {
+    let node_selector_terms = CONTROL_PLANE_LABELS.map(has_label).to_vec();
     let nodes = NodeSelector { node_selector_terms };
     let node_affinity = Some(NodeAffinity {
         required_during_scheduling_ignored_during_execution: Some(nodes),
@@ -170,12 +160,7 @@ fn affinity(node_selector_terms: Vec<NodeSelectorTerm>) -> Affinity {
     Affinity { node_affinity, ..Affinity::default() }
 }
 
-/// Matches if `operator` holds for all labels.
-fn term(labels: &[&str], operator: &str) -> NodeSelectorTerm {
-    let requirements = labels.iter().map(|&label| NodeSelectorRequirement {
-        key: label.to_owned(),
-        operator: operator.to_owned(),
-        values: None,
-    });
-    NodeSelectorTerm { match_expressions: Some(requirements.collect()), ..NodeSelectorTerm::default() }
+fn has_label(label: &str) -> NodeSelectorTerm {
+    let requirement = NodeSelectorRequirement { key: label.to_owned(), operator: "Exists".to_owned(), values: None };
+    NodeSelectorTerm { match_expressions: Some(vec![requirement]), ..NodeSelectorTerm::default() }
 }

@@ -12,8 +12,8 @@ use super::{ManifestKind, ManifestRequest, option_error, services};
 use crate::commands::cli::args::Flags;
 use crate::commands::cli::processes::SERVICES_SOCKET;
 use vipcast_settings::options::{
-    ADDRESS, ANNOTATIONS, BGP, CONFIG_FILE, CONTROL_PLANE, CONTROL_SOCKET, HTTP, Kind, METAL, METALLB_NAMESPACE,
-    OPTIONS, SERVICES, SERVICES_NAMESPACE, Spec, Support, VIP,
+    ADDRESS, ANNOTATIONS, CONFIG_FILE, CONTROL_PLANE, CONTROL_SOCKET, HTTP, Kind, METAL, METALLB_NAMESPACE, OPTIONS,
+    SERVICES, SERVICES_NAMESPACE, Spec, Support, VIP,
 };
 use vipcast_settings::{ConfigErrors, Origin, RawConfig, go_bool};
 
@@ -134,11 +134,6 @@ impl<'a> Options<'a> {
 
     pub(crate) const fn names(&self) -> &'static Names {
         if self.is_services_bundle() { &Names::SERVICES } else { &Names::KUBE_VIP }
-    }
-
-    /// Whether the pods leave the BGP sessions of control-plane nodes to the process that serves their VIP.
-    pub(crate) fn avoids_control_plane(&self) -> bool {
-        self.is_services_bundle() && self.is_on(&BGP) && !self.request.taint
     }
 
     /// Every configuration that a pod may run with.

@@ -10,7 +10,8 @@ use super::{Manifest, generate_workload, option_error, yaml};
 use vipcast_controller::pools::config_map::{Pool, entries};
 use vipcast_controller::pools::model::range::{RangeError, size_warning};
 use vipcast_settings::options::{
-    ARP, BGP, CONTROL_PLANE, INTERFACE, METALLB_NAMESPACE, SERVICES, SERVICES_INTERFACE, SERVICES_POOL, Spec, TABLE,
+    ARP, BGP, CONTROL_PLANE, INTERFACE, METALLB_NAMESPACE, PREFER_WORKERS, SERVICES, SERVICES_INTERFACE, SERVICES_POOL,
+    Spec, TABLE,
 };
 use vipcast_settings::{ConfigErrors, Diagnostic, PoolName};
 
@@ -21,11 +22,16 @@ const POOL_KEY: &str = "range-global";
 
 /// The defaults that make an address range sufficient.
 pub(super) fn default_flags(options: &Options<'_>, ranges: &[String]) -> Vec<(&'static Spec, &'static str)> {
+    let mut flags = Vec::new();
+    // Routers need a neighbor entry for each node that serves, and may have them only for the workers.
+    if options.is_on(&BGP) && !options.request.taint {
+        flags.push((&PREFER_WORKERS, "true"));
+    }
     // MetalLB's objects choose the pools, the mode and the interfaces.
     if options.has_metallb() {
-        return Vec::new();
+        return flags;
     }
-    let mut flags = vec![(&SERVICES, "true")];
+    flags.push((&SERVICES, "true"));
     if !ranges.is_empty() {
         flags.push((&SERVICES_POOL, DEFAULT_POOL));
     }
@@ -76,12 +82,6 @@ pub(super) fn manifest(
         notes.push("note: without --addressRange, a Service stays pending unless it requests an address".to_owned());
     }
     documents.push(workload.yaml);
-
-    if options.avoids_control_plane() {
-        let note = "note: with BGP these pods run only on workers, because a router accepts one session per node; \
-                    without workers, see docs/configure/services.md#bgp-on-control-plane-nodes";
-        notes.push(note.to_owned());
-    }
     Ok(Manifest { yaml: documents.join("---\n"), notes })
 }
 

@@ -527,7 +527,7 @@ fn the_defaults_of_the_services_bundle_yield_to_its_options() {
         ("--interface eth1", Some("true"), None, None),
         ("--serviceInterface eth1", Some("true"), Some("eth1"), None),
         ("--table", Some("false"), None, None),
-        ("--bgp --bgppeers 10.77.0.1:65001", Some("false"), None, Some("DoesNotExist")),
+        ("--bgp --bgppeers 10.77.0.1:65001", Some("false"), None, None),
         ("--bgp --bgppeers 10.77.0.1:65001 --taint", Some("false"), None, Some("Exists")),
         ("--config-file /etc/vipcast/absent.yaml", None, None, None),
     ] {
@@ -537,6 +537,21 @@ fn the_defaults_of_the_services_bundle_yield_to_its_options() {
         let nodes = &spec["affinity"]["nodeAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"];
         let operator = nodes["nodeSelectorTerms"][0]["matchExpressions"][0]["operator"].as_str();
         assert_eq!((value("vip_arp"), value("vip_servicesinterface"), operator), (arp, interface, affinity), "{flags}");
+    }
+}
+
+#[test]
+fn bgp_services_prefer_workers_unless_the_options_choose_the_nodes() {
+    for (flags, expected) in [
+        ("--arp", None),
+        ("--bgp --bgppeers 10.77.0.1:65001", Some("true")),
+        ("--bgp --bgppeers 10.77.0.1:65001 --taint", None),
+        ("--bgp --bgppeers 10.77.0.1:65001 --servicesPreferWorkers=false", Some("false")),
+    ] {
+        let spec = spec_of_bundle(flags);
+        let variables = spec["containers"][0]["env"].as_array().unwrap();
+        let variable = variables.iter().find(|variable| variable["name"] == "svc_prefer_workers");
+        assert_eq!(variable.and_then(|variable| variable["value"].as_str()), expected, "{flags}");
     }
 }
 
