@@ -128,6 +128,71 @@ fn the_migration_guide_replaces_every_form_of_the_image() {
     }
 }
 
+/// The exit code, stdout and stderr of `vipcast manifest` for a BGP control plane.
+fn generate(kind: &str, flags: &str) -> (i32, String, String) {
+    let line = format!("manifest {kind} --address 10.88.0.40 --bgp --leaderElection {flags}");
+    let output = Command::new(VIPCAST).args(line.split(' ')).env_clear().output().unwrap();
+    let [stdout, stderr] = [output.stdout, output.stderr].map(|bytes| String::from_utf8(bytes).unwrap());
+    (output.status.code().unwrap(), stdout, stderr)
+}
+
+/// Each way to give a secret, and the name of its file.
+const SECRET_OPTIONS: [(&str, &str); 3] = [
+    ("--bgppeers 10.77.0.1:65001:Sesame:true", "bgp-10.77.0.1"),
+    ("--peerAddress fd77::1 --peerAS 65001 --peerPass Sesame", "bgp-fd77--1"),
+    ("--metal --metalProject mine --metalKey Sesame", "metal-token"),
+];
+
+#[test]
+fn a_static_pod_with_a_typed_secret_is_printed_but_fails() {
+    for (flags, _) in SECRET_OPTIONS {
+        let (code, yaml, messages) = generate("pod", flags);
+        assert!(code == 1 && !messages.contains("Sesame"), "{flags}: {messages}");
+        for remedy in ["`sudo vipcast install`", "write x in", "--passwordInManifest"] {
+            assert!(messages.contains(remedy), "{messages}");
+        }
+        for suffix in ["", " --passwordInManifest"] {
+            let (code, with_placeholder, messages) = generate("pod", &(flags.replace("Sesame", "x") + suffix));
+            assert_eq!((code, &with_placeholder), (0, &yaml), "{messages}");
+            assert!(!messages.contains("holds a secret"), "{messages}");
+        }
+        assert_eq!(generate("pod", &format!("{flags} --passwordInManifest")).0, 0);
+    }
+}
+
+#[test]
+fn a_daemon_set_gets_a_secret_with_only_the_typed_keys() {
+    let mixed = ("--bgppeers 10.77.0.1:65001:x,10.77.0.2:65001:Sesame,10.77.0.3:65001", "bgp-10.77.0.2");
+    for (flags, key) in SECRET_OPTIONS.into_iter().chain([mixed]) {
+        let (code, yaml, messages) = generate("daemonset", flags);
+        assert!(code == 0 && !messages.contains("Sesame"), "{flags}: {messages}");
+        let secret = format!(
+            "apiVersion: v1\nkind: Secret\nmetadata:\n  name: vipcast\n  namespace: kube-system\nstringData:\n  {key}: \
+             Sesame\n---\n"
+        );
+        assert_eq!(yaml, secret + &generate("daemonset", &flags.replace("Sesame", "x")).1);
+    }
+}
+
+#[test]
+fn a_manifest_fails_if_no_node_could_start_its_pod() {
+    let header = "apiVersion: vipcast.io/v1alpha1\nkind: Config\n";
+    let peers = "bgp: {peers: [{address: 10.77.0.1, as: 65001}]}";
+    let file = Path::new(env!("CARGO_TARGET_TMPDIR")).join("manifest-config.yaml");
+    for (body, expected) in [
+        (peers.to_owned(), 0),
+        (format!("overrides: [{{nodes: [n1], {peers}}}]"), 0),
+        (format!("{peers}\nlgo: {{}}"), 1),
+        (format!("{peers}\nlog: ["), 1),
+    ] {
+        std::fs::write(&file, format!("{header}{body}\n")).unwrap();
+        let (code, yaml, messages) = generate("pod", &format!("--config-file {}", file.display()));
+        assert!(code == expected && yaml.contains("kind: Pod"), "{body}: {messages}");
+    }
+    assert_eq!(generate("pod", "--config-file /etc/vipcast/only-on-the-nodes.yaml").0, 0);
+    assert_eq!(generate("pod", "--bgppeers 10.77.0.1:65001 --inCluster").0, 1);
+}
+
 #[test]
 fn a_no_break_space_between_arguments_is_named() {
     for args in [&["manifest\u{a0}pod"][..], &["manifest", "pod", "--peerPass\u{a0}secret"]] {

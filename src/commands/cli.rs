@@ -130,7 +130,8 @@ fn print_manifest(request: ManifestRequest, flags: Flags) -> ExitCode {
     match generate_manifest(request, flags) {
         Ok(manifest) => {
             let _ = stderr().write_all(manifest.comments().as_bytes());
-            print(&manifest.yaml)
+            let code = print(&manifest.yaml);
+            if manifest.can_start() { code } else { ExitCode::FAILURE }
         }
         Err(ConfigErrors(errors)) => {
             for error in errors {

@@ -2,25 +2,27 @@
 
 use std::net::IpAddr;
 
+use secrecy::{ExposeSecret as _, SecretString};
+
 use super::PeerHost;
 use super::peer::{BGP_PORT, LEGACY_MPBGP_START, ParsedPeer, UNNUMBERED_PREFIX, parse_list, split_host, split_list};
 use super::quoting::Quoting;
 use super::scalar::{listed, without_brackets};
 
-/// A peer list with its passwords removed.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// A peer list with passwords removed.
+#[derive(Clone, Debug)]
 pub struct Redacted {
     /// The list, otherwise unchanged.
     pub peers: String,
-    /// The `--bgpPeerOptions` selectors of the peers that had a password.
-    pub owners: Vec<String>,
+    /// The removed passwords, each with the `--bgpPeerOptions` selector of its peer.
+    pub passwords: Vec<(String, SecretString)>,
 }
 
-/// Takes the passwords out of a list of peers (`--bgppeers`).
+/// Takes the passwords for which `is_removed` holds out of a list of peers (`--bgppeers`).
 ///
 /// # Errors
 /// All errors in the list. They never quote a password.
-pub fn without_passwords(text: &str) -> Result<Redacted, Vec<String>> {
+pub fn without_passwords(text: &str, is_removed: impl Fn(&str) -> bool) -> Result<Redacted, Vec<String>> {
     let mut peers = Vec::new();
     let mut errors = Vec::new();
     for (number, parsed) in (1..).zip(parse_list(text)) {
@@ -33,14 +35,20 @@ pub fn without_passwords(text: &str) -> Result<Redacted, Vec<String>> {
         return Err(errors);
     }
 
-    let mut owners = Vec::new();
-    for peer in peers.iter().filter(|peer| peer.password.is_some()) {
-        let shares_host = peers.iter().filter(|other| other.host == peer.host).count() > 1;
-        owners.push(format_selector(&peer.host, peer.port, shares_host));
+    let mut items = Vec::new();
+    let mut passwords = Vec::new();
+    for (peer, item) in peers.iter().zip(split_list(text)) {
+        if let Some(password) = &peer.password {
+            if !is_removed(password.expose_secret()) {
+                items.push(item.to_owned());
+                continue;
+            }
+            let shares_host = peers.iter().filter(|other| other.host == peer.host).count() > 1;
+            passwords.push((format_selector(&peer.host, peer.port, shares_host), password.clone()));
+        }
+        items.push(without_password(item));
     }
-
-    let redacted: Vec<String> = split_list(text).map(without_password).collect();
-    Ok(Redacted { peers: redacted.join(","), owners })
+    Ok(Redacted { peers: items.join(","), passwords })
 }
 
 /// The `--bgpPeerOptions` selector for a peer. With `shares_host`, only the port tells it from another peer.
@@ -134,22 +142,23 @@ mod tests {
     fn only_passwords_are_removed() {
         let text = "10.0.0.1:65001:a secret:true:1179, [2001:db8::1]:65001:other,10.0.0.2:65002,unnumbered:eth1::third,\
                     10.0.0.3:65003:p:false/mpbgp_nexthop=fixed;mpbgp_ipv6=2001:db8::9,10.0.0.1:65001:one::1180,10.0.0.4:1::true";
-        let expected = Redacted {
-            peers: "10.0.0.1:65001::true:1179,[2001:db8::1]:65001,10.0.0.2:65002,unnumbered:eth1:,\
-                    10.0.0.3:65003::false/mpbgp_nexthop=fixed;mpbgp_ipv6=2001:db8::9,10.0.0.1:65001:::1180,10.0.0.4:1::true"
-                .to_owned(),
-            owners: ["10.0.0.1:1179", "2001:db8::1", "unnumbered:eth1", "10.0.0.3", "10.0.0.1:1180"]
-                .map(str::to_owned)
-                .to_vec(),
-        };
-        assert_eq!(without_passwords(text), Ok(expected.clone()));
-        let again = without_passwords(&expected.peers).unwrap();
-        assert_eq!((again.peers, again.owners), (expected.peers, vec![]));
+        let peers = "10.0.0.1:65001::true:1179,[2001:db8::1]:65001,10.0.0.2:65002,unnumbered:eth1:,\
+                     10.0.0.3:65003::false/mpbgp_nexthop=fixed;mpbgp_ipv6=2001:db8::9,10.0.0.1:65001:::1180,10.0.0.4:1::true";
+        let passwords = "10.0.0.1:1179=a secret 2001:db8::1=other unnumbered:eth1=third 10.0.0.3=p 10.0.0.1:1180=one";
+        assert_eq!(redact(text, |_| true), [peers, passwords]);
+        assert_eq!(redact(peers, |_| true), [peers, ""]);
+        assert_eq!(redact("10.0.0.1:1:x,10.0.0.2:2:y", |it| it == "x"), ["10.0.0.1:1,10.0.0.2:2:y", "10.0.0.1=x"]);
+    }
+
+    fn redact(text: &str, is_removed: fn(&str) -> bool) -> [String; 2] {
+        let Redacted { peers, passwords } = without_passwords(text, is_removed).unwrap();
+        let passwords = passwords.iter().map(|(peer, password)| format!("{peer}={}", password.expose_secret()));
+        [peers, Vec::from_iter(passwords).join(" ")]
     }
 
     #[test]
     fn errors_never_show_a_password() {
-        let error = without_passwords("10.0.0.1:65001:pass,word:false").unwrap_err();
+        let error = without_passwords("10.0.0.1:65001:pass,word:false", |_| true).unwrap_err();
         assert_eq!(error, ["peer 2: (not shown) is not an IP address; host names are not supported"]);
     }
 

@@ -34,16 +34,20 @@ use image::Image;
 use options::Options;
 use rbac::Scope;
 use requirements::Requirements;
-pub(in crate::commands) use secrets::{SECRET_DIRECTORY, password_file_name};
+use secrets::Secrets;
+pub(in crate::commands) use secrets::{PLACEHOLDER, SECRET_DIRECTORY, password_file_name};
 
 use vipcast_base::message::Message;
 use vipcast_settings::options::{
     ADDRESS, CONTROL_PLANE, LOCAL_PEER, MPBGP_IPV4, MPBGP_IPV6, ROUTER_ID, SOURCE_IP, Spec,
 };
-use vipcast_settings::{ConfigErrors, Diagnostic, Origin, go_bool};
+use vipcast_settings::{ConfigErrors, Diagnostic, File, Origin, go_bool};
 
 /// The variable for `--passwordInManifest`. The image with the tag `VERSION-kube-vip` sets it.
 pub(super) const PASSWORD_VARIABLE: &str = "password_in_manifest";
+
+/// How a note starts if the pod cannot start. The YAML is printed nevertheless, but the command fails.
+const CANNOT_START: &str = "error: ";
 
 /// What to print.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -123,6 +127,11 @@ pub(super) struct Manifest {
 }
 
 impl Manifest {
+    /// Whether nothing is known that keeps the pod from starting.
+    pub(super) fn can_start(&self) -> bool {
+        !self.notes.iter().any(|note| note.starts_with(CANNOT_START))
+    }
+
     /// The notes as YAML comments, because `docker run -it` merges the standard error into the manifest.
     pub(super) fn comments(&self) -> String {
         self.notes.iter().map(|note| yaml::comment(&format!("vipcast: {note}"))).collect()
@@ -167,10 +176,22 @@ pub(super) fn generate(
                 generate_workload(&options)?
             };
             manifest.notes.extend(note);
+            manifest.notes.extend(syntax_error(&options, read));
             manifest.notes.extend(volumes::kubeconfig_note(&options, read));
             Ok(manifest)
         }
     }
+}
+
+/// The error for a configuration file that exists here, but cannot be parsed.
+fn syntax_error(options: &Options<'_>, read: ReadFile<'_>) -> Option<String> {
+    if !options.has_unread_file() {
+        return None;
+    }
+    let path = options.raw.file_path()?;
+    let text = read(path).ok()?;
+    File::parse(&path.to_string_lossy(), &text).err()?;
+    Some(format!("{CANNOT_START}--config-file: the pod cannot start with {path:?}; correct the errors above"))
 }
 
 /// Drops the router ID from the environment, and returns a note if there was one. Under `kubectl exec`, it is that of
@@ -224,7 +245,7 @@ fn generate_workload(options: &Options<'_>) -> Result<Manifest, ConfigErrors> {
             ));
         }
         let option = Origin::Flag.name(mode);
-        notes.push(format!("warning: {option}: not supported; vipcast will refuse to start with it"));
+        notes.push(format!("{CANNOT_START}{option}: not supported; vipcast will refuse to start with it"));
     }
     notes.extend(usage_notes(options));
     notes.extend(requirements.notes.iter().flatten().map(|note| format!("note: {note}")));
@@ -234,7 +255,10 @@ fn generate_workload(options: &Options<'_>) -> Result<Manifest, ConfigErrors> {
     let yaml = if options.request.what == ManifestKind::Pod {
         yaml::document(&objects::pod(options, spec))
     } else {
-        yaml::document(&objects::daemon_set(options, spec))
+        let secret = Secrets::extract(options)?.object(options);
+        let mut documents = Vec::from_iter(secret.as_ref().map(yaml::document));
+        documents.push(yaml::document(&objects::daemon_set(options, spec)));
+        documents.join("---\n")
     };
     Ok(Manifest { yaml, notes })
 }
@@ -265,11 +289,10 @@ fn usage_notes(options: &Options<'_>) -> Vec<String> {
     }
 
     if request.what == ManifestKind::Pod && request.in_cluster {
-        notes.push(
-            "warning: --inCluster: a static pod may not use a service account, so the kubelet rejects this manifest \
-             in /etc/kubernetes/manifests; apply it as a regular pod, or remove --inCluster"
-                .to_owned(),
-        );
+        notes.push(format!(
+            "{CANNOT_START}--inCluster: a static pod may not use a service account, so the kubelet rejects this \
+             manifest in /etc/kubernetes/manifests; remove --inCluster, or use `manifest daemonset`"
+        ));
     }
     if request.config {
         notes.push(

@@ -5,12 +5,10 @@ use std::path::{Path, PathBuf};
 use secrecy::{ExposeSecret as _, SecretString};
 
 use super::Check;
-use crate::commands::cli::manifest::{SECRET_DIRECTORY, password_file_name};
+use crate::commands::cli::manifest::{PLACEHOLDER, SECRET_DIRECTORY, password_file_name};
 use crate::daemon::reload::passwords::read_file;
 use vipcast_protocols::bgp::PeerSettings;
 use vipcast_settings::FilePassword;
-
-const PLACEHOLDER: &str = "x";
 
 /// Whether the options give the peer the placeholder as its password.
 pub(super) fn is_used_by(peer: &PeerSettings) -> bool {

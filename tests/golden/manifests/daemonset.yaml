@@ -1,4 +1,4 @@
-# vipcast manifest daemonset --interface lo --address 10.88.0.40 --controlplane --bgp --leaderElection --localAS 65000 --bgppeers 10.77.0.1:65001:Sesame-1 --inCluster --taint --image registry.example/net/vipcast
+# vipcast manifest daemonset --interface lo --address 10.88.0.40 --controlplane --bgp --leaderElection --localAS 65000 --bgppeers 10.77.0.1:65001:x --inCluster --taint --image registry.example/net/vipcast
 apiVersion: apps/v1
 kind: DaemonSet
 metadata:

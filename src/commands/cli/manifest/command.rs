@@ -25,7 +25,7 @@ const MANIFEST_FLAGS: [&str; 7] = [IN_CLUSTER, IMAGE, TAINT, ROLE, ROLE_BINDING,
 
 /// The footer of each help text.
 const OUTPUT_HELP: &str = "\
-    YAML is written to stdout and messages to stderr. On an error, no YAML is written and the exit status is 1.\n\
+    YAML is written to stdout and messages to stderr. The exit status is 1 on an error, or if the pod cannot start.\n\
     As in kube-vip, environment variables take precedence over flags.";
 
 /// `manifest`, `kubeadm`, `sample`.

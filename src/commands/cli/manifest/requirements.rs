@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use super::CANNOT_START;
 use super::options::Options;
 use vipcast_settings::options::{ARP, DDNS, LB_METHOD, SERVICES};
 use vipcast_settings::{
@@ -93,6 +94,11 @@ impl Requirements {
                     self.add_warnings(error_prefix, &errors);
                 }
             }
+        }
+        // One valid configuration is enough, because each node may have an override.
+        if self.notes.is_none() {
+            let text = "--config-file: the pod cannot start on any node; correct the errors above";
+            self.warnings.push(format!("{CANNOT_START}{text}"));
         }
         Ok(())
     }

@@ -90,7 +90,7 @@ const GOLDEN: &[(&str, &str)] = &[
     ),
     (
         "daemonset",
-        "manifest daemonset MAIN --bgppeers 10.77.0.1:65001:Sesame-1 --inCluster --taint --image \
+        "manifest daemonset MAIN --bgppeers 10.77.0.1:65001:x --inCluster --taint --image \
          registry.example/net/vipcast",
     ),
     (
@@ -176,26 +176,20 @@ fn notes_give_the_commands_that_store_secrets() {
         ["--bgppeers (bgp_peers): peer 1: multihop (not shown) is not true or false; for a password with a colon \
              or a comma, use --peerPassFile"],
     );
-    let line = "manifest daemonset MAIN --bgppeers [fd77::1]:65001:Sesame --inCluster --taint"
-        .replace("MAIN", CONTROL_PLANE_FLAGS);
+    let line =
+        "manifest daemonset MAIN --bgppeers [fd77::1]:65001:x --inCluster --taint".replace("MAIN", CONTROL_PLANE_FLAGS);
     let expected = "note: secrets are not in the manifest; create a Secret before applying it:
   install -d -m 0700 vipcast-secrets
   install -m 0600 /dev/stdin vipcast-secrets/bgp-fd77--1    # type the password of fd77::1, Enter, Ctrl-D
   kubectl -n kube-system create secret generic vipcast --from-file=vipcast-secrets && rm -r vipcast-secrets";
-    assert_eq!(printed(&line).notes, [expected, SCRIPT_NOTE]);
-    let line = "manifest pod MAIN --peerAddress 10.77.0.4 --peerAS 65004 --peerPass Sesame"
-        .replace("MAIN", CONTROL_PLANE_FLAGS);
+    assert_eq!(printed(&line).notes, [expected]);
+    let line =
+        "manifest pod MAIN --peerAddress 10.77.0.4 --peerAS 65004 --peerPass x".replace("MAIN", CONTROL_PLANE_FLAGS);
     let expected = "note: secrets are not in the manifest; write each to its file on every node before the pod starts:
   sudo install -d -m 0700 /etc/kubernetes/vipcast
   sudo install -m 0600 /dev/stdin /etc/kubernetes/vipcast/bgp-10.77.0.4    # type the password of 10.77.0.4, Enter, Ctrl-D";
-    assert_eq!(printed(&line).notes, [expected, SCRIPT_NOTE]);
+    assert_eq!(printed(&line).notes, [expected]);
 }
-
-const SCRIPT_NOTE: &str = concat!(
-    "note: a script that cannot store secrets can use the image vipcast:",
-    env!("CARGO_PKG_VERSION"),
-    "-kube-vip or --passwordInManifest, which put them in the manifest"
-);
 
 #[test]
 fn a_printed_secret_causes_a_warning() {
@@ -388,11 +382,11 @@ fn flags_may_precede_each_subcommand() {
 }
 
 #[test]
-fn a_service_account_in_a_static_pod_causes_a_warning() {
+fn a_service_account_in_a_static_pod_is_an_error() {
     let Manifest { yaml, notes } =
         printed(&format!("manifest pod --inCluster {CONTROL_PLANE_FLAGS} --bgppeers 10.77.0.1:65001"));
     assert!(yaml.contains("serviceAccountName: kube-vip\n") && !yaml.contains("admin.conf"), "{yaml}");
-    assert!(notes.iter().any(|note| note.starts_with("warning: --inCluster: a static pod may not")), "{notes:?}");
+    assert!(notes.iter().any(|note| note.starts_with("error: --inCluster: a static pod may not")), "{notes:?}");
 }
 
 /// Users of the vendor's other tools have this variable in their shell.
@@ -596,7 +590,7 @@ fn notes_add_the_operators_files_to_the_secret() {
     let expected = "note: password files are mounted from a Secret; create it before applying the manifest: kubectl -n \
          kube-system create secret generic vipcast --from-file=/etc/vipcast/bgp";
     assert_eq!(printed(&line).notes, [expected]);
-    let both = printed(&format!("{line} --bgppeers 10.77.0.1:65001:Sesame")).notes.concat();
+    let both = printed(&format!("{line} --bgppeers 10.77.0.1:65001:x")).notes.concat();
     let create = "create secret generic vipcast --from-file=vipcast-secrets --from-file=/etc/vipcast/bgp && rm -r";
     assert!(both.contains(create), "{both}");
     let twins = format!("{line} --bgppeers 10.77.0.1:65001 --bgpPeerOptions 10.77.0.1;password-file=/etc/kube-vip/bgp");

@@ -11,7 +11,7 @@ use crate::http_status::{CONFLICT, CREATED, OK, UNPROCESSABLE_CONTENT};
 use crate::json::Lookup as _;
 use crate::parts::api::Api;
 use crate::paths;
-use crate::support::manifests::{collection, documents, first_document, golden, make_account, name};
+use crate::support::manifests::{collection, documents, first_document, golden, make_account, name, run};
 
 /// Query for a server-side dry run that rejects unknown fields.
 const DRY_RUN: &str = "?dryRun=All&fieldValidation=Strict";
@@ -44,7 +44,36 @@ pub(crate) fn validate(cluster: &mut Cluster) -> Result<()> {
 
     // A DaemonSet's selector is immutable, and vipcast keeps that of current kube-vip versions.
     expect_replacement(&api, "1.2.3-daemonset", OK)?;
-    expect_replacement(&api, "0.3.7-daemonset", UNPROCESSABLE_CONTENT)
+    expect_replacement(&api, "0.3.7-daemonset", UNPROCESSABLE_CONTENT)?;
+    apply_secrets(cluster)
+}
+
+/// Each generated Secret adds its key, and keeps those of the operator and of earlier manifests.
+fn apply_secrets(cluster: &Cluster) -> Result<()> {
+    let node = cluster.site.node(1)?;
+    let kubeconfig = cluster.admin_kubeconfig(1)?.display().to_string();
+    let kubectl = |line: &str| {
+        let target = ["--kubeconfig", &kubeconfig, "--namespace", "kube-system"];
+        node.exec(paths::kubernetes("kubectl")?, &Vec::from_iter(line.split(' ').chain(target)))
+    };
+    kubectl("create secret generic vipcast --from-literal own=kept")?;
+
+    let file = node.file("secret.yaml");
+    for (peer, apply) in [
+        ("10.0.0.1:1:old", "apply"),
+        ("10.0.0.1:1:first", "apply"),
+        ("10.0.0.2:1:1234", "apply"),
+        ("10.0.0.3:1:$(third)", "apply --server-side"),
+    ] {
+        let (yaml, _) = run(node, &["manifest", "services", "--bgp", "--bgppeers", peer])?;
+        let secret = yaml.split("---\n").find(|text| text.contains("kind: Secret\n")).context("there is no Secret")?;
+        fs::write(&file, secret)?;
+        kubectl(&format!("{apply} -f {}", file.display()))?;
+    }
+    let keys = kubectl("get secret vipcast -o go-template={{range(.data)}}{{.|base64decode}},{{end}}")?;
+    kubectl("delete secret vipcast")?;
+    ensure!(keys.trim() == "first,1234,$(third),kept,", "the Secret has {keys}");
+    Ok(())
 }
 
 /// The API server accepts everything that kustomize and Helm render.
