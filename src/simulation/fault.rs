@@ -48,6 +48,8 @@ pub(super) enum FaultKind {
         to: usize,
     },
     AllLinksDead,
+    /// Like `DeadLink`, for the link of `Topology::has_second_link`.
+    DeadSecondLink(usize),
     /// A firewall drops all heartbeats, so that failover falls back to the lease timer.
     HeartbeatsBlocked,
     /// A firewall rejects the connections between this member and the others, as if no process were listening.

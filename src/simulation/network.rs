@@ -1,9 +1,9 @@
-//! What the current faults mean for frames, API requests and BGP connections. All nodes are on one LAN.
+//! What the current faults mean for frames, API requests and BGP connections. All nodes share each LAN.
 
 use std::time::Duration;
 
 use super::fault::{Fault, FaultKind};
-use super::scenario::{ADDRESSES, Topology};
+use super::scenario::{ADDRESSES, CONTROL_PLANE, Topology};
 use vipcast_base::time::Instant;
 
 /// The index of the gateway. It is also the BGP router, and the clients are behind it.
@@ -69,6 +69,16 @@ impl Network {
     /// Whether a request and its response get through.
     pub(super) fn connects(&self, one: usize, other: usize) -> bool {
         self.passes(one, other) && self.passes(other, one)
+    }
+
+    /// Whether the second LAN has cut off one of two hosts.
+    pub(super) fn is_second_link_cut(&self, one: usize, other: usize) -> bool {
+        self.has(FaultKind::DeadSecondLink(one)) || self.has(FaultKind::DeadSecondLink(other))
+    }
+
+    /// Like [`Self::is_second_link_cut`], if that LAN carries the address.
+    pub(super) fn is_address_cut(&self, address: usize, one: usize, other: usize) -> bool {
+        address != CONTROL_PLANE && self.is_second_link_cut(one, other)
     }
 
     pub(super) fn api_state(&self, now: Instant, node: usize) -> ApiState {

@@ -146,6 +146,8 @@ pub(super) struct Topology {
     pub(super) has_services: bool,
     /// Whether Services are added, edited and deleted during the storm.
     pub(super) has_churn: bool,
+    /// Whether the Services are announced on a second LAN, which carries no heartbeats.
+    pub(super) has_second_link: bool,
     pub(super) has_heartbeats: bool,
     /// `--heartbeatInterval 100`, whatever the lease.
     pub(super) has_fast_heartbeats: bool,
@@ -183,6 +185,7 @@ impl Topology {
             health_check: HealthCheck::Default,
             has_services: true,
             has_churn: false,
+            has_second_link: false,
             has_heartbeats: true,
             has_fast_heartbeats: false,
             fabric: Fabric::Router,

@@ -436,11 +436,14 @@ impl World {
     }
 
     fn broadcast(&mut self, from: usize, vip: Vip) {
-        if self.network.passes(from, GATEWAY) {
-            self.arp_cache[Settings::index_of(vip)] = Some(from);
+        let address = Settings::index_of(vip);
+        if self.network.passes(from, GATEWAY) && !self.network.is_address_cut(address, from, GATEWAY) {
+            self.arp_cache[address] = Some(from);
         }
         for to in (0..self.nodes.len()).filter(|to| *to != from) {
-            self.send_frame(from, to, Input::GratuitousArp(vip));
+            if !self.network.is_address_cut(address, from, to) {
+                self.send_frame(from, to, Input::GratuitousArp(vip));
+            }
         }
     }
 }

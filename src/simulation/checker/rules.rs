@@ -431,6 +431,7 @@ impl Rules<'_> {
                 node == from && fault.duration >= MIN_API_PARTITION
             }
             FaultKind::SessionLoss(node) => node == from,
+            FaultKind::DeadSecondLink(node) => node == from && !self.is_control_plane(),
             FaultKind::LocalApiRestart(node) | FaultKind::FrozenServer(node) | FaultKind::SecondSessionLoss(node) => {
                 node == from && self.is_control_plane()
             }

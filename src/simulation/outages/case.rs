@@ -47,9 +47,11 @@ pub(super) enum State {
     /// Only the owner has a session. That of one follower returns this long after the event.
     SessionReturns(Duration),
     CheckByUrl(HealthCheck),
+    /// The Services use another link than the heartbeats.
+    SecondLink,
 }
 
-pub(super) const STATES: [(&str, State); 12] = [
+pub(super) const STATES: [(&str, State); 13] = [
     ("calm", State::Calm),
     ("etcd-takes-1.5s", State::SlowEtcd(Duration::from_millis(1500))),
     ("etcd-1.5s-watch-1st", State::SlowEtcdWatchFirst(Duration::from_millis(1500))),
@@ -62,12 +64,16 @@ pub(super) const STATES: [(&str, State); 12] = [
     ("url-period-1s", State::CheckByUrl(HealthCheck::UrlWithPeriod(1))),
     ("url-timeout-10s", State::CheckByUrl(HealthCheck::UrlWithTimeout(10))),
     ("url-timeout-0", State::CheckByUrl(HealthCheck::UrlWithTimeout(0))),
+    ("second-link", State::SecondLink),
 ];
 
 impl State {
     /// Whether the table has a row for `event` in this state. Each row costs time, so some inputs get only a few.
     pub(super) fn is_tried_with(self, event: Event) -> bool {
         match (self, event) {
+            (_, Event::LinkDrops(_) | Event::LanFails(_)) => self == Self::SecondLink,
+            (Self::SecondLink, _) => matches!(event, Event::None | Event::PowerLoss | Event::NeighborFails),
+            (_, Event::NeighborFails) => false,
             (Self::SlowElection(_), _) => {
                 matches!(event, Event::PowerLossOfEtcdLeader { .. } | Event::EtcdLeaderFailsElsewhere { .. })
             }
@@ -92,7 +98,7 @@ impl State {
     pub(super) fn faults(self, owner: usize, lead_time: Duration) -> Faults {
         let without_session = |node| (FaultKind::SessionLoss(node), FOR_GOOD);
         match self {
-            Self::Calm | Self::SlowElection(_) | Self::CheckByUrl(_) => Vec::new(),
+            Self::Calm | Self::SlowElection(_) | Self::CheckByUrl(_) | Self::SecondLink => Vec::new(),
             Self::SessionReturns(delay) => {
                 let follower = next_node(owner);
                 vec![(FaultKind::SessionLoss(follower), lead_time + delay), without_session(next_node(follower))]
@@ -114,19 +120,33 @@ pub(super) enum Event {
     None,
     Stop,
     Drain,
-    Kill { restart_after: Duration },
+    Kill {
+        restart_after: Duration,
+    },
     Pause(Duration),
     PowerLoss,
-    PowerLossOfEtcdLeader { election: Duration },
-    EtcdLeaderFailsElsewhere { election: Duration },
-    ServerStops { restart_after: Duration },
+    PowerLossOfEtcdLeader {
+        election: Duration,
+    },
+    EtcdLeaderFailsElsewhere {
+        election: Duration,
+    },
+    ServerStops {
+        restart_after: Duration,
+    },
     ServerFreezes,
     ServerIsSlow(Duration),
     RouterRestarts(Duration),
     NetlinkFails(Duration),
+    /// The second link drops all frames and keeps its carrier.
+    LinkDrops(Duration),
+    /// The second links of all nodes do. The owner's works again 3 s after the others.
+    LanFails(Duration),
+    /// Another node loses power.
+    NeighborFails,
 }
 
-pub(super) const EVENTS: [(&str, Event); 17] = [
+pub(super) const EVENTS: [(&str, Event); 21] = [
     ("none", Event::None),
     ("stop", Event::Stop),
     ("drain", Event::Drain),
@@ -144,6 +164,10 @@ pub(super) const EVENTS: [(&str, Event); 17] = [
     ("router-restarts-3s", Event::RouterRestarts(Duration::from_secs(3))),
     ("netlink-fails", Event::NetlinkFails(FOR_GOOD)),
     ("netlink-fails-0.2s", Event::NetlinkFails(Duration::from_millis(200))),
+    ("link-drops", Event::LinkDrops(FOR_GOOD)),
+    ("link-drops-0.3s", Event::LinkDrops(Duration::from_millis(300))),
+    ("lan-fails-5s", Event::LanFails(Duration::from_secs(5))),
+    ("neighbor-fails", Event::NeighborFails),
 ];
 
 impl Event {
@@ -153,6 +177,12 @@ impl Event {
             Self::Stop => vec![(FaultKind::Shutdown(owner), FOR_GOOD)],
             Self::Drain => vec![(FaultKind::Drain(owner), FOR_GOOD)],
             Self::NetlinkFails(duration) => vec![(FaultKind::NetlinkFailure(owner), duration)],
+            Self::LinkDrops(duration) => vec![(FaultKind::DeadSecondLink(owner), duration)],
+            Self::LanFails(duration) => {
+                let delay = |node| if node == owner { Duration::from_secs(3) } else { Duration::ZERO };
+                (0..NODES).map(|node| (FaultKind::DeadSecondLink(node), duration + delay(node))).collect()
+            }
+            Self::NeighborFails => vec![(FaultKind::PowerLoss(next_node(owner)), FOR_GOOD)],
             Self::Kill { restart_after } => vec![(FaultKind::Kill(owner), restart_after)],
             Self::Pause(duration) => vec![(FaultKind::Pause(owner), duration)],
             Self::PowerLoss => vec![(FaultKind::PowerLoss(owner), FOR_GOOD)],
@@ -206,6 +236,9 @@ impl Case {
         if concerns_api_server && self.column.address != CONTROL_PLANE {
             return false;
         }
+        if self.state == State::SecondLink {
+            return self.column.address != CONTROL_PLANE && self.column.protocol == Protocol::Arp;
+        }
         match self.event {
             // One of three members elects no leader.
             Event::PowerLossOfEtcdLeader { .. } | Event::EtcdLeaderFailsElsewhere { .. } => {
@@ -222,6 +255,7 @@ impl Case {
             has_bgp,
             spreads_services: has_bgp,
             has_services: self.column.address != CONTROL_PLANE,
+            has_second_link: self.state == State::SecondLink,
             api_model: ApiModel::PerServer,
             is_watch_first: matches!(self.state, State::SlowEtcdWatchFirst(_)),
             timers: self.timers,

@@ -9,7 +9,9 @@ use std::sync::Arc;
 use ipnetwork::IpNetwork;
 
 use super::heartbeats::{Client, Heartbeats};
-use super::settings::{INTERFACE, SUBNET, SUBNET_PREFIX, Settings, node_index, node_name};
+use super::settings::{
+    INTERFACE, SECOND_INTERFACE, SUBNET, SUBNET_PREFIX, Settings, node_index, node_name, second_link_address,
+};
 use super::{Caller, Context, Identity, Output};
 use crate::api::{ApiError, Content, Lease, LeaseName, Purpose, Request, Response, Selector, WatchEvent};
 use crate::trace::Level;
@@ -70,7 +72,7 @@ pub(super) struct Placement {
     events: Vec<Event>,
     peering: Arc<Option<Peering>>,
     inventory: Arc<Inventory>,
-    /// The host's only link, without and with carrier.
+    /// The host's links, without and with carrier on the first one.
     links: [Arc<Links>; 2],
     /// Whether the request in flight for this node's member Lease is a read.
     is_reading_member: bool,
@@ -86,14 +88,12 @@ impl Placement {
         let mut placement =
             PlacementSettings::of(&config, settings.services(), settings.lease(Purpose::Services), INTERFACE);
         placement.agent.instance = identity.instance(Purpose::Services);
-        let subnet = IpNetwork::new(SUBNET.into(), SUBNET_PREFIX).unwrap();
         Self {
             placer: Placer::new(placement),
             events: Vec::new(),
             peering: Arc::new(settings.peering(identity.node)),
             inventory: Arc::default(),
-            links: [false, true]
-                .map(|has_carrier| Arc::new([(1, Link::new(INTERFACE, has_carrier, &[subnet]))].into())),
+            links: [false, true].map(|has_carrier| Arc::new(links(identity.node, settings, has_carrier))),
             is_reading_member: false,
             command: None,
             roles: None,
@@ -262,6 +262,16 @@ impl Placement {
         self.command = Some(step);
         context.outputs.push(Output::Request(Caller::Coordinator, request));
     }
+}
+
+fn links(node: usize, settings: &Settings, has_carrier: bool) -> Links {
+    let subnet = IpNetwork::new(SUBNET.into(), SUBNET_PREFIX).unwrap();
+    let mut links = Links::from([(1, Link::new(INTERFACE, has_carrier, &[subnet]))]);
+    if settings.topology.has_second_link {
+        let link_local = IpNetwork::new(second_link_address(node), 64).unwrap();
+        links.insert(2, Link::new(SECOND_INTERFACE, true, &[link_local]));
+    }
+    links
 }
 
 fn member_lease(context: &Context<'_>, report: Report) -> Rc<Content> {

@@ -4,9 +4,10 @@ use std::sync::Arc;
 
 use serde_json::json;
 
-use super::settings::{INTERFACE, Settings, node_name};
+use super::settings::{INTERFACE, SECOND_INTERFACE, Settings, node_name};
 use crate::churn::{Service, Services};
 use crate::defect::Defect;
+use crate::scenario::Topology;
 use vipcast_base::keyed::Set;
 use vipcast_base::labels::Labels;
 use vipcast_controller::reconcile::{HostState, Reconciled, ServiceCache};
@@ -29,16 +30,18 @@ pub(super) struct ServiceView {
     host: HostState,
     known: Services,
     defect: Option<Defect>,
+    has_second_link: bool,
     pub(super) reconciled: Arc<Reconciled>,
 }
 
 impl ServiceView {
     pub(super) fn new(node: usize, settings: &Settings) -> Self {
-        let interfaces = [INTERFACE.to_owned()].into();
+        let interfaces = [INTERFACE, SECOND_INTERFACE].map(str::to_owned).into();
         let host = HostState { node: node_name(node), nodes: Some(Set::new()), interfaces, ..HostState::default() };
         let mut cache = ServiceCache::empty(settings.services().clone());
         let reconciled = Arc::new(cache.reconcile(&host));
-        let mut view = Self { cache, host, known: Services::default(), defect: settings.topology.defect, reconciled };
+        let Topology { defect, has_second_link, .. } = settings.topology;
+        let mut view = Self { cache, host, known: Services::default(), defect, has_second_link, reconciled };
         // Services that never change need no watch.
         if !settings.topology.has_churn {
             view.handle_event(ServiceEvent::List(Services::initial()));
@@ -55,6 +58,8 @@ impl ServiceView {
     }
 
     fn replace(&mut self, services: Services) {
+        let has_second_link = self.has_second_link;
+        let object = |service: &Service| object(service, has_second_link);
         let slice = |service| (object(service).full_name(), SLICE.to_owned(), readiness(service));
         self.cache.replace_labelled(services.0.iter().map(|service| (object(service), Labels::new())));
         self.cache.replace_endpoints(services.0.iter().map(slice));
@@ -63,6 +68,8 @@ impl ServiceView {
 
     /// Passes on only the objects that have changed, so that the cache has to find what they affect.
     fn apply_changes(&mut self, services: Services) {
+        let has_second_link = self.has_second_link;
+        let object = |service: &Service| object(service, has_second_link);
         for service in &self.known.0 {
             if services.get(service.id).is_none() && self.defect != Some(Defect::IgnoredDeletion) {
                 let name = object(service).full_name();
@@ -83,7 +90,7 @@ impl ServiceView {
     }
 }
 
-fn object(service: &Service) -> ServiceObject {
+fn object(service: &Service, has_second_link: bool) -> ServiceObject {
     let address = Settings::vip(service.address).address();
     let spec = json!({
         "type": "LoadBalancer",
@@ -99,6 +106,9 @@ fn object(service: &Service) -> ServiceObject {
         spec: serde_json::from_value(spec).unwrap(),
         ..ServiceObject::default()
     };
+    if has_second_link {
+        object.annotations.insert("kube-vip.io/serviceInterface".to_owned(), SECOND_INTERFACE.to_owned());
+    }
     if service.has_status {
         let status =
             json!({"loadBalancer": {"ingress": [{"ip": address}]}, "conditions": [{"type": "vipcast.io/Assigned"}]});

@@ -1,6 +1,6 @@
 //! The configuration that all nodes share. The shipped parser supplies the defaults.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv6Addr};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -12,6 +12,8 @@ use vipcast_settings::{
 };
 
 pub(super) const INTERFACE: &str = "eth0";
+/// The interface of `Topology::has_second_link`. Like a VLAN that vipcast creates, it has only a link-local address.
+pub(super) const SECOND_INTERFACE: &str = "eth1";
 /// The LAN.
 pub(super) const SUBNET: [u8; 4] = [10, 0, 0, 0];
 pub(super) const SUBNET_PREFIX: u8 = 24;
@@ -134,6 +136,10 @@ pub(super) fn node_index(name: &str) -> usize {
 
 pub(super) fn node_address(node: usize) -> IpAddr {
     host_address(node + 1)
+}
+
+pub(super) fn second_link_address(node: usize) -> IpAddr {
+    Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, u16::try_from(node + 1).unwrap()).into()
 }
 
 fn host_address(number: usize) -> IpAddr {

@@ -136,7 +136,8 @@ impl World {
                 self.is_running(node) && routes.into_iter().all(|route| route.is_some_and(|route| !route.is_standby()))
             }
         };
-        has_address && self.network.connects(node, GATEWAY)
+        let is_cut = self.network.is_address_cut(Settings::index_of(vip), node, GATEWAY);
+        has_address && self.network.connects(node, GATEWAY) && !is_cut
     }
 
     /// The routes that the routers use, each with its node.
