@@ -293,7 +293,11 @@ fn warn_of_unused_password(reader: &mut Reader<'_>) {
 
 /// The error for a `--peerAddress` value that cannot be parsed.
 fn invalid_address_error(text: &str) -> Message {
-    let expected = "expected an IP address, or one with a port as 10.0.0.1:179 or [2001:db8::1]:179";
+    let expected = if text.contains([',', ';']) || text.split_whitespace().count() > 1 {
+        "it takes one peer, so list several in --bgppeers (bgp_peers), as 10.0.0.1:65001,10.0.0.2:65001"
+    } else {
+        "expected an IP address, or one with a port as 10.0.0.1:179 or [2001:db8::1]:179"
+    };
     let host = quotable_host(text);
     let omission = if host == text { "" } else { " and more" };
     Message::new(format!("{host:?}{omission} is not a valid peer address"), expected)

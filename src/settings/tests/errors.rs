@@ -140,6 +140,14 @@ const INVALID: &[Case] = &[
         &[("peerAddress", "router")],
         "--peerAddress (bgp_peeraddress): \"router\" is not a valid peer address; expected an IP address, or one with a port as 10.0.0.1:179 or [2001:db8::1]:179",
     ),
+    (
+        &[("peerAddress", "10.0.0.1,10.0.0.2")],
+        "--peerAddress (bgp_peeraddress): \"10.0.0.1\" and more is not a valid peer address; it takes one peer, so list several in --bgppeers (bgp_peers), as 10.0.0.1:65001,10.0.0.2:65001",
+    ),
+    (
+        &[("peerAddress", "10.0.0.1 10.0.0.2")],
+        "--peerAddress (bgp_peeraddress): \"10.0.0.1 10.0.0.2\" is not a valid peer address; it takes one peer, so list several in --bgppeers (bgp_peers), as 10.0.0.1:65001,10.0.0.2:65001",
+    ),
     // As in --bgppeers, with a password.
     (
         &[("peerAddress", "10.0.0.1:65001:hunter2")],
