@@ -62,6 +62,7 @@ pub(super) async fn start_announcer(
     // These VIPs are still bound by an earlier process. The announcer adopts or removes them.
     let configured = vips.iter().copied().collect();
     let leftover_addresses = addresses.leftovers(&configured).await?;
+    addresses.prepare_expiry(&leftover_addresses).await?;
     let leftover: BTreeSet<Vip> = leftover_addresses.into_iter().map(Vip::new).collect();
     let is_clean = leftover.is_empty();
 

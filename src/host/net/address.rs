@@ -15,8 +15,11 @@
 mod admission;
 mod binding;
 mod interfaces;
+#[cfg(test)]
+mod kernel_tests;
 mod listing;
 mod placement;
+mod promotion;
 mod renewal;
 mod shared;
 mod unbinding;
@@ -112,6 +115,8 @@ pub struct Addresses {
     /// When the last fence ended, or `None` if there was none. The `unbinding` module explains fences.
     fenced: publish::Sender<Option<Until>>,
     deferred_resets: Arc<Mutex<DeferredResets>>,
+    /// The interfaces on which this process has turned on `promote_secondaries`.
+    promoting: Arc<Mutex<BTreeSet<u32>>>,
 }
 
 /// How this process last bound an address.
@@ -173,6 +178,7 @@ impl Addresses {
             failures: FailureCount::default(),
             fenced: publish::Sender::default(),
             deferred_resets: Arc::default(),
+            promoting: Arc::default(),
         })
     }
 
@@ -207,6 +213,7 @@ impl Addresses {
             owner: self.owner.clone(),
             fenced: self.fenced.clone(),
             deferred_resets: self.deferred_resets.clone(),
+            promoting: self.promoting.clone(),
             pacer: self.pacer.clone(),
             failures: self.failures.clone(),
         })
@@ -276,6 +283,7 @@ impl Addresses {
         }
         // An address may have replaced the last local route.
         self.release_anchor().await;
+        self.restore_promotion().await;
         Ok(outcomes)
     }
 

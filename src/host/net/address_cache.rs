@@ -253,12 +253,14 @@ pub(super) struct Record {
 impl Record {
     pub(super) fn of_address(message: &AddressMessage) -> Option<Self> {
         let address = address_of(message)?;
+        let is_secondary = message.header.flags.contains(AddressHeaderFlags::Secondary);
         let entry = AddressEntry {
             index: message.header.index,
             length: message.header.prefix_len,
             scope: message.header.scope,
             is_node_address: is_node_address(message),
             is_never_source: is_never_source(message),
+            is_primary: address.is_ipv4() && !is_host(message) && !is_secondary,
             has_lifetime: !message.header.flags.contains(AddressHeaderFlags::Permanent),
             ..AddressEntry::default()
         };

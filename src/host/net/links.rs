@@ -24,7 +24,9 @@ use tokio::time::{sleep, timeout};
 
 use super::bpf::ACCEPT;
 use super::interface::{LOOPBACK_NAME, link_name};
-use super::mark::{address_of, has_kube_vip_subnet_form, has_vip_form, is_host, is_never_source, owner_of};
+use super::mark::{
+    address_of, has_kube_vip_lifetimes, has_kube_vip_subnet_form, has_vip_form, is_host, is_never_source, owner_of,
+};
 use super::monitor::ignoring_bound_vips;
 use super::{Error, drive, dump};
 use vipcast_base::time::LogThrottle;
@@ -162,6 +164,13 @@ impl Link {
         let host_addresses = self.addresses.iter().filter(|address| address.rank == Rank::Floating);
         let ips = host_addresses.map(|address| address.network.ip());
         ips.filter(|ip| self.name != LOOPBACK_NAME && self.has_regular_address_like(*ip))
+    }
+
+    /// The host addresses that the administrator has put on `lo` or a dummy interface.
+    pub fn loopback_addresses(&self) -> impl Iterator<Item = IpAddr> + '_ {
+        let addresses = if self.is_local_only() && !self.is_for_ipvs() { self.addresses.as_slice() } else { &[] };
+        let host_addresses = addresses.iter().filter(|address| address.rank == Rank::Floating && !address.is_vip);
+        host_addresses.map(|address| address.network.ip()).filter(is_routable)
     }
 
     /// Whether the link has a regular address of the same family. Every link has an IPv6 link-local one.
@@ -333,7 +342,7 @@ fn parse_address(message: &AddressMessage) -> Option<Address> {
     let is_deprecated = flags.contains(AddressHeaderFlags::Deprecated);
     let rank = if is_tentative || flags.contains(AddressHeaderFlags::Dadfailed) {
         Rank::Unusable
-    } else if is_host(message) && flags.contains(AddressHeaderFlags::Permanent) {
+    } else if is_host(message) && (flags.contains(AddressHeaderFlags::Permanent) || has_kube_vip_lifetimes(message)) {
         Rank::Floating
     } else if is_deprecated {
         Rank::Deprecated

@@ -41,6 +41,8 @@ pub(super) struct AddressEntry {
     pub(super) marked_by: MarkedBy,
     /// Whether the address is bound in a way that keeps the kernel from choosing it as a source address.
     pub(super) is_never_source: bool,
+    /// Whether it is the primary IPv4 address of a subnet, with which the kernel may remove the others.
+    pub(super) is_primary: bool,
     /// Whether the kernel will remove the address.
     pub(super) has_lifetime: bool,
     /// Whether the address is on `lo` with the metric of a process that has exited. Before Linux 5.18, only this

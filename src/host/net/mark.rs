@@ -12,14 +12,15 @@ use rtnetlink::packet_route::address::{
 use super::identity::is_global;
 use super::owner::Owner;
 use vipcast_base::ip_version::IpVersion;
-use vipcast_base::time::FOREVER;
 
 /// The protocol number that marks vipcast's addresses, routes and policy rules; `ip -d address` shows `proto 0x76`.
 /// Kernels before 5.18 ignore IFA_PROTO, so only configured VIPs are removed there.
 pub(super) const PROTOCOL: u8 = 0x76;
 
-/// The seconds for which kube-vip binds the address of a host name. Its other addresses are permanent.
+/// The seconds for which kube-vip binds the address of a host name. Its other addresses are lasting.
 const KUBE_VIP_LIFETIME: u32 = 60;
+/// The default valid lifetime of an IPv6 prefix, 30 days (RFC 4861 §6.2.1).
+const PREFIX_LIFETIME: u32 = 30 * 24 * 3600;
 
 /// IFA_LOCAL if present (IPv4), otherwise IFA_ADDRESS.
 pub(super) fn address_of(message: &AddressMessage) -> Option<IpAddr> {
@@ -58,21 +59,32 @@ pub(super) fn has_vip_form(message: &AddressMessage) -> bool {
     is_deprecated && (is_host(message) || has_metric(message))
 }
 
-/// Whether the address is bound as kube-vip does with a subnet's prefix length: deprecated, but permanent.
+/// Whether the address is bound as kube-vip does since 1.0: deprecated, but lasting. Its 32-bit builds request a
+/// lifetime of 68 years instead of none, which a 32-bit kernel shortens to months.
+pub(super) fn has_kube_vip_lifetimes(message: &AddressMessage) -> bool {
+    let flags = message.header.flags;
+    let is_lasting = flags.contains(AddressHeaderFlags::Permanent) || valid_lifetime(message) > Some(PREFIX_LIFETIME);
+    flags.contains(AddressHeaderFlags::Deprecated) && is_lasting
+}
+
+/// Whether the address is bound as kube-vip does with a subnet's prefix length.
 pub(super) fn has_kube_vip_subnet_form(message: &AddressMessage) -> bool {
-    let has_flags = message.header.flags.contains(AddressHeaderFlags::Deprecated | AddressHeaderFlags::Permanent);
-    has_flags && !is_host(message) && !has_metric(message)
+    has_kube_vip_lifetimes(message) && !is_host(message) && !has_metric(message)
 }
 
 /// Whether the address has a lifetime that no VIP has, as one from SLAAC or DHCP does.
 pub(super) fn has_foreign_lifetime(message: &AddressMessage) -> bool {
-    let valid_lifetime = message.attributes.iter().find_map(|attribute| match attribute {
+    let is_foreign = |seconds| seconds > KUBE_VIP_LIFETIME && seconds <= PREFIX_LIFETIME;
+    // Before Linux 5.18, only the metric marks vipcast's own.
+    valid_lifetime(message).is_some_and(is_foreign) && !has_metric(message)
+}
+
+/// The seconds until the kernel removes the address.
+fn valid_lifetime(message: &AddressMessage) -> Option<u32> {
+    message.attributes.iter().find_map(|attribute| match attribute {
         AddressAttribute::CacheInfo(lifetimes) => Some(lifetimes.ifa_valid),
         _ => None,
-    });
-    let is_long = valid_lifetime.is_some_and(|seconds| seconds > KUBE_VIP_LIFETIME && seconds != FOREVER);
-    // Before Linux 5.18, only the metric marks vipcast's own.
-    is_long && !has_metric(message)
+    })
 }
 
 fn has_metric(message: &AddressMessage) -> bool {

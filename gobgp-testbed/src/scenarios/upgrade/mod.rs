@@ -66,9 +66,15 @@ pub(super) const SCENARIOS: &[Scenario] = &[
     },
     Scenario {
         name: "58-subnet-anycast",
-        description: "an anycast VIP that kube-vip left as a /24 is adopted, but no deprecated address of the node",
+        description: "an anycast VIP that kube-vip left as a /24 or /64 is adopted, but no address of the node",
         tags: Tags::full(),
         run: Run::Cluster(migration::subnets::anycast),
+    },
+    Scenario {
+        name: "58-subnet-primary",
+        description: "a VIP that kube-vip left as the primary address of a subnet goes without the node's own",
+        tags: Tags::full(),
+        run: Run::Cluster(migration::subnets::primary),
     },
     Scenario {
         name: "58-subnet-service",

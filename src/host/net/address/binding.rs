@@ -81,6 +81,10 @@ impl Addresses {
         let usable_entry = existing_entry.filter(|entry| is_usable(address, entry, placement, previous, topology));
         let is_up_to_date = usable_entry.is_some_and(|entry| entry.is_up_to_date(binding.until != Until::Forever));
         if !is_up_to_date {
+            if let Some(entry) = usable_entry {
+                // It may expire from now on.
+                self.promote_secondaries_of(entry).await?;
+            }
             // The kernel cannot change the scope, position or prefix length in place.
             let can_update = usable_entry.is_some_and(|entry| entry.length == placement.length);
             if existing_entry.is_some() && !can_update {

@@ -64,14 +64,29 @@ impl Addresses {
         self.find_leftovers(&records, configured).await
     }
 
-    /// Like [`Self::leftovers`], but considers only `configured`.
+    /// Like [`Self::leftovers`], but considers only `configured`. A preferred address on `lo` or a dummy interface is no
+    /// leftover here, because hosting providers have the administrator put a Service's address there.
     pub async fn leftovers_among(&self, configured: &BTreeSet<IpAddr>) -> Result<BTreeSet<IpAddr>, Error> {
         let mut records = self.records(configured).await?;
         records.retain(|record| configured.contains(&record.address));
         if records.is_empty() {
             return Ok(BTreeSet::new());
         }
-        self.reopened()?.find_leftovers(&records, configured).await
+        let reopened = self.reopened()?;
+        let is_preferred = |record: &Record| record.entry.is_node_address && !record.entry.is_never_source;
+        if records.iter().any(is_preferred)
+            && let Some(index) = reopened.local_only_index().await?
+        {
+            records.retain(|record| record.entry.index != index || !is_preferred(record));
+        }
+        reopened.find_leftovers(&records, configured).await
+    }
+
+    /// The index of the default interface, if that is `lo` or a dummy interface.
+    async fn local_only_index(&self) -> Result<Option<u32>, Error> {
+        let Some(index) = self.index_of(&self.name).await? else { return Ok(None) };
+        let link = self.link(index).await?.as_ref().and_then(links::parse_link);
+        Ok(link.filter(|(_, link)| link.is_local_only()).map(|(index, _)| index))
     }
 
     async fn find_leftovers(
@@ -246,6 +261,7 @@ mod tests {
             addresses.is_vip(&Record::of_address(&message).unwrap())
         };
         assert!(!is_vip(7200, None));
+        assert!(is_vip(i32::MAX.unsigned_abs(), None));
         // kube-vip's address, that of its host name, and vipcast's on an old kernel.
         assert_eq!([is_vip(u32::MAX, None), is_vip(60, None), is_vip(120, Some(7))], [true; 3]);
     }

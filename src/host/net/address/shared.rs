@@ -68,6 +68,7 @@ impl Addresses {
         }
         // The anchor is unused if no binding has become a route.
         self.release_anchor().await;
+        self.restore_promotion().await;
 
         let results = bindings.iter().map(|binding| outcomes.remove(&binding.address).unwrap_or(Ok(false)));
         Ok(results.collect())

@@ -116,6 +116,7 @@ impl Addresses {
             connections::reset_all(to_reset).await;
         }
         self.release_anchor().await;
+        self.restore_promotion().await;
         Ok(outcomes)
     }
 
@@ -183,6 +184,7 @@ impl Addresses {
 
     /// Removes an address or a local route.
     pub(super) async fn remove_entry(&self, address: IpAddr, entry: &AddressEntry) -> Result<(), Error> {
+        self.promote_secondaries_of(entry).await?;
         match entry.route_of {
             Some(owner) => self.delete_route(LocalRoute { address, owner }).await,
             None => self.delete_address(address, entry.index, entry.length).await,

@@ -1,6 +1,6 @@
 //! Tells the addresses that kube-vip has left with a subnet's prefix length from the node's own.
 //!
-//! Both can be deprecated. kube-vip's are also permanent, unlike those of an expired prefix, and have a length from
+//! Both can be deprecated. kube-vip's are also lasting, unlike those of an expired prefix, and have a length from
 //! `vip_subnet`. An address on which the node may depend counts as its own.
 
 use std::net::IpAddr;
@@ -34,23 +34,8 @@ impl Link {
 
     /// Whether the node stays attached to this link without the address.
     fn is_dispensable(&self, address: &Address) -> bool {
-        if self.takes_secondaries(address) {
-            return false;
-        }
-        if self.preferred_beside(address).next().is_some() {
-            return true;
-        }
-        // An IPv6 prefix without a preferred address may be one that the node is leaving. IPv4 has no such procedure.
-        let has_other_subnet = address.network.is_ipv4() && self.preferred().any(|own| own.network.is_ipv4());
-        has_other_subnet || self.is_local_only()
-    }
-
-    /// Whether the kernel would remove an address of the node together with this one. It removes the secondary IPv4
-    /// addresses of a prefix with the primary one.
-    fn takes_secondaries(&self, address: &Address) -> bool {
-        let has_same_prefix = |own: &&Address| own.network.prefix() == address.network.prefix();
-        let ranks: Vec<Rank> = self.preferred_beside(address).filter(has_same_prefix).map(|own| own.rank).collect();
-        address.network.is_ipv4() && !ranks.is_empty() && !ranks.contains(&Rank::Primary)
+        let has_same_family = |own: &Address| own.network.is_ipv4() == address.network.is_ipv4();
+        self.preferred().any(has_same_family) || self.is_local_only()
     }
 
     /// The routable addresses that are not deprecated.

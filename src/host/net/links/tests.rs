@@ -227,10 +227,11 @@ fn a_service_takes_no_deprecated_address_of_a_second_subnet() {
     for (kind, left, expected) in [
         (InfoKind::Veth, "10.0.0.75/24", true),
         (InfoKind::Veth, "10.0.2.5/24", false),
+        (InfoKind::Veth, "fd02::5/64", false),
         (InfoKind::Dummy, "10.0.2.5/24", true),
     ] {
-        let (link, last) = link_with(kind, &[("10.0.0.1/24", PREFERRED), (left, LEFT)]);
-        assert_eq!(link.kube_vip_service_leftovers(&masks(&[24])).any(|one| one == last), expected, "{left}");
+        let (link, last) = link_with(kind, &[("10.0.0.1/24", PREFERRED), ("fd00::1/64", PREFERRED), (left, LEFT)]);
+        assert_eq!(link.kube_vip_service_leftovers(&masks(&[24, 64])).any(|one| one == last), expected, "{left}");
     }
 }
 
@@ -246,6 +247,7 @@ fn an_address_of_kube_vip_has_its_mask() {
     assert!(on_lan(&masks(&[24]), "10.0.0.1/24", "10.0.0.75/24"));
     assert!(on_lan(&masks(&[24]), "10.0.0.1/24", "10.88.0.40/24"));
     assert!(on_lan(&masks(&[24, 64]), "fd00::1/64", "fd00::75/64"));
+    assert!(on_lan(&masks(&[24, 64]), "fd00::1/64", "fd88::75/64"));
     assert!(on_lan(&masks(&[32]), "fd00::1/64", "fd00::75/32"));
     assert!(on_lan(&auto, "10.0.0.1/23", "10.0.0.75/23"));
     assert!(!on_lan(&auto, "10.0.0.1/23", "10.0.0.75/24"));
@@ -258,19 +260,14 @@ fn an_address_of_kube_vip_has_its_mask() {
 
 #[test]
 fn a_deprecated_address_of_the_node_is_not_taken_for_one_of_kube_vip() {
-    let cases: [&[(&str, AddressHeaderFlags)]; 9] = [
+    let cases: [&[(&str, AddressHeaderFlags)]; 5] = [
         // It is preferred, or its prefix has expired.
         &[("10.0.0.1/24", PREFERRED), ("10.0.0.2/24", SECONDARY)],
         &[("fd00::1/64", PREFERRED), ("fd00::2/64", AddressHeaderFlags::Deprecated)],
-        &[("fd01::1/64", PREFERRED), ("fd00::1/64", LEFT)],
         // The link has no other routable address of the family.
         &[("fd00::1/64", PREFERRED), ("10.0.0.1/24", LEFT)],
         &[("fe80::1/64", PREFERRED), ("10.0.0.1/24", PREFERRED), ("fd00::1/64", LEFT)],
         &[("10.0.0.75/24", LEFT), ("10.0.0.1/24", LEFT)],
-        // Its removal would take the other one with it.
-        &[("10.0.0.2/24", SECONDARY), ("10.0.0.1/24", LEFT)],
-        &[("10.0.0.2/24", SECONDARY), ("10.0.0.100/32", PREFERRED), ("10.0.0.1/24", LEFT)],
-        &[("10.0.0.2/24", SECONDARY), ("10.0.0.100/16", PREFERRED), ("10.0.0.1/24", LEFT)],
     ];
     for addresses in cases {
         assert!(!is_leftover(InfoKind::Veth, &masks(&[24, 64]), addresses), "{addresses:?}");

@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use serde_json::json;
 
 use crate::cluster::Cluster;
@@ -23,6 +23,9 @@ const MASKS: &str = "24,64";
 /// Addresses of the node. The prefix of the first has expired, and the second is on the way out.
 const EXPIRED: &str = "fd66::13/64 dev data0 nodad preferred_lft 0 valid_lft 3600";
 const RETIRED: &str = "fd67::13/64 dev data0 nodad preferred_lft 0";
+/// A routed IPv6 VIP, and the VIP of kube-vip's armv7 image.
+const OTHER_LEFTOVERS: [&str; 2] =
+    ["fd88::40/64 dev data0 nodad preferred_lft 0", "10.88.0.40/24 dev data0 preferred_lft 0 valid_lft 2147483647"];
 
 /// The line of `ip address` about this address, on any interface.
 fn describe(node: &Host, address: IpAddr) -> Result<String> {
@@ -81,16 +84,55 @@ pub(crate) fn anycast(cluster: &mut Cluster) -> Result<()> {
     let n3 = cluster.site.node(3)?;
     let own = format!("{}/24 dev data0", node_address(3));
     n3.ip(&format!("address change {own} preferred_lft 0"))?;
-    let refusals = [EXPIRED, RETIRED].into_iter().try_for_each(|own| n3.ip(&format!("address add {own}")).map(drop));
-    let refusals = refusals.and_then(|()| {
-        [own.as_str(), EXPIRED, RETIRED].into_iter().try_for_each(|own| {
+    let refusals = n3.ip(&format!("address add {EXPIRED}")).and_then(|_| {
+        [own.as_str(), EXPIRED].into_iter().try_for_each(|own| {
             let address = address_of(own)?;
             let environment = environment_of(3, Net::Data.device(), address.to_string())?;
             expect_refusal(n3, &kubevip::start(n3, &paths::vipcast()?, environment)?, address)
         })
     });
     n3.ip(&format!("address replace {own} preferred_lft forever"))?;
-    refusals
+    refusals?;
+
+    for leftover in OTHER_LEFTOVERS {
+        n3.ip(&format!("address add {leftover}"))?;
+        let address = address_of(leftover)?;
+        let environment = environment_of(3, Net::Data.device(), address.to_string())?;
+        let vipcast = kubevip::start(n3, &paths::vipcast()?, environment)?;
+        wait_form(n3, address, &["metric"])?;
+        vipcast.terminate(TIMEOUT)?;
+        ensure!(describe(n3, address)?.is_empty(), "n3 keeps {address}");
+    }
+    Ok(())
+}
+
+/// kube-vip has left the VIP as the primary address of a subnet, on the next leader and on a follower.
+pub(crate) fn primary(cluster: &mut Cluster) -> Result<()> {
+    // The nodes' first subnet has their routes, so the addresses are in a second one.
+    let vip: IpAddr = "10.66.0.40".parse()?;
+    let own_address = |number: u8| IpAddr::from([10, 66, 0, number]);
+    let mut vipcasts = Vec::new();
+    for number in [1, 2] {
+        let node = cluster.site.node(number)?;
+        node.sysctl(&["net.ipv4.conf.all.promote_secondaries=0", "net.ipv4.conf.data0.promote_secondaries=0"])?;
+        node.ip(&format!("address add {vip}/24 dev data0 preferred_lft 0"))?;
+        node.ip(&format!("address add {}/24 dev data0", own_address(number)))?;
+        let spec = lan_spec(cluster, number)?.without("services").switch("controlplane");
+        let vipcast = cluster.site.vipcast(number, &spec.flag("address", vip).env("vip_subnet", MASKS))?;
+        vipcasts.push(vipcast);
+        wait_form(cluster.site.node(1)?, vip, &["metric"])?;
+    }
+    wait_bound_on(cluster, vip, &[1])?;
+
+    // The kernel removes the VIP of a killed leader.
+    vipcasts.first().context("no leader runs")?.kill();
+    wait_bound_on(cluster, vip, &[2])?;
+    for number in [1, 2] {
+        expect_bound_on(cluster, own_address(number), &[number])?;
+        let setting = cluster.site.node(number)?.exec("cat", &["/proc/sys/net/ipv4/conf/data0/promote_secondaries"])?;
+        ensure!(setting.trim() == "0", "promote_secondaries of n{number} is {setting}");
+    }
+    Ok(())
 }
 
 fn address_of(arguments: &str) -> Result<IpAddr> {
