@@ -11,6 +11,7 @@ pub(super) mod watch;
 use tokio::sync::mpsc;
 
 use crate::reconcile::{DesiredServices, ServiceVerdict};
+use vipcast_base::call::{CallError, Fault, Rejection};
 use vipcast_base::text::elide;
 use vipcast_base::vip::Facts;
 use vipcast_integrations::kube::Endpoints;
@@ -21,6 +22,9 @@ use vipcast_runtime::publish;
 pub(super) const NO_ADDRESS: &str = "NoAddress";
 /// The reason of an Event about an invalid setting or a rejected address.
 pub(super) const REFUSED: &str = "Refused";
+
+/// The reason of an Event about a write that the API has rejected or has not completed.
+const WRITE_FAILED: &str = "WriteFailed";
 
 /// The most bytes of a message, which is the limit of `events.k8s.io`.
 const MAX_MESSAGE: usize = 1024;
@@ -61,5 +65,17 @@ impl ServiceVerdict {
     pub fn subject(&self) -> Subject {
         let (namespace, name) = self.name.parts();
         Subject::service(namespace, name, &self.request.uid)
+    }
+
+    /// The Event about a failed write of `part`. `None` if the cause cannot lie with this Service.
+    pub(super) fn write_failure(&self, part: &str, error: &CallError) -> Option<Notice> {
+        let remedy = match error {
+            CallError::Rejected(Rejection::Conflict) => return None,
+            CallError::Unavailable(failure) if failure.fault != Fault::Other => return None,
+            CallError::Unavailable(_) => "; if this lasts, check the admission webhooks and the size of the Service",
+            CallError::Rejected(_) | CallError::Forbidden(_) => "",
+        };
+        let text = format!("failed to write the {part}, and will retry: {error}{remedy}");
+        Some(Notice::warning(self.subject(), WRITE_FAILED, text))
     }
 }

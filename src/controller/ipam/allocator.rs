@@ -25,6 +25,7 @@ use crate::request::{ServiceObject, ServiceRequest, pooled, read};
 use crate::writer::service_api::REQUEST_TIMEOUT;
 use crate::writer::{REFUSED, ServiceWriter};
 use vipcast_base::annotations::ADDRESSES;
+use vipcast_base::backoff::Jitter;
 use vipcast_base::call::{CallError, Rejection};
 use vipcast_base::labels::Labels;
 use vipcast_base::time::{Instant, LogThrottle, Until};
@@ -73,6 +74,8 @@ struct AllocatorState {
     ready_at: Instant,
     /// The term in which the Services were last listed.
     listed_in_term: Option<u64>,
+    jitter: Jitter,
+    log_throttle: LogThrottle,
 }
 
 impl Allocator {
@@ -91,8 +94,9 @@ impl Allocator {
             has_led: false,
             ready_at: now(),
             listed_in_term: None,
+            jitter: Jitter::new(self.lease.hash_with(&self.writer.node)),
+            log_throttle: LogThrottle::default(),
         };
-        let mut log_throttle = LogThrottle::default();
         loop {
             let term = allocation_term(&self.writer.facts.get(), &nodes);
             if term != state.term {
@@ -111,10 +115,11 @@ impl Allocator {
                 Some(_) | None => Ok(()),
             };
             self.errors.set(state.ledger.errors.clone());
-            let wake_at = match outcome {
-                Ok(()) => state.ledger.next_expiry(),
-                Err(error) => Some(retry_time(&mut state.route, &error, &mut log_throttle)),
-            };
+            let retry_at = outcome.err().map(|error| {
+                log_failure(&error, &mut state.log_throttle);
+                state.route.back_off()
+            });
+            let wake_at = retry_at.into_iter().chain(state.ledger.next_expiry()).min();
             tokio::select! {
                 Ok(()) = self.writer.desired.changed() => {}
                 Ok(_) = self.writer.facts.wait_for(|facts| allocation_term(facts, &nodes) != term) => {}
@@ -157,9 +162,9 @@ impl Allocator {
         self.update_pools(&mut state.pools, &mut state.ledger);
         listing?;
 
-        let Some(pools) = &state.pools else { return Ok(()) };
+        let Some(pools) = state.pools.clone() else { return Ok(()) };
         state.listed_in_term = Some(term);
-        self.allocate_due(&mut state.route, term, pools, &mut state.ledger).await
+        self.allocate_due(state, term, &pools).await
     }
 
     fn predict_errors(&mut self, state: &mut AllocatorState) {
@@ -201,14 +206,9 @@ impl Allocator {
         !is_resumed && has_no_transitions
     }
 
-    /// Writes the missing and outdated allocations. A Service whose write fails stays due.
-    async fn allocate_due(
-        &mut self,
-        route: &mut Route,
-        term: u64,
-        pools: &Pools,
-        ledger: &mut Ledger,
-    ) -> Result<(), CallError> {
+    /// Writes the missing and outdated allocations. An error means that the round has to be repeated.
+    async fn allocate_due(&mut self, state: &mut AllocatorState, term: u64, pools: &Pools) -> Result<(), CallError> {
+        let AllocatorState { route, ledger, jitter, log_throttle, .. } = state;
         let mut outcome = Ok(());
         for verdict in ledger.due() {
             let Some(allocation) = ledger.attempt(pools, &verdict) else { continue };
@@ -227,13 +227,25 @@ impl Allocator {
                 self.report_allocation(pools, &verdict, &allocation);
             }
             record_write(ledger, &verdict, allocation, &result);
-            match result {
-                Ok(WriteOutcome::Written) => {}
-                Ok(WriteOutcome::ServiceChanged) => outcome = Err(CallError::Rejected(Rejection::Conflict)),
-                // A webhook that rejects one Service must not block the others.
-                Err(error @ (CallError::Rejected(_) | CallError::Forbidden(_))) => outcome = Err(error),
-                // The API is unreachable, so the remaining writes would fail too.
-                Err(error @ CallError::Unavailable(_)) => return Err(error),
+            let error = match result {
+                Ok(WriteOutcome::Written) => continue,
+                Ok(WriteOutcome::ServiceChanged) => {
+                    outcome = Err(CallError::Rejected(Rejection::Conflict));
+                    continue;
+                }
+                Err(error) => error,
+            };
+
+            // If the API is unreachable, the remaining writes would fail too.
+            let Some(notice) = verdict.write_failure("allocated address", &error) else { return Err(error) };
+            log_failure(&error, log_throttle);
+            let is_news = ledger.postpone(now(), &verdict.request.uid, &notice.text, jitter);
+            if is_news {
+                self.writer.notice(notice);
+            }
+            // New Services may have waited meanwhile, or the API may be overloaded. They or the retry start a new round.
+            if matches!(error, CallError::Unavailable(_)) {
+                break;
             }
         }
         outcome
@@ -325,7 +337,7 @@ fn replacement_warning(verdict: &ServiceVerdict, allocation: &Allocation) -> Opt
     let list = |addresses: &[IpAddr]| addresses.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
     let (namespace, name) = verdict.name.parts();
     Some(format!(
-        "the Service came with {}, which is outside its pool or held in another namespace, and now has {}; to request \
+        "the Service came with {}, which is outside its pool or held by another Service, and now has {}; to request \
          it again, make sure that nothing else uses it, and run: kubectl -n {namespace} annotate --overwrite service \
          {name} {ADDRESSES}={}",
         list(&lost),
@@ -345,6 +357,7 @@ fn record_write(
     let is_written = matches!(result, Ok(WriteOutcome::Written));
     if is_written {
         ledger.record_annotation(uid, allocation.addresses.clone());
+        ledger.forget_failures(uid);
     }
 
     // A write that was not rejected may have been applied.
@@ -354,8 +367,7 @@ fn record_write(
     }
 }
 
-/// Logs a failed round, and returns when the next one is due.
-fn retry_time(route: &mut Route, error: &CallError, log_throttle: &mut LogThrottle) -> Instant {
+fn log_failure(error: &CallError, log_throttle: &mut LogThrottle) {
     // A conflict means only that the Service has changed.
     if *error != CallError::Rejected(Rejection::Conflict) && log_throttle.should_log(now(), &error.to_string()) {
         tracing::warn!(
@@ -364,7 +376,6 @@ fn retry_time(route: &mut Route, error: &CallError, log_throttle: &mut LogThrott
             "failed to allocate Service addresses; retrying"
         );
     }
-    route.back_off()
 }
 
 /// The deadline and term of this node's authority to allocate. During a handover it belongs to the successor.

@@ -5,6 +5,7 @@
 //!
 //! A Service that needs an allocation is *waiting*. It is also *due* until an attempt leaves nothing to do, and again
 //! when it changes or an address becomes available. An exhausted pool thus costs nothing while other Services change.
+//! A Service whose write has failed is tried after a delay of its own, and after all others.
 
 pub(super) mod search;
 
@@ -19,9 +20,10 @@ use crate::pools::config_map::{AddressUsers, Allocation, PoolError};
 use crate::reconcile::{DesiredServices, ServiceVerdict};
 use crate::request::evidence::Mark;
 use crate::request::{AddressSource, ServiceRequest};
+use vipcast_base::backoff::{Backoff, Jitter};
 use vipcast_base::keyed::{Change, Map};
 use vipcast_base::schedule::Schedule;
-use vipcast_base::time::Instant;
+use vipcast_base::time::{Instant, LogThrottle};
 use vipcast_base::vip::ObjectName;
 use vipcast_ownership_core::placement::demand::Age;
 
@@ -67,6 +69,14 @@ impl Reservation {
     }
 }
 
+/// The failed writes to a Service that still needs an allocation.
+#[derive(Debug, Default)]
+struct Failures {
+    last_at: Option<Instant>,
+    backoff: Backoff,
+    reports: LogThrottle,
+}
+
 /// Tracks which addresses are taken and which Services need one, from the watch and from the allocator's own writes.
 #[derive(Debug, Default)]
 pub(super) struct Ledger {
@@ -89,6 +99,10 @@ pub(super) struct Ledger {
     occupied_until: Schedule<IpAddr>,
     /// When a list of nodes in the status of a Service may be replaced again, by Service UID.
     replace_at: Schedule<String>,
+    /// By Service UID.
+    failures: BTreeMap<String, Failures>,
+    /// When a failed write may be repeated, by Service UID.
+    retry_at: Schedule<String>,
     /// The addresses that are in use or reserved.
     taken: AddressUsers,
     /// The Services that need an allocation, the oldest first.
@@ -131,6 +145,9 @@ impl Ledger {
         }
         while let Some(uid) = self.replace_at.pop_due(now) {
             self.retry_replacement(&uid);
+        }
+        while let Some(uid) = self.retry_at.pop_due(now) {
+            self.make_due(&uid);
         }
         while let Some(address) = self.occupied_until.pop_due(now) {
             self.dirty_addresses.insert(address);
@@ -205,6 +222,7 @@ impl Ledger {
         let verdict = self.verdict_of(uid).cloned();
         if verdict.as_ref().is_none_or(|verdict| !verdict.needs_address) {
             self.annotated_addresses.remove(uid);
+            self.forget_failures(uid);
         }
         let Some(verdict) = verdict else { return };
 
@@ -277,12 +295,7 @@ impl Ledger {
     fn release(&mut self, uid: &String) {
         self.reservation_ends.remove(uid);
         // The reservation kept its Service from another allocation.
-        if let Some(verdict) = self.verdict_of(uid)
-            && verdict.needs_address
-        {
-            let age = verdict.age();
-            self.due.insert(age);
-        }
+        self.make_due(uid);
 
         let Some(reservation) = self.reservations.remove(uid) else { return };
         for address in reservation.allocation.addresses {
@@ -293,6 +306,28 @@ impl Ledger {
                 self.reserved_by.remove(&address);
             }
         }
+    }
+
+    fn make_due(&mut self, uid: &str) {
+        if let Some(verdict) = self.verdict_of(uid)
+            && verdict.needs_address
+        {
+            let age = verdict.age();
+            self.due.insert(age);
+        }
+    }
+
+    /// Delays the next write to a Service after a failed one. Returns whether the `reason` should be reported.
+    pub(super) fn postpone(&mut self, now: Instant, uid: &str, reason: &str, jitter: &mut Jitter) -> bool {
+        let failures = self.failures.entry(uid.to_owned()).or_default();
+        failures.last_at = Some(now);
+        self.retry_at.insert(uid.to_owned(), now + failures.backoff.delay(jitter));
+        failures.reports.should_log(now, reason)
+    }
+
+    pub(super) fn forget_failures(&mut self, uid: &String) {
+        self.failures.remove(uid);
+        self.retry_at.remove(uid);
     }
 
     /// Notes the addresses in the annotation of the Service with this UID.
@@ -319,9 +354,13 @@ impl Ledger {
         !self.due.is_empty()
     }
 
-    /// The Services for which an allocation may be possible, the oldest first.
+    /// The Services for which an allocation may be possible, the oldest first. Those whose write has failed come last,
+    /// and take turns.
     pub(super) fn due(&self) -> Vec<Arc<ServiceVerdict>> {
-        self.due.iter().filter_map(|age| self.desired.verdicts.get(&age.service)).cloned().collect()
+        let mut due: Vec<_> =
+            self.due.iter().filter_map(|age| self.desired.verdicts.get(&age.service)).cloned().collect();
+        due.sort_by_key(|verdict| self.failures.get(&verdict.request.uid).and_then(|failures| failures.last_at));
+        due
     }
 
     /// Notes that nothing can be done for a Service until it changes or an address becomes available.
@@ -331,7 +370,8 @@ impl Ledger {
 
     /// When an address may next become free, or a Service due.
     pub(super) fn next_expiry(&self) -> Option<Instant> {
-        [self.reservation_ends.next(), self.occupied_until.next(), self.replace_at.next()].into_iter().flatten().min()
+        let by_service = [&self.reservation_ends, &self.replace_at, &self.retry_at].map(Schedule::next);
+        by_service.into_iter().chain([self.occupied_until.next()]).flatten().min()
     }
 
     /// Like [`Self::next_write`], but records the error. Without a result, the Service is no longer due.
@@ -359,10 +399,11 @@ impl Ledger {
 
     /// The allocation to write to a Service, if any.
     pub(super) fn next_write(&self, pools: &Pools, verdict: &ServiceVerdict) -> Result<Option<Allocation>, PoolError> {
-        if verdict.lists_nodes() && self.replace_at.get(&verdict.request.uid).is_some() {
+        let uid = &verdict.request.uid;
+        if self.retry_at.get(uid).is_some() || (verdict.lists_nodes() && self.replace_at.get(uid).is_some()) {
             return Ok(None);
         }
-        if let Some(reservation) = self.reservations.get(&verdict.request.uid)
+        if let Some(reservation) = self.reservations.get(uid)
             && reservation.is_current(verdict)
         {
             if reservation.is_written {

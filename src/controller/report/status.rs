@@ -24,9 +24,10 @@ use serde_json::{Value, json};
 use crate::reconcile::ServiceVerdict;
 use crate::request::ASSIGNED;
 use crate::request::watched::CLEANUP;
-use crate::writer::ServiceWriter;
 use crate::writer::reporting::Reporting;
 use crate::writer::service_api::{CONDITIONS, REQUEST_TIMEOUT, array_at, dynamic_api, set_marks};
+use crate::writer::view::View;
+use crate::writer::{ServiceWriter, enqueue};
 use vipcast_base::annotations::VIP_HOST;
 use vipcast_base::call::{CallError, Rejection};
 use vipcast_base::time::LogThrottle;
@@ -52,9 +53,14 @@ impl ServiceWriter {
         let mut inputs = self.watch_view(&reporting);
         let mut queue = WriteQueue::default();
         let mut log_throttle = LogThrottle::default();
+        // The Services that have an Event about a failed write, and no successful one since.
+        let mut reported = BTreeSet::new();
         loop {
             for service in inputs.update() {
                 queue.update(now(), &inputs.view, &service);
+                if !inputs.view.desired.verdicts.contains_key(&service) {
+                    reported.remove(&service);
+                }
             }
             while let Some(route) = idle_routes.pop() {
                 let Some(update) = queue.start(now(), &inputs.view) else {
@@ -71,6 +77,7 @@ impl ServiceWriter {
                 Some(Completion { route, service, result }) = in_flight.next() => {
                     idle_routes.push(route);
                     queue.finish(now(), &inputs.view, &service, outcome_of(&result));
+                    self.report_result(&inputs.view, &service, &result, &mut reported);
                     match result {
                         Ok(()) => reporting.note_write(),
                         Err(error) => log_failure(&service, &error, &mut log_throttle),
@@ -78,6 +85,26 @@ impl ServiceWriter {
                 }
                 () = timer.until(next) => {}
             }
+        }
+    }
+
+    /// Records an Event for the first of a series of failed writes.
+    fn report_result(
+        &self,
+        view: &View,
+        service: &ObjectName,
+        result: &Result<(), CallError>,
+        reported: &mut BTreeSet<ObjectName>,
+    ) {
+        let Err(error) = result else {
+            reported.remove(service);
+            return;
+        };
+        let verdict = view.desired.verdicts.get(service);
+        let Some(notice) = verdict.and_then(|verdict| verdict.write_failure("status", error)) else { return };
+        let is_first = reported.insert(service.clone());
+        if is_first {
+            enqueue(&self.notices, notice);
         }
     }
 }

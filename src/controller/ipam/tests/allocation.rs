@@ -114,7 +114,7 @@ async fn an_address_whose_write_has_timed_out_goes_to_no_other_service() {
 async fn a_rejected_write_blocks_no_other_service_and_no_address_and_is_repeated() {
     for code in [400, 403] {
         let log = CapturedLog::start();
-        let (node, _) = start("10.0.0.1-10.0.0.9", &["rejected", "web"]);
+        let (mut node, _) = start("10.0.0.1-10.0.0.9", &["rejected", "web"]);
         node.api.set_faults(move |request, _| match request {
             Request::Write("rejected") => Response::Failure(code),
             _ => Response::Normal,
@@ -124,7 +124,29 @@ async fn a_rejected_write_blocks_no_other_service_and_no_address_and_is_repeated
         node.api.set_faults(|_, _| Response::Normal);
         assert_eq!(node.address_of("rejected").await, "10.0.0.2");
         assert_eq!(log.count("ip_allocation_failed"), 1);
+        assert!(node.notice("WriteFailed").await.contains(&format!("({code} Test")));
     }
+}
+
+#[tokio::test]
+async fn a_write_that_never_completes_blocks_no_other_service_and_keeps_its_address() {
+    let (mut node, _) = start("10.0.0.1-10.0.0.9", &["silent", "failing", "web"]);
+    node.api.set_faults(move |request, _| match request {
+        Request::Read("silent") => Response::Lost,
+        Request::Write("failing") => Response::Failure(500),
+        _ => Response::Normal,
+    });
+    node.lead(1, Tenure::First);
+    assert!(node.notice("WriteFailed").await.contains("timed out"));
+    assert!(node.notice("WriteFailed").await.contains("(500 Test"));
+    assert_eq!(node.address_of("web").await, "10.0.0.3");
+
+    // The Service that still fails does not starve the one that has recovered.
+    node.api
+        .set_faults(|request, _| if request == Request::Read("silent") { Response::Lost } else { Response::Normal });
+    assert_eq!(node.address_of("failing").await, "10.0.0.2");
+    node.api.set_faults(|_, _| Response::Normal);
+    assert_eq!(node.address_of("silent").await, "10.0.0.1");
 }
 
 #[tokio::test]
