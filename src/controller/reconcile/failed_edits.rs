@@ -1,4 +1,4 @@
-//! Lets a Service keep its addresses while its request for others is invalid or refused. Performs no I/O.
+//! Lets a Service keep its addresses while its request for others is invalid, refused or unprobed. Performs no I/O.
 //!
 //! Only the status records those *former* addresses, so they survive a restart. They are added to the request after
 //! admission has shown that it fails. Services that swap their addresses therefore do not block each other.
@@ -68,15 +68,18 @@ impl ServiceCache {
             service.addresses.contains(address) && !self.host.answered_elsewhere.contains_key(address)
         };
         let new_addresses = request.addresses.iter().copied().filter(|address| !request.ingress.contains(address));
-        let (granted, refused): (Vec<IpAddr>, Vec<IpAddr>) = new_addresses.partition(is_granted);
-        if refused.is_empty() && !request.has_invalid_address {
+        let (mut granted, refused): (Vec<IpAddr>, Vec<IpAddr>) = new_addresses.partition(is_granted);
+        let unprobed: Vec<IpAddr> = granted.extract_if(.., |address| self.awaits_probe(request, *address)).collect();
+        let has_failed = !refused.is_empty() || request.has_invalid_address;
+        if !has_failed && unprobed.is_empty() {
             return None;
         }
 
         // A new address replaces the former ones of its family, whatever else is wrong.
         let mut kept = request.former_addresses.to_vec();
         kept.retain(|former| granted.iter().all(|new| new.is_ipv6() != former.is_ipv6()));
-        kept.retain(|former| !self.may_be_reallocated(service.name, *former));
+        kept.retain(|former| has_failed || unprobed.iter().any(|new| new.is_ipv6() == former.is_ipv6()));
+        kept.retain(|former| !self.may_be_reallocated(service.name, *former) && !self.is_taken_over(request, *former));
         kept.truncate(MAX_ADDRESSES.saturating_sub(request.addresses.len()));
         if kept.is_empty() {
             return None;
@@ -85,13 +88,33 @@ impl ServiceCache {
         let mut fallback = ServiceRequest::clone(request);
         for address in kept {
             fallback.addresses.push(address);
-            let cause = format!("{address} stays assigned, because the requested addresses are not all usable");
-            fallback.errors.push(Message::new(cause, "correct the request"));
+            if has_failed {
+                let cause = format!("{address} stays assigned, because the requested addresses are not all usable");
+                fallback.errors.push(Message::new(cause, "correct the request"));
+            }
         }
         // The first address selects the lease, so the order of the status stays.
         let position = |address: &IpAddr| request.ingress.iter().position(|listed| listed == address);
         fallback.addresses.sort_by_key(|address| position(address).unwrap_or(usize::MAX));
         Some(fallback)
+    }
+
+    /// Whether a Service keeps its former addresses until a probe has found no other host at a new one.
+    fn awaits_probe(&self, request: &ServiceRequest, address: IpAddr) -> bool {
+        let is_in_status = self.services.requests_with(address).any(|user| user.ingress.contains(&address));
+        if !self.admission.probes_lan || is_in_status || self.reserved().reserved_by(address).is_some() {
+            return false;
+        }
+        // One node serves all addresses of a Service. If none is on both LANs, the probe would never come.
+        let is_attached = self.admission.subnets.iter().any(|subnet| subnet.contains(address));
+        let mut lans = self.host.cluster.subnets.iter().filter(|subnet| subnet.contains(address));
+        is_attached || lans.all(|lan| request.former_addresses.iter().any(|former| lan.contains(*former)))
+    }
+
+    /// Whether another Service already runs at a former address on one of the same ports, as during a swap.
+    fn is_taken_over(&self, request: &ServiceRequest, former: IpAddr) -> bool {
+        let mut requesters = self.services.requests_with(former).filter(|other| other.addresses.contains(&former));
+        requesters.any(|other| other.ingress.contains(&former) && other.has_port_of(request))
     }
 
     /// Whether the allocator may have replaced a former address. It replaces none that is in the Service's pool.

@@ -193,6 +193,9 @@ impl ServiceVerdict {
                 return None;
             }
         }
+        // A former address leaves the status when a new one of its family enters it.
+        let added: Vec<IpAddr> = ingress.iter().copied().filter(|address| !request.ingress.contains(address)).collect();
+        ingress.retain(|old| !request.falls_back_to(*old) || added.iter().all(|new| new.is_ipv6() != old.is_ipv6()));
         let is_only_waiting = ingress != self.addresses && ingress == request.ingress;
         if is_only_waiting { None } else { Some(ingress) }
     }

@@ -199,3 +199,53 @@ fn an_address_that_is_not_the_services_to_keep_goes() {
     let overwritten = HostState { nodes: Some([ip(1)].into()), ..host() };
     assert_eq!(pooled(&[mistyped]).desired_for(&overwritten).claims, []);
 }
+
+/// The verdict of the oldest Service in ARP mode. Only `web` has an endpoint.
+fn on_lan(objects: &[ServiceObject], host: &HostState) -> ServiceVerdict {
+    let mut cache = pooled(objects);
+    cache.config.interface = Interface::Usual;
+    cache.admission.probes_lan = true;
+    cache.desired_for(host).verdicts.remove(0)
+}
+
+#[test]
+fn the_former_address_stays_until_the_new_one_is_known_to_be_vacant() {
+    let bound = |lasts: &[u8]| HostState { bound: lasts.iter().map(|last| Vip::new(ip(*last))).collect(), ..host() };
+    for (name, probed) in [("web", bound(&[1, 3])), ("idle", HostState { vacant: [ip(3)].into(), ..host() })] {
+        let mut by_spec = edited(name, 1, "10.0.0.1");
+        by_spec.annotations.insert(ALLOCATED.to_owned(), "10.0.0.1".to_owned());
+        by_spec.spec.load_balancer_ip = Some(ip(3).to_string());
+        for service in [edited(name, 1, "10.0.0.3"), by_spec] {
+            let objects = [service];
+            let waiting = on_lan(&objects, &bound(&[1]));
+            assert_eq!((&waiting.addresses, waiting.new_ingress()), (&vec![ip(1), ip(3)], None), "{objects:?}");
+            assert_eq!((refusals_of(&waiting), waiting.needs_address), (vec![], false), "{objects:?}");
+            assert_eq!(on_lan(&objects, &probed).new_ingress(), Some(vec![ip(3)]), "{objects:?}");
+        }
+        assert_eq!(on_lan(&[edited(name, 3, "10.0.0.3")], &probed).addresses, [ip(3)]);
+    }
+}
+
+#[test]
+fn an_address_that_is_only_removed_awaits_no_probe() {
+    let mut web = edited("web", 1, "10.0.0.3");
+    web.status.load_balancer.ingress.push(Ingress { ip: Some("fd00::1".to_owned()) });
+    assert_eq!(on_lan(&[web], &host()).addresses, [ip(1), ip(3)]);
+}
+
+#[test]
+fn a_swap_awaits_no_probe() {
+    let second = edited("second", 2, "10.0.0.1");
+    for first in [edited("first", 1, "10.0.0.2"), edited("first", 2, "10.0.0.2")] {
+        let verdict = on_lan(&[ServiceObject { created: 0, ..second.clone() }, first], &host());
+        assert_eq!((&verdict.addresses, refusals_of(&verdict)), (&vec![ip(1)], vec![]));
+    }
+}
+
+#[test]
+fn a_move_to_the_lan_of_other_nodes_awaits_no_probe() {
+    let mut host = host();
+    host.cluster.subnets.extend(["10.0.0.0/25", "10.0.0.128/25"].map(|text| text.parse::<IpNetwork>().unwrap()));
+    assert_eq!(on_lan(&[edited("web", 1, "10.0.0.130")], &host).addresses, [ip(130)]);
+    assert_eq!(on_lan(&[edited("web", 1, "10.0.0.3")], &host).addresses, [ip(1), ip(3)]);
+}
