@@ -209,6 +209,7 @@ pub(crate) fn read(object: &ServiceObject, config: &ServicesConfig) -> Option<Se
     // Collect the addresses as text. An allocation follows later edits of the spec.
     let ingress = object.ingress();
     let (mut texts, address_source) = address_texts(object, &ingress, is_status_ours);
+    let address_source = await_correction(object, config, address_source, &mut errors);
     let families: Vec<IpVersion> = spec.ip_families.iter().map(|family| IpVersion::named(family)).collect();
     let record = Record::of(object);
     if let Some(record) = &record {
@@ -264,6 +265,21 @@ pub(crate) fn read(object: &ServiceObject, config: &ServicesConfig) -> Option<Se
         errors,
         ..read_plain_fields(object)
     })
+}
+
+/// Treats a misspelled address annotation as an invalid request, if the Service would get its first address instead.
+fn await_correction(
+    object: &ServiceObject,
+    config: &ServicesConfig,
+    source: AddressSource,
+    errors: &mut Vec<Message>,
+) -> AddressSource {
+    let awaits_pool = source == AddressSource::None && config.pool.is_some() && object.ingress().is_empty();
+    if awaits_pool && let Some(error) = spelling::misspelled_request(&object.annotations) {
+        errors.push(error);
+        return AddressSource::Explicit;
+    }
+    source
 }
 
 /// The fields that need no validation, and depend on no other.

@@ -55,11 +55,21 @@ impl Applicant<'_> {
         pool.is_some() && pool == allocated_from
     }
 
+    /// The address in `spec.loadBalancerIP`, if it is taken for an overridden allocation. It is if the Service runs at
+    /// another address of the pools. Outside them, the Service has nothing to lose.
+    pub(crate) fn overridden(&self, model: &Model) -> Option<IpAddr> {
+        let RequestedAddresses::Exactly(requested) = &self.pool_request.addresses else { return None };
+        let is_at_stake = |own: &IpAddr| !requested.contains(own) && model.pool_of(*own).is_some();
+        let stays = self.pool_request.may_be_overridden && self.request.addresses.iter().any(is_at_stake);
+        if stays { requested.first().copied() } else { None }
+    }
+
     /// Whether [`choose`] may have another result than the present one.
     pub(crate) fn needs_allocation(&self, model: &Model) -> bool {
         let Self { request, pool_request, admitted, .. } = *self;
         let has_other_addresses = match &pool_request.addresses {
             RequestedAddresses::Invalid => return false,
+            RequestedAddresses::Exactly(_) if self.overridden(model).is_some() => return false,
             RequestedAddresses::Exactly(requested) => !self.has_exactly(requested),
             RequestedAddresses::Any => request.addresses.len() < self.families().len(),
         };
@@ -130,6 +140,9 @@ pub(crate) fn choose(
     match &applicant.pool_request.addresses {
         // A mistake in the request must not take the present addresses away.
         RequestedAddresses::Invalid => Ok(applicant.request.ingress.clone()),
+        RequestedAddresses::Exactly(_) if applicant.overridden(model).is_some() => {
+            Ok(applicant.request.ingress.clone())
+        }
         RequestedAddresses::Exactly(requested) => {
             // Addresses that it has already are not checked again, so an edit of the pools cannot revoke them.
             if keeps_pool && kept.len() == requested.len() && applicant.has_exactly(requested) {

@@ -6,6 +6,7 @@ use super::ServiceCache;
 use super::addresses::AdmittedService;
 use crate::pools::choice::Applicant;
 use crate::pools::renumbering::Renumbering;
+use crate::request::pooled::overridden_message;
 use crate::request::{AddressSource, ServiceRequest};
 use vipcast_base::message::Message;
 use vipcast_base::vip::ObjectName;
@@ -20,6 +21,12 @@ impl ServiceCache {
                 Message::new(format!("{address} is in no IPAddressPool but stays assigned"), "add it to a pool")
             })
             .collect()
+    }
+
+    /// A warning if a Service does not move to its `spec.loadBalancerIP`.
+    pub(super) fn override_warning(&self, applicant: Option<Applicant<'_>>) -> Option<Message> {
+        let in_spec = applicant?.overridden(&self.pooled.as_ref()?.model)?;
+        Some(overridden_message(&in_spec.to_string()))
     }
 
     /// The address that has to follow the prefix of its pool. `applicant` is set if the pools are MetalLB's objects.

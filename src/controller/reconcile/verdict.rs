@@ -70,7 +70,7 @@ impl ServiceCache {
         let mut settled = admitted.clone();
         settled.retain(|address| renumbering.as_ref().is_none_or(|renumbering| renumbering.old != *address));
         refusals.extend(self.boundary_warnings(name, request, &settled));
-        refusals.extend(self.pool_warnings(&settled));
+        refusals.extend(self.pool_warnings(&settled).into_iter().chain(self.override_warning(applicant)));
 
         let addresses = self.without_conflicts(admitted, &mut refusals);
         settled.retain(|address| addresses.contains(address));

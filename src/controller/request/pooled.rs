@@ -21,6 +21,8 @@ pub(crate) type PoolId = std::sync::Arc<str>;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PoolRequest {
     pub(crate) addresses: RequestedAddresses,
+    /// Whether `spec.loadBalancerIP` may as well be an allocation that the owner has overridden.
+    pub(crate) may_be_overridden: bool,
     /// The only pool that may be used.
     pub(crate) pool: Option<PoolId>,
     /// Services with the same key may share an address.
@@ -90,16 +92,20 @@ pub(crate) fn read(object: &ServiceObject, labels: Labels, config: &ServicesConf
             .push(Message::new(format!("{OPTIONS} has no effect with --metallbNamespace"), "use a BGPAdvertisement"));
     }
 
-    let addresses = match requested_addresses(object, &labels, &request) {
-        Ok(addresses) => addresses,
-        Err(error) => {
-            request.errors.push(error.message());
-            RequestedAddresses::Invalid
-        }
-    };
+    let spec_origin = spec_origin(object, &labels);
+    let mut addresses = requested_addresses(object, spec_origin, &request).unwrap_or_else(|error| {
+        request.errors.push(error.message());
+        RequestedAddresses::Invalid
+    });
+    let awaits_pool = addresses == RequestedAddresses::Any && request.ingress.is_empty();
+    if awaits_pool && let Some(error) = super::spelling::misspelled_request_for_metallb(&object.annotations) {
+        request.errors.push(error);
+        addresses = RequestedAddresses::Invalid;
+    }
     request.is_ipv6_allocated = addresses == RequestedAddresses::Any;
     let pool_request = PoolRequest {
         addresses,
+        may_be_overridden: spec_origin == SpecOrigin::Unknown,
         pool: annotation(object, REQUESTED_POOL).map(PoolId::from),
         sharing_key: annotation(object, SHARING_KEY).map(str::to_owned),
         labels,
@@ -144,10 +150,7 @@ impl RequestError {
                 format!("both spec.loadBalancerIP and {REQUESTED_ADDRESSES} are set"),
                 "remove one of them",
             ),
-            Self::Overridden { text } => Message::new(
-                format!("spec.loadBalancerIP {} was overridden by {ADDRESSES}, so the address stays", shortened(text)),
-                "remove spec.loadBalancerIP to keep the address, or only the annotation to change it",
-            ),
+            Self::Overridden { text } => overridden_message(text),
             Self::Invalid { field, text, reason } => {
                 Message::new(format!("{field}: {} {reason}", shortened(text)), "request one address for each IP family")
             }
@@ -159,10 +162,18 @@ impl RequestError {
     }
 }
 
+/// Why a Service does not move to the address `text` in its spec.
+pub(crate) fn overridden_message(text: &str) -> Message {
+    Message::new(
+        format!("spec.loadBalancerIP {} was overridden by {ADDRESSES}, so the address stays", shortened(text)),
+        "remove spec.loadBalancerIP to keep the address, or only the annotation to change it",
+    )
+}
+
 /// Parses the addresses that the owner has chosen. There must be exactly one for each IP family of the Service.
 fn requested_addresses(
     object: &ServiceObject,
-    labels: &Labels,
+    spec_origin: SpecOrigin,
     request: &ServiceRequest,
 ) -> Result<RequestedAddresses, RequestError> {
     let (field, text) = match (annotation(object, REQUESTED_ADDRESSES), object.spec.requested_address()) {
@@ -193,26 +204,36 @@ fn requested_addresses(
         return Err(RequestError::FamilyMismatch { field, text: text.to_owned(), expected: names.join(" and ") });
     }
     let would_renumber = request.addresses.iter().any(|address| !addresses.contains(address));
-    if would_renumber && is_spec_overridden(object, labels) {
+    if would_renumber && spec_origin == SpecOrigin::Overridden {
         return Err(RequestError::Overridden { text: text.to_owned() });
     }
     Ok(RequestedAddresses::Exactly(addresses))
 }
 
-/// Whether the Service comes from a ConfigMap pool, where its annotation took the place of `loadBalancerIP`. That field
-/// then still has the earlier allocation, which nobody requests.
-fn is_spec_overridden(object: &ServiceObject, labels: &Labels) -> bool {
+/// Who has set `spec.loadBalancerIP`.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum SpecOrigin {
+    Owner,
+    /// A ConfigMap pool, before the owner chose another address by annotation. Nobody requests it.
+    Overridden,
+    /// Either of them. kube-vip-cloud-provider keeps no record of its allocation.
+    Unknown,
+}
+
+fn spec_origin(object: &ServiceObject, labels: &Labels) -> SpecOrigin {
     let (Some(in_spec), Some(annotated)) = (object.spec.requested_address(), object.annotation(ADDRESSES)) else {
-        return false;
-    };
-    let (label, value) = IMPLEMENTATION;
-    let is_allocation = match object.annotation(ALLOCATED) {
-        Some(allocated) => listed(allocated).any(|text| text == in_spec),
-        // kube-vip-cloud-provider keeps no record of its allocation.
-        None => labels.get(label).is_some_and(|text| text == value),
+        return SpecOrigin::Owner;
     };
     let was_in_address_pool = annotation(object, ALLOCATED_FROM).is_some();
-    is_allocation && !was_in_address_pool && annotated != in_spec
+    if was_in_address_pool || annotated == in_spec {
+        return SpecOrigin::Owner;
+    }
+    let (label, value) = IMPLEMENTATION;
+    match object.annotation(ALLOCATED) {
+        Some(allocated) if listed(allocated).any(|text| text == in_spec) => SpecOrigin::Overridden,
+        None if labels.get(label).is_some_and(|text| text == value) => SpecOrigin::Unknown,
+        Some(_) | None => SpecOrigin::Owner,
+    }
 }
 
 #[cfg(test)]
@@ -261,7 +282,6 @@ mod tests {
             vec![allocated, (ADDRESSES, "web.example.com")],
             vec![allocated, (ADDRESSES, "0.0.0.0")],
             vec![allocated, (ADDRESSES, "10.0.0.1,10.0.0.9")],
-            vec![(ADDRESSES, "10.0.0.9")],
         ] {
             let PooledService { request, pool_request } = parse(&annotations, Some("10.0.0.1"));
             assert_eq!(pool_request.addresses, RequestedAddresses::Invalid, "{annotations:?}");

@@ -1,12 +1,13 @@
 //! Names the annotations that were probably meant for vipcast, but have no effect. Pure.
 //!
 //! Such an annotation is reported and not honoured, because honouring it could move a running Service on upgrade.
+//! If it was meant to request addresses, a new Service waits for the correction.
 
 use std::collections::BTreeMap;
 
 use super::pooled;
 use crate::findings::MAX_TYPO_DISTANCE;
-use vipcast_base::annotations::{Kind, keys_of};
+use vipcast_base::annotations::{ADDRESSES, Kind, REQUESTED_ADDRESSES, keys_of};
 use vipcast_base::message::Message;
 use vipcast_settings::{distance, shortened};
 
@@ -34,6 +35,25 @@ pub(super) fn misspelled(annotations: &BTreeMap<String, String>) -> Vec<Message>
 pub(super) fn misspelled_for_metallb(annotations: &BTreeMap<String, String>) -> Vec<Message> {
     let warnings = annotations.keys().filter_map(|key| Some(warning(key, &intended_for_metallb(key)?)));
     warnings.take(MAX_WARNINGS).collect()
+}
+
+/// Why a new Service gets no address from the pool, if it has misspelled the key that requests one.
+pub(super) fn misspelled_request(annotations: &BTreeMap<String, String>) -> Option<Message> {
+    find_request(annotations, ADDRESSES, |key| intended_key(key) == Some(ADDRESSES))
+}
+
+/// The same for MetalLB's key.
+pub(super) fn misspelled_request_for_metallb(annotations: &BTreeMap<String, String>) -> Option<Message> {
+    find_request(annotations, REQUESTED_ADDRESSES, |key| intended_for_metallb(key).is_some())
+}
+
+fn find_request(annotations: &BTreeMap<String, String>, intended: &str, is_typo: fn(&str) -> bool) -> Option<Message> {
+    let is_close = |key: &str| edit_count(without_prefix(key), without_prefix(intended)) <= MAX_TYPO_DISTANCE;
+    let (key, _) = annotations.iter().find(|(key, text)| !text.trim().is_empty() && is_typo(key) && is_close(key))?;
+    Some(Message::new(
+        format!("no address is allocated, because annotation {} seems to request one", shortened(key)),
+        format!("rename it to {intended}, or remove it"),
+    ))
 }
 
 fn warning(key: &str, intended: &str) -> Message {
@@ -93,7 +113,7 @@ fn simplified(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use vipcast_base::annotations::{ADDRESSES, NODE_SELECTOR};
+    use vipcast_base::annotations::NODE_SELECTOR;
 
     #[test]
     fn a_key_with_the_wrong_case_punctuation_or_prefix_is_recognized() {

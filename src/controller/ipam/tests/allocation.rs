@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::*;
 use crate::ipam::Allocator;
-use crate::ipam::ledger::PoolErrors;
+use crate::ipam::ledger::{Ledger, PoolErrors};
 use crate::ipam::source::PoolSource;
 use crate::pools::model::Model;
 use crate::pools::model::tests::pool;
@@ -339,4 +339,73 @@ async fn a_new_holder_writes_what_it_has_set_aside_as_a_follower_and_lists_only_
     tokio::spawn(allocator);
     node.lead(1, Tenure::First);
     assert_eq!(node.api.wait_annotation("web", ALLOCATED_FROM, true).await.unwrap(), "lan");
+}
+
+fn pool_object(range: &str) -> Pools {
+    Pools::Objects(Arc::new(Model { pools: vec![pool("lan", &[range])], ..Model::default() }))
+}
+
+/// The address that the allocator would write to `web`, and the refusals of that Service.
+fn decision(api: &Api, pools: &Pools) -> (Option<String>, String) {
+    let desired = api.desired(pools);
+    let mut ledger = Ledger::default();
+    ledger.update(now(), &desired);
+    let allocation = ledger.due().first().and_then(|verdict| ledger.attempt(pools, verdict));
+    let refusals = desired.verdicts[&reconcile::name("web")].refusals.iter().map(ToString::to_string).collect();
+    (allocation.map(|allocation| allocation.addresses[0].to_string()), refusals)
+}
+
+fn run_at(api: &Api, address: &str) {
+    let conditions = json!([{"type": "vipcast.io/Assigned"}]);
+    let status = json!({"loadBalancer": {"ingress": [{"ip": address}]}, "conditions": conditions});
+    api.edit("web", |web| web["status"] = status);
+}
+
+#[test]
+fn only_a_new_service_waits_for_the_correction_of_a_misspelled_request() {
+    let config_map = Pools::ConfigMap(Arc::new(range("10.0.0.1-10.0.0.9")));
+    let objects = pool_object("10.0.0.1-10.0.0.9");
+    for (pools, key, intended) in [
+        (&config_map, "kube-vip.io/loadBalancerIPs", ADDRESSES),
+        (&config_map, "kube-vip.io/loadbalancerIP", ADDRESSES),
+        (&config_map, "kubevip.io/load-balancer-ips", ADDRESSES),
+        (&config_map, "vipcast.io/loadbalancerIPs", ADDRESSES),
+        (&objects, "metallb.io/loadbalancerIPs", "metallb.io/loadBalancerIPs"),
+        (&objects, "metallb.universe.tf/loadBalancerIP", "metallb.io/loadBalancerIPs"),
+    ] {
+        let api = Api::new();
+        api.create("web", 1, &json!({key: "10.0.0.7"}));
+        let (address, refusals) = decision(&api, pools);
+        assert!(address.is_none() && refusals.contains(&format!("rename it to {intended}")), "{key}: {refusals}");
+        run_at(&api, "10.0.0.3");
+        assert_eq!(decision(&api, pools).0.as_deref(), Some("10.0.0.3"), "{key}");
+    }
+
+    for (pools, key, value) in [
+        (&config_map, "kube-vip.io/loadBalancerIPs", " "),
+        (&config_map, "kube-vip.io/serviceInterfac", "eth1"),
+        (&config_map, "vipcast.io/loadbalancer-notes", "public"),
+        (&objects, "metallb.io/allow-shared-ips", "key"),
+        (&objects, "kube-vip.io/loadBalancerIPs", "10.0.0.7"),
+    ] {
+        let api = Api::new();
+        api.create("web", 1, &json!({key: value}));
+        assert_eq!(decision(&api, pools).0.as_deref(), Some("10.0.0.1"), "{key}");
+    }
+}
+
+#[test]
+fn a_service_of_the_cloud_provider_follows_its_spec_unless_a_pool_has_its_address() {
+    let api = Api::new();
+    api.create("web", 1, &json!({ADDRESSES: "10.0.0.3"}));
+    api.edit("web", |web| {
+        web["metadata"]["labels"] = json!({"implementation": "kube-vip"});
+        web["spec"]["loadBalancerIP"] = json!("10.0.0.25");
+    });
+    run_at(&api, "10.0.0.3");
+    let (address, refusals) = decision(&api, &pool_object("10.0.0.20-10.0.0.29"));
+    assert!(address.as_deref() == Some("10.0.0.25") && !refusals.contains("overridden"), "{address:?} {refusals}");
+    let (address, refusals) = decision(&api, &pool_object("10.0.0.1-10.0.0.29"));
+    assert!(address.is_none() && refusals.contains("\"10.0.0.25\" was overridden"), "{address:?} {refusals}");
+    assert_eq!(decision(&api, &pool_object("10.0.0.40-10.0.0.49")).0, None);
 }
