@@ -7,7 +7,7 @@
 //! |---|---|
 //! | Leave out what strict mode does not allow | [`boundary`], [`titles`] |
 //! | Admit or refuse each requested address | [`addresses`], [`boundary`], [`reserved`], [`sharing`], [`on_nodes`], [`node_lists`] |
-//! | Displace an allocation that a Service has brought from elsewhere | [`arrivals`] |
+//! | Displace an allocation that a Service does not hold, and cannot get | [`arrivals`] |
 //! | Leave a Service its former addresses if it does not get the requested ones | [`failed_edits`] |
 //! | Choose the lease and the interface, and derive claims and demands | [`serving`], [`interfaces`], [`advertised`] |
 //! | Derive the *verdict*, from which the status and the Events are written | [`verdict`], [`allocation`], [`status`] |
@@ -203,7 +203,10 @@ impl ServiceCache {
         let name = self.services.shared_name(object.full_name());
         self.reservations.set_cluster_ips(&name, &object.spec.cluster_ips, &mut self.dirty);
 
-        self.put_record(&name, object);
+        match Record::of(object) {
+            Some(record) => self.records.insert(name.clone(), record),
+            None => self.records.remove(&name),
+        };
         let request = self.parse_service(&name, object, labels);
         let is_managed = request.is_some();
         let changed_foreign = self.admission.apply(&name, object, is_managed);
@@ -223,17 +226,6 @@ impl ServiceCache {
         self.titles.apply(&name, object, before, request.as_ref());
         self.count_overwrite(&name, request.as_ref());
         self.services.put(&name, request, &mut self.dirty);
-    }
-
-    /// Stores the allocation of a new version of a Service.
-    fn put_record(&mut self, name: &ObjectName, object: &ServiceObject) {
-        let earlier = self.records.remove(name);
-        let Some(mut record) = Record::of(object) else { return };
-        let is_same_service = self.services.request(name).is_some_and(|before| before.uid == object.uid);
-        if is_same_service && let Some(earlier) = earlier {
-            record.keep_confirmations(&earlier);
-        }
-        self.records.insert(name.clone(), record);
     }
 
     /// Removes a Service.

@@ -113,7 +113,8 @@ impl AllocationWrite {
         }
 
         let mut pairs = Vec::new();
-        for old in displaced {
+        // A released address has not come with a backup.
+        for old in displaced.iter().filter(|old| !self.verdict.evidence.released.contains(old)) {
             let new = self.allocation.addresses.iter().find(|new| new.is_ipv6() == old.is_ipv6());
             pairs.extend(new.map(|new| format!("{old}={new}")));
         }

@@ -42,7 +42,7 @@ pub(super) struct AdmittedService<'a> {
     pub(super) on_nodes: Vec<IpAddr>,
     /// The addresses of nodes in its status, if that is a [node list](node_lists).
     pub(super) listed_nodes: Vec<IpAddr>,
-    /// The addresses that it has [arrived](super::arrivals) with, and that the allocator replaces.
+    /// The addresses that it [does not hold](super::arrivals), and that the allocator replaces.
     pub(super) displaced: Vec<IpAddr>,
     /// The addresses that it has arrived with, and that another Service in its namespace has.
     pub(super) inherited: Vec<IpAddr>,
@@ -110,8 +110,11 @@ impl ServiceCache {
         by_age.sort_by_key(|(name, request)| (request.created, *name));
         let holders = Holders::of(&by_age);
         let kept = self.find_kept_addresses(&by_age, &holders);
-        // The first Service at an address decides its lease, so those that join one come last.
-        by_age.sort_by_cached_key(|(name, request)| !holders.joined(name, request).is_empty());
+        // The first Service at an address decides its lease, so those that join one come last. One that has
+        // released its address yields even to a Service whose status does not show it yet.
+        by_age.sort_by_cached_key(|(name, request)| {
+            (!self.released_addresses(name).is_empty(), !holders.joined(name, request).is_empty())
+        });
         let mut occupants = Occupants { holders, kept, admitted: AddressUsages::new() };
         let mut free_slots = self.address_limit.saturating_sub(self.results.kept_addresses.len());
 
@@ -166,7 +169,8 @@ impl ServiceCache {
             if origin == Origin::Namespace {
                 service.inherited.push(address);
             }
-            if origin == Origin::Elsewhere && !self.could_allocate(service, address, users) {
+            let is_preference = matches!(origin, Origin::Elsewhere | Origin::Released);
+            if is_preference && !self.could_allocate(service.name, address, users) {
                 service.displaced.push(address);
                 continue;
             }
@@ -184,11 +188,12 @@ impl ServiceCache {
             }
             let reserved_by = if on_node == Some(Ok(())) { None } else { self.reserved().reserved_by(address) };
             if let Some(refusal) = self.first_refusal(service, address, reserved_by, occupants) {
-                service.refusals.push(refusal);
                 // A reservation may be one node's mistake.
                 let is_held = !users.is_empty() || !self.admission.foreign_users(address).is_empty();
-                if origin == Origin::Elsewhere && is_held && reserved_by.is_none() {
+                if is_preference && is_held && reserved_by.is_none() {
                     service.displaced.push(address);
+                } else {
+                    service.refusals.push(refusal);
                 }
                 continue;
             }
@@ -234,7 +239,9 @@ impl ServiceCache {
             .or_else(|| self.guest_refusal(service, address, &occupants.holders));
         // Strict mode comes last, because the command in its message removes no other obstacle.
         let Some(phrase) = phrase else { return self.boundary_refusal(service, address, occupants) };
-        Some(Message::new(format!("{address} {phrase}"), self.admission.remedy(reserved_by, service.request)))
+        let copy_remedy = if reserved_by.is_none() { self.copy_remedy(service) } else { None };
+        let remedy = copy_remedy.unwrap_or_else(|| self.admission.remedy(reserved_by, service.request).to_owned());
+        Some(Message::new(format!("{address} {phrase}"), remedy))
     }
 
     /// Why a Service cannot use a reserved address, as a phrase that follows the address.

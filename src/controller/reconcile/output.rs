@@ -214,8 +214,10 @@ impl ServiceVerdict {
         // The verdict has no evidence about an address that is on its way out, and the Service may ask for it again.
         marks.extend(self.request.marks.iter().filter(|mark| !self.addresses.contains(&mark.address())));
         let listed = marks.iter().copied().find(|mark| matches!(mark, Mark::Listed(_)));
-        marks.retain(|mark| ingress.contains(&mark.address()) && !matches!(mark, Mark::Confirmed(_)));
-        marks.extend(IpVersion::ALL.into_iter().filter_map(|family| self.confirmation(family, ingress)));
+        marks.retain(|mark| {
+            ingress.contains(&mark.address()) && !matches!(mark, Mark::Confirmed(_) | Mark::Released(_))
+        });
+        marks.extend(IpVersion::ALL.into_iter().flat_map(|family| self.stand_ins(family, ingress)));
         // With MetalLB's objects, one mark outlasts a node list. Nothing else shows that the finalizer is ServiceLB's.
         if self.pool_request.is_some() && self.request.has_cleanup_finalizer {
             marks.extend(listed);
@@ -223,16 +225,18 @@ impl ServiceVerdict {
         marks
     }
 
-    /// The mark that stands in for the allocated address of a family while `ingress` lacks it.
-    fn confirmation(&self, family: IpVersion, ingress: &[IpAddr]) -> Option<Mark> {
+    /// The marks that stand in for the allocated address of a family while `ingress` lacks it.
+    fn stand_ins(&self, family: IpVersion, ingress: &[IpAddr]) -> Vec<Mark> {
         let is_of_family = |address: &IpAddr| IpVersion::of(*address) == family;
         // Another controller's addresses are no evidence.
         let is_own = |address: &IpAddr| self.request.is_status_ours || self.addresses.contains(address);
         if ingress.iter().any(|address| is_of_family(address) && is_own(address)) {
-            return None;
+            return Vec::new();
         }
         let mut stored = self.request.marks.iter().copied();
         let earlier = stored.find(|mark| matches!(mark, Mark::Confirmed(address) if is_of_family(address)));
-        earlier.or_else(|| self.evidence.confirmed.iter().copied().find(is_of_family).map(Mark::Confirmed))
+        let confirmed = self.evidence.confirmed.iter().copied().find(is_of_family).map(Mark::Confirmed);
+        let released = self.evidence.released.iter().copied().find(is_of_family).map(Mark::Released);
+        earlier.or(confirmed).into_iter().chain(released).collect()
     }
 }

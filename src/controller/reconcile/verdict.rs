@@ -138,6 +138,7 @@ impl ServiceCache {
             listed_nodes: service.listed_nodes.as_slice().into(),
             displaced: service.displaced.as_slice().into(),
             confirmed: self.confirmed_addresses(service),
+            released: self.markable(service.request, self.released_addresses(service.name)),
         }
     }
 

@@ -13,6 +13,7 @@ const JOINED: &str = "joined.vipcast.io";
 const ON_NODE: &str = "node.vipcast.io";
 const LISTED: &str = "listed.vipcast.io";
 const CONFIRMED: &str = "confirmed.vipcast.io";
+const RELEASED: &str = "released.vipcast.io";
 
 /// A status condition about one address. A status without any, as earlier releases wrote it, keeps its meaning.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -27,6 +28,8 @@ pub enum Mark {
     Listed(IpAddr),
     /// The allocated address belongs to this cluster, although the status lacks it. A backup loses this mark.
     Confirmed(IpAddr),
+    /// The Service has returned its allocated address to the pool, because it was ignored or had another type.
+    Released(IpAddr),
 }
 
 impl Mark {
@@ -43,6 +46,7 @@ impl Mark {
             ON_NODE => Some(Self::OnNode(address)),
             LISTED => Some(Self::Listed(address)),
             CONFIRMED => Some(Self::Confirmed(address)),
+            RELEASED => Some(Self::Released(address)),
             _ => None,
         }
     }
@@ -52,7 +56,8 @@ impl Mark {
         | Self::Joined(address)
         | Self::OnNode(address)
         | Self::Listed(address)
-        | Self::Confirmed(address)) = self;
+        | Self::Confirmed(address)
+        | Self::Released(address)) = self;
         address
     }
 
@@ -68,6 +73,7 @@ impl Mark {
             Self::OnNode(_) => format!("{ON_NODE}/{name}"),
             Self::Listed(_) => format!("{LISTED}/{name}"),
             Self::Confirmed(_) => format!("{CONFIRMED}/{name}"),
+            Self::Released(_) => format!("{RELEASED}/{name}"),
         }
     }
 }
@@ -87,6 +93,8 @@ pub struct Evidence {
     pub(crate) displaced: Box<[IpAddr]>,
     /// The allocated addresses that belong to this cluster, whether or not the Service can use them now.
     pub(crate) confirmed: Box<[IpAddr]>,
+    /// The allocated addresses that it has returned to the pool.
+    pub(crate) released: Box<[IpAddr]>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -109,6 +117,7 @@ mod tests {
             (Mark::OnNode([10, 0, 0, 1].into()), "node.vipcast.io/10.0.0.1"),
             (Mark::Listed([10, 0, 0, 1].into()), "listed.vipcast.io/10.0.0.1"),
             (Mark::Confirmed([10, 0, 0, 1].into()), "confirmed.vipcast.io/10.0.0.1"),
+            (Mark::Released([10, 0, 0, 1].into()), "released.vipcast.io/10.0.0.1"),
             (Mark::Unannounced("fd00:a::".parse().unwrap()), "unannounced.vipcast.io/fd00-a-0-0-0-0-0-0"),
         ];
         for (mark, text) in cases {

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use crate::request::evidence::Mark;
 use crate::request::{ServiceObject, ServiceRequest, has_family};
-use vipcast_base::annotations::{ADDRESSES, ALLOCATED, PINNED, REPLACED};
+use vipcast_base::annotations::{ADDRESSES, ALLOCATED, IGNORE, PINNED, REPLACED};
 use vipcast_base::ip_version::IpVersion;
 use vipcast_settings::{listed, virtual_ip};
 
@@ -18,11 +18,10 @@ pub(crate) struct Record {
     pub(crate) addresses: Vec<IpAddr>,
     /// The address that the owner requests in `spec.loadBalancerIP`.
     pub(crate) pinned: Option<IpAddr>,
-    /// The addresses of the families in which the Service has had an address in this cluster. The others may have come
-    /// with a backup or a copy.
+    /// The addresses that the Service holds, as its status shows. The others are only its preference.
     pub(crate) confirmed: Vec<IpAddr>,
-    /// The addresses that it arrived with and that were replaced. They return if the backup is applied again.
-    replaced: Vec<IpAddr>,
+    /// The addresses that it has returned to the pool, because it is or was ignored, or had another type.
+    pub(crate) released: Vec<IpAddr>,
 }
 
 impl Record {
@@ -44,51 +43,33 @@ impl Record {
         let earlier_pin = annotations.get(PINNED).map(String::as_str).and_then(parse_address);
         let spec_address = spec.load_balancer_ip.as_deref().and_then(parse_address);
         let pinned = spec_address.filter(|address| !addresses.contains(address) || earlier_pin == Some(*address));
-        let replaced = replaced_addresses(object);
-        let mut record = Self { addresses, pinned, confirmed: Vec::new(), replaced };
-        record.read_confirmations(object);
+        let mut record = Self { addresses, pinned, confirmed: Vec::new(), released: Vec::new() };
+        record.read_status(object);
         Some(record)
     }
 
-    /// Confirms the addresses for which the status has evidence.
-    fn read_confirmations(&mut self, object: &ServiceObject) {
+    /// Finds the addresses that the status confirms, and those that are released.
+    fn read_status(&mut self, object: &ServiceObject) {
         let ingress = object.ingress();
+        let marks = Mark::all_of(object);
+        let replaced = replaced_addresses(object);
         let is_status_ours = object.is_status_ours();
-        // The API server has cleared the addresses, because the Service had another type.
-        if is_status_ours && ingress.is_empty() {
-            self.confirmed.clone_from(&self.addresses);
-        }
-        // Another controller's address shows nothing about the allocation.
-        for address in ingress {
-            if is_status_ours || self.addresses.contains(&address) {
-                self.confirm_family_of(address);
-            }
-        }
-        for mark in Mark::all_of(object) {
-            if let Mark::Confirmed(address) = mark {
-                self.confirm_family_of(address);
-            }
-        }
-    }
-
-    /// Notes that the Service has had the address `used`. An edit that replaces it is the owner's, and no arrival.
-    fn confirm_family_of(&mut self, used: IpAddr) {
+        // With a change of type, the API server clears the addresses and leaves the conditions.
+        let is_away = ingress.is_empty() || object.is_enabled(IGNORE);
         for &address in &self.addresses {
-            let is_edit = address.is_ipv6() == used.is_ipv6() && !self.replaced.contains(&address);
-            if (address == used || is_edit) && !self.confirmed.contains(&address) {
+            // The status says nothing about a backup that is applied again. Any other change is the owner's edit.
+            let is_own = is_status_ours && !replaced.contains(&address);
+            let has_family = ingress.iter().any(|used| used.is_ipv6() == address.is_ipv6());
+            let is_running = ingress.contains(&address) || (is_own && has_family);
+            if (is_away && is_own) || (!is_running && marks.contains(&Mark::Released(address))) {
+                self.released.push(address);
+            } else if is_running || marks.contains(&Mark::Confirmed(address)) {
                 self.confirmed.push(address);
             }
         }
     }
 
-    /// Keeps what an `earlier` version of the Service has confirmed, because another program may clear the status.
-    pub(crate) fn keep_confirmations(&mut self, earlier: &Self) {
-        for &address in &earlier.confirmed {
-            self.confirm_family_of(address);
-        }
-    }
-
-    /// Whether an address is only an allocation that the Service may have arrived with.
+    /// Whether an address is only an allocation that the Service does not hold.
     pub(crate) fn is_unconfirmed(&self, address: IpAddr) -> bool {
         self.addresses.contains(&address) && self.pinned != Some(address) && !self.confirmed.contains(&address)
     }

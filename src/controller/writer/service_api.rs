@@ -96,6 +96,7 @@ pub(crate) fn set_marks(service: &mut Value, marks: &BTreeSet<Mark>) -> bool {
             Mark::OnNode(address) => ("NodeAddress", format!("{address} belongs to a node, and does not fail over")),
             Mark::Listed(address) => ("Listed", format!("another controller has listed {address}, which is a node's")),
             Mark::Confirmed(address) => ("Confirmed", format!("{address} has been in use in this cluster")),
+            Mark::Released(address) => ("Released", format!("the pool may give {address} to another Service")),
         };
         conditions.push(json!({
             "type": mark.condition_type(),

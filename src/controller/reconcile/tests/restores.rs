@@ -175,13 +175,15 @@ fn a_cleared_status_keeps_the_confirmation_through_a_restart() {
     let running = assigned(restored(5, 80));
     let shrunk = [("range-global", "10.0.0.8-10.0.0.9")];
     let ignored = annotated(running.clone(), IGNORE, "true");
-    for objects in [vec![ignored], vec![running, original("b")]] {
+    for (objects, is_released) in [(vec![ignored], true), (vec![running, original("b")], false)] {
         let mut cleared = written(&mut cache(&objects, &shrunk), &objects[0]);
-        assert_eq!((cleared.ingress(), Mark::all_of(&cleared)), (vec![], [Mark::Confirmed(ip(5))].into()));
+        let mut marks = BTreeSet::from([Mark::Confirmed(ip(5))]);
+        marks.extend(is_released.then_some(Mark::Released(ip(5))));
+        assert_eq!((cleared.ingress(), Mark::all_of(&cleared)), (vec![], marks));
         cleared.annotations.remove(IGNORE);
 
         let mut blocked = cache(&[cleared.clone(), original("b")], &shrunk);
-        assert_eq!(outcome(&mut blocked), (vec![], false));
+        assert_eq!(outcome(&mut blocked), (vec![], is_released));
         assert_eq!(Mark::all_of(&written(&mut blocked, &cleared)), Mark::all_of(&cleared));
 
         let mut free = cache(std::slice::from_ref(&cleared), &shrunk);
@@ -254,4 +256,76 @@ fn a_running_service_is_not_renumbered() {
     assert_eq!(outcome(&mut shared), (vec![], false));
     shared.apply(&restored(5, 81));
     assert_eq!(outcome(&mut shared), (vec![ip(5)], false));
+}
+
+/// `web` on this port when it returns to 10.0.0.5 from another type, and from being ignored.
+fn returned(port: u16) -> [ServiceObject; 2] {
+    let running = assigned(restored(5, port));
+    let mut retyped = running.clone();
+    retyped.status.load_balancer.ingress.clear();
+    let ignored = annotated(running, IGNORE, "true");
+    let mut noticed = written(&mut cache(std::slice::from_ref(&ignored), &[RANGE]), &ignored);
+    noticed.annotations.remove(IGNORE);
+    [retyped, noticed]
+}
+
+#[test]
+fn a_service_that_returns_gets_a_new_address_only_if_its_own_is_taken() {
+    let younger = |namespace| ServiceObject { created: 9, ..original(namespace) };
+    let unwritten = ServiceObject { status: restored(5, 80).status, ..younger("a") };
+    let users = [original("a"), original("b"), younger("a"), younger("b"), unwritten, of_other_class(younger("a"))];
+    for (data, port) in [(&[RANGE][..], 80), (&[RANGE], 81), (OPEN, 80), (OPEN, 81)] {
+        for web in returned(port) {
+            assert_eq!(outcome(&mut cache(std::slice::from_ref(&web), data)), (vec![ip(5)], false));
+            for user in &users {
+                let mut taken = cache(&[web.clone(), user.clone()], data);
+                assert_eq!(outcome(&mut taken), (vec![], true), "{data:?} {web:?} {user:?}");
+                assert_eq!(refusals_of(&taken.reconcile(&host()).desired.verdicts[&name("web")]), [""; 0]);
+
+                // The status is written before the allocation, and then vipcast restarts.
+                let cleared = written(&mut taken, &web);
+                assert_eq!(outcome(&mut cache(&[cleared, user.clone()], data)), (vec![], true), "{web:?} {user:?}");
+            }
+        }
+    }
+}
+
+#[test]
+fn a_service_that_returns_shares_its_address_only_if_that_was_asked_for() {
+    let requester = assigned(object("joined", 9, 5, 80, "Cluster"));
+    for (user, data) in [(requester, &[RANGE][..]), (original("b"), &[RANGE, ("allow-share-global", "true")])] {
+        for (port, expected) in [(81, (vec![ip(5)], false)), (80, (vec![], true))] {
+            for web in returned(port) {
+                assert_eq!(outcome(&mut cache(&[web, user.clone()], data)), expected, "{user:?}");
+            }
+        }
+    }
+}
+
+#[test]
+fn a_service_that_returns_waits_for_the_address_that_its_owner_chose() {
+    for web in returned(80) {
+        let pinned = annotated(web, PINNED, "10.0.0.5");
+        assert_eq!(outcome(&mut cache(&[pinned, original("a")], &[RANGE])), (vec![], false));
+    }
+}
+
+#[test]
+fn the_patch_in_the_refusal_of_a_copy_makes_it_a_new_service() {
+    let mut of_cloud_provider = restored(5, 80);
+    of_cloud_provider.annotations.remove(ALLOCATED);
+    for mut copy in [restored(5, 80), annotated(restored(5, 80), PINNED, "10.0.0.5"), of_cloud_provider] {
+        let mut waiting = cache(&[original("a"), copy.clone()], &[RANGE]);
+        copy = written(&mut waiting, &copy);
+        waiting.apply(&copy);
+        let refusal = refusals_of(&waiting.reconcile(&host()).desired.verdicts[&name("web")]).concat();
+        let (_, quoted) = refusal.split_once("run: kubectl -n a patch service web --type merge -p ").unwrap();
+        let patch: serde_json::Value = serde_json::from_str(quoted.trim_matches('\'')).unwrap();
+        assert_eq!(patch["spec"], serde_json::json!({"loadBalancerIP": null}));
+
+        copy.spec.load_balancer_ip = None;
+        copy.annotations.retain(|key, _| patch["metadata"]["annotations"].get(key).is_none());
+        waiting.apply(&copy);
+        assert_eq!(outcome(&mut waiting), (vec![], true), "{copy:?}");
+    }
 }

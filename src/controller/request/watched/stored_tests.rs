@@ -7,6 +7,7 @@ use crate::request::evidence::Mark;
 use crate::request::pooled::{self, PoolRequest};
 use crate::request::record::Record;
 use crate::request::{AddressSource, DhcpRequest, Port, ServiceRequest, read};
+use vipcast_base::annotations::{ADDRESSES, ALLOCATED};
 use vipcast_base::ip_version::IpVersion;
 use vipcast_base::vip::Attributes;
 use vipcast_settings::testing::config;
@@ -72,13 +73,13 @@ fn stored_services_are_read_whole() {
             include_str!("../../../../tests/golden/stored/3-service.json"),
             allocated(&["10.77.0.100", "fd77::100"], Some("n2")),
             Some(
-                "addresses: [10.77.0.100, fd77::100], pinned: None, confirmed: [10.77.0.100, fd77::100], replaced: []",
+                "addresses: [10.77.0.100, fd77::100], pinned: None, confirmed: [10.77.0.100, fd77::100], released: []",
             ),
         ),
         (
             include_str!("../../../../tests/golden/stored/3-service-pinned.json"),
             allocated(&["10.77.0.110"], Some("n2")),
-            Some("addresses: [10.77.0.110], pinned: Some(10.77.0.110), confirmed: [10.77.0.110], replaced: []"),
+            Some("addresses: [10.77.0.110], pinned: Some(10.77.0.110), confirmed: [10.77.0.110], released: []"),
         ),
         (
             include_str!("../../../../tests/golden/stored/5-service-joined.json"),
@@ -111,7 +112,7 @@ fn stored_services_are_read_whole() {
         (
             include_str!("../../../../tests/golden/stored/8-service-replaced.json"),
             allocated(&["10.77.0.120"], Some("n1")),
-            Some("addresses: [10.77.0.120], pinned: None, confirmed: [10.77.0.120], replaced: [10.66.0.100]"),
+            Some("addresses: [10.77.0.120], pinned: None, confirmed: [10.77.0.120], released: []"),
         ),
         (
             include_str!("../../../../tests/golden/stored/8-service-confirmed.json"),
@@ -121,7 +122,7 @@ fn stored_services_are_read_whole() {
                 marks: [Mark::Confirmed(ip("10.77.0.100"))].into(),
                 ..allocated(&["10.77.0.100"], None)
             },
-            Some("addresses: [10.77.0.100], pinned: None, confirmed: [10.77.0.100], replaced: []"),
+            Some("addresses: [10.77.0.100], pinned: None, confirmed: [10.77.0.100], released: []"),
         ),
     ];
     let config = config(&[("services", "true"), ("servicesPool", "kubevip")], &[]).services.unwrap();
@@ -129,9 +130,20 @@ fn stored_services_are_read_whole() {
         let object = watched(sample).object;
         let expected = ServiceRequest { uid: object.uid.clone(), created: object.created, ..request };
         assert_eq!(read(&object, &config), Some(expected));
-        // A record has a private field, and no equality.
+        // A record has no equality.
         let record = Record::of(&object).map(|record| format!("{record:?}"));
         assert_eq!(record, allocation.map(|fields| format!("Record {{ {fields} }}")));
+    }
+}
+
+#[test]
+fn a_stored_replacement_tells_a_repeated_backup_from_an_edit() {
+    let sample = include_str!("../../../../tests/golden/stored/8-service-replaced.json");
+    for (address, is_backup) in [("10.66.0.100", true), ("10.66.0.101", false)] {
+        let mut object = watched(sample).object;
+        object.annotations.extend([ADDRESSES, ALLOCATED].map(|key| (key.to_owned(), address.to_owned())));
+        object.spec.load_balancer_ip = Some(address.to_owned());
+        assert_eq!(Record::of(&object).unwrap().is_unconfirmed(ip(address)), is_backup, "{address}");
     }
 }
 

@@ -140,11 +140,12 @@ fn a_service_returns_only_to_the_address_that_it_has_had() {
 fn only_the_status_earns_the_mark_that_outlasts_a_restart() {
     let export = [(ADDRESSES, "10.0.0.60"), (ALLOCATED, "10.0.0.60"), (IGNORE, "true")];
     let marks = judge(&[annotated(assigned(web(50)), &export)], &[RANGE]).marks(&[]);
-    assert_eq!(marks, [Mark::Confirmed(ip(50))].into());
+    assert_eq!(marks, [Mark::Confirmed(ip(50)), Mark::Released(ip(60))].into());
 
     for (last, expected) in [(50, "10.0.0.50"), (60, "")] {
-        let mut cleared = web(last);
-        cleared.status.conditions.push(StatusCondition { kind: Mark::Confirmed(ip(50)).condition_type() });
+        let allocated = ip(last).to_string();
+        let mut cleared = annotated(web(last), &[(ADDRESSES, &allocated), (ALLOCATED, &allocated)]);
+        cleared.status.conditions.extend(marks.iter().map(|mark| StatusCondition { kind: mark.condition_type() }));
         assert_eq!(texts(&judge(&[cleared], &[RANGE]).addresses), expected);
     }
 }
