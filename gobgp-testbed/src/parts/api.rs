@@ -3,6 +3,7 @@
 mod lease;
 mod metrics;
 mod rbac;
+mod webhook;
 
 use std::path::PathBuf;
 use std::time::Duration;

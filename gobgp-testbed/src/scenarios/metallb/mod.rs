@@ -81,6 +81,13 @@ pub(super) const SCENARIOS: &[Scenario] = &[
         run: Run::Cluster(other_controllers::node_addresses),
     },
     Scenario {
+        name: "82-metallb-cloud-provider",
+        description: "a Service of kube-vip-cloud-provider follows its spec into a new range, and keeps an address of \
+             the pools that overrode it",
+        tags: Tags::full(),
+        run: Run::Cluster(other_controllers::cloud_provider),
+    },
+    Scenario {
         name: "82-metallb-vrf",
         description: "BGPPeers with BFD and TCP-MD5 in two VRFs (Debian kernel); a missing VRF affects only its peer",
         tags: Tags::full().needs_machine(),

@@ -13,7 +13,7 @@ use crate::lab::{Net, management_address};
 use crate::parts::api::Api;
 use crate::parts::k3s::servicelb::{self, FINALIZER};
 use crate::parts::metallb::{Crds, Installation, object};
-use crate::parts::service::{SERVICES, Service};
+use crate::parts::service::{ADDRESSES, SERVICES, Service};
 use crate::support::services::mistakes::create;
 use crate::support::services::write_foreign_status;
 use crate::wait::{self, TIMEOUT};
@@ -84,6 +84,29 @@ pub(super) fn finalizers(cluster: &mut Cluster) -> Result<()> {
         set_finalizers(service, &[])?;
     }
     result
+}
+
+/// In both Services the annotation has the running address, and the spec another one.
+pub(super) fn cloud_provider(cluster: &mut Cluster) -> Result<()> {
+    let mut installation = Installation::new(cluster, Crds::Vipcast)?;
+    let api = cluster.api(1)?;
+    let [first_ip, second_ip] = spare_addresses();
+    let inherit = |name: &str, address: &str, in_spec: &str| -> Result<Service> {
+        let service = create(&api, name, &[(ADDRESSES, address)])?;
+        let labels = json!({"implementation": "kube-vip"});
+        service.patch(&json!({"metadata": {"labels": labels}, "spec": {"loadBalancerIP": in_spec}}))?;
+        write_foreign_status(&api, &service, &json!({"ip": address}))?;
+        Ok(service)
+    };
+    let overridden = inherit("overridden", &first_ip, &second_ip)?;
+    let outside = inherit("outside", PROVIDER_IP, PROVIDER_IP)?;
+    start(cluster, &mut installation)?;
+    wait_warning(|| overridden.events(), "was overridden by")?;
+    wait_warning(|| outside.events(), "is in no IPAddressPool")?;
+
+    outside.patch(&json!({"spec": {"loadBalancerIP": second_ip}}))?;
+    outside.wait_status(&[&second_ip], TIMEOUT)?;
+    overridden.wait_status(&[&first_ip], Duration::ZERO)
 }
 
 /// Two statuses have the address of one node, from a pool that no annotation names. Only ServiceLB's is replaced.

@@ -1,5 +1,6 @@
 //! Pool addresses survive restarts and edits, and unusable addresses are never assigned.
 
+pub(super) mod allocation;
 pub(super) mod keeping;
 mod restore;
 

@@ -229,6 +229,19 @@ pub(super) const SCENARIOS: &[Scenario] = &[
         run: Run::Cluster(edits::keeping::run),
     },
     Scenario {
+        name: "80-services-allocation",
+        description: "Services get the right address after an absence, as a copy, with a misspelled key, when they \
+             request a host's address, and beside a silent webhook",
+        tags: Tags::full(),
+        run: Run::Cluster(edits::allocation::run),
+    },
+    Scenario {
+        name: "80-services-rollback",
+        description: "ignored and renamed Services keep their pool addresses through a rollback and an upgrade",
+        tags: Tags::full().needs_release(),
+        run: Run::Cluster(edits::allocation::rollback),
+    },
+    Scenario {
         name: "80-services-rolling",
         description: "a Service stays reachable through a rolling restart and a killed node",
         tags: Tags::full(),

@@ -64,12 +64,20 @@ pub(in crate::scenarios::services) fn run(cluster: &mut Cluster) -> Result<()> {
     outcome
 }
 
-fn ignore(value: &Value) -> Value {
+pub(super) fn ignore(value: &Value) -> Value {
     json!({"metadata": {"annotations": {"kube-vip.io/ignore": value}}})
 }
 
 /// Copies a Service in its namespace, and deletes the original once the copy waits for its address.
 fn rename(api: &Api, original: &Service, name: &str, address: &str) -> Result<Service> {
+    let copy = copy(api, original, name, address)?;
+    original.delete()?;
+    wait_allocated(&copy, &[address])?;
+    Ok(copy)
+}
+
+/// Copies a Service in its namespace, and returns once the copy waits for its address.
+pub(super) fn copy(api: &Api, original: &Service, name: &str, address: &str) -> Result<Service> {
     let mut object = back_up(original)?;
     *object.pointer_mut("/metadata/name").context("no name")? = json!(name);
     let spec = object.get_mut("spec").and_then(Value::as_object_mut).context("no spec")?;
@@ -87,8 +95,6 @@ fn rename(api: &Api, original: &Service, name: &str, address: &str) -> Result<Se
         ensure!(kinds.any(|kind| kind == format!("confirmed.vipcast.io/{address}")), "the copy is {object}");
         Ok(())
     })?;
-    original.delete()?;
-    wait_allocated(&copy, &[address])?;
     Ok(copy)
 }
 
