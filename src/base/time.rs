@@ -9,6 +9,8 @@ use std::fmt;
 use std::ops::{Add, Sub};
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
+
 /// How late the kernel may remove an address after its lifetime, counted in whole seconds, has expired.
 pub const LATE: Duration = Duration::from_millis(400);
 
@@ -35,7 +37,7 @@ pub const CHECK_JITTER_PER_MILLE: u32 = 100;
 pub const LONE_SILENCE_LIMIT: Duration = Duration::from_millis(3800);
 
 /// A point in time: the duration since the machine booted, suspend included (CLOCK_BOOTTIME).
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Instant(Duration);
 
 impl Instant {
@@ -87,7 +89,7 @@ impl fmt::Debug for Instant {
 }
 
 /// The expiry of a lease: an instant, or never if there is no election.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Until {
     /// Valid strictly before this instant.
     At(Instant),

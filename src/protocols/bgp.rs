@@ -48,7 +48,7 @@ pub use mismatch::Mismatch;
 pub use obstacle::Obstacle;
 pub use other_speaker::REMEDY as CONFLICT_REMEDY;
 pub use peer::{Direction, StatusMessage};
-pub use peer::{GracefulRestart, Loading, PeerStatus};
+pub use peer::{GracefulRestart, Loading, PeerStatus, Relay, SessionProbe};
 pub use reach::connected_speaker;
 pub use reach::{Probe, Reach, reach};
 pub use speaker::{Speaker, SpeakerHandle};

@@ -54,7 +54,7 @@ impl FenceAttributes {
 }
 
 /// The path attributes by which routers choose between nodes.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Preference {
     /// MULTI_EXIT_DISC (RFC 4271 §5.1.4): the lower wins. `None` sends none.
     pub med: Option<u32>,

@@ -43,6 +43,8 @@ pub struct Announcement {
     pub via: Via,
     /// This node's share of the traffic in a weighted ECMP group.
     pub weight: Option<NonZeroU32>,
+    /// Whether it is another process's, so that the attributes which this one has for the peer do not apply.
+    pub is_relayed: bool,
 }
 
 impl Announcement {
@@ -57,6 +59,7 @@ impl Announcement {
             attributes: Attributes::default(),
             via: Via::Configured,
             weight: None,
+            is_relayed: false,
         }
     }
 
@@ -186,6 +189,7 @@ fn apply_grant(claim: &Claim, grant: Grant) -> Option<DesiredVip> {
                 attributes: claim.attributes.clone(),
                 via: claim.via.clone(),
                 weight: claim.weight,
+                is_relayed: false,
             };
             Some(DesiredVip::Announce(Arc::new(announcement)))
         }

@@ -17,6 +17,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use ipnetwork::IpNetwork;
+use serde::{Deserialize, Serialize};
 
 use super::RouteSet;
 use super::next_hops::NextHops;
@@ -28,8 +29,8 @@ use vipcast_wire::bgp::{Family, Update};
 
 use desired::{DesiredRoute, DesiredRoutes, Policy};
 pub use path::Path;
-pub(crate) use path::Profile;
 pub use path::Unsendable;
+pub(crate) use path::{Profile, configured_attributes};
 
 /// The routes that one session should advertise, those that it has advertised, and the updates in between.
 #[derive(Clone, Debug)]
@@ -412,7 +413,7 @@ impl From<Update> for PendingUpdate {
 }
 
 /// A route advertised to a peer.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Advertised {
     /// Since when the route has been continuously advertised.
     pub since: Instant,
@@ -455,14 +456,14 @@ struct Batch {
 
 /// The number of routes that have each deadline.
 #[derive(Clone, Debug, Default)]
-struct DeadlineCounts(BTreeMap<Deadline, usize>);
+pub(super) struct DeadlineCounts(BTreeMap<Deadline, usize>);
 
 impl DeadlineCounts {
-    fn add(&mut self, deadline: &Deadline) {
+    pub(super) fn add(&mut self, deadline: &Deadline) {
         *self.0.entry(deadline.clone()).or_default() += 1;
     }
 
-    fn remove(&mut self, deadline: &Deadline) {
+    pub(super) fn remove(&mut self, deadline: &Deadline) {
         match self.0.get_mut(deadline) {
             Some(count) if *count > 1 => *count -= 1,
             Some(_) | None => {
@@ -479,7 +480,7 @@ impl DeadlineCounts {
     }
 
     /// The deadlines that at least one route has.
-    fn in_use(&self) -> impl Iterator<Item = &Deadline> {
+    pub(super) fn in_use(&self) -> impl Iterator<Item = &Deadline> {
         self.0.keys()
     }
 

@@ -33,6 +33,8 @@ use std::fmt;
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
+
 pub(crate) use fallback::Objection;
 pub use fallback::needed_family;
 pub use negotiation::Negotiated;
@@ -144,7 +146,7 @@ impl Timers {
 }
 
 /// A state of RFC 4271 §8.2.2 without its data, ordered by progress towards Established.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum StateName {
     /// No connection; stopped or waiting to retry (RFC 4271 §8.2.2).
     Idle,

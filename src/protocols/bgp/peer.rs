@@ -20,6 +20,7 @@ mod dialer;
 mod exchange;
 mod link;
 mod password;
+mod relay;
 mod report;
 mod restart;
 mod status;
@@ -40,6 +41,7 @@ use self::connecting::next_incoming;
 use self::dialer::Dialer;
 use self::link::{Event, Link};
 use self::password::{ProbeRound, Rotation};
+use self::relay::Merger;
 use self::report::{Reporter, Transition};
 use self::restart::Restart;
 use self::stop::{DEFAULT_STOP_TIMEOUT, Shutdown, StopCause};
@@ -58,6 +60,8 @@ use vipcast_base::vip::PeerHost;
 use vipcast_runtime::clock::{self, Timer};
 use vipcast_runtime::publish;
 
+pub(super) use relay::{Guest, Host};
+pub use relay::{Relay, SessionProbe};
 pub use restart::{GracefulRestart, Loading};
 pub use status::PeerStatus;
 pub use status::{Direction, StatusMessage};
@@ -130,6 +134,8 @@ pub(super) struct Peer {
     bfd: Option<Bfd>,
     /// The Graceful Restart state, if it is enabled.
     restart: Option<Restart>,
+    /// Adds the routes of another process on this node.
+    merger: Merger,
     /// The desired routes may have changed since the Adj-RIB-Out was last updated.
     routes_changed: bool,
     /// Whether the route channel is still open.
@@ -171,6 +177,7 @@ impl Peer {
             dial_pending: false,
             dial_failure: Obstacle::Unreachable,
             bfd,
+            merger: Merger::default(),
             routes_changed: true,
             routes_open: true,
             shutdown: None,
@@ -242,6 +249,10 @@ impl Peer {
             }
             routes = self.context.routes.changed(), if self.routes_open => {
                 self.routes_open = routes.is_ok();
+                self.routes_changed = true;
+                return;
+            }
+            Ok(()) = self.merger.routes.changed() => {
                 self.routes_changed = true;
                 return;
             }

@@ -16,7 +16,7 @@ use super::changes::Changes;
 use super::error::Error;
 use super::listener::Listener;
 use super::next_hops::HostAddresses;
-use super::peer::{GracefulRestart, PeerStatus, Routes, StopRequest};
+use super::peer::{GracefulRestart, PeerStatus, Relay, Routes, StopRequest};
 use super::settings::{Passwords, PeerKey, SpeakerConfig};
 use vipcast_base::peer::{DeclaredPeer, PeerProblems};
 use vipcast_base::time::Instant;
@@ -150,7 +150,16 @@ impl Speaker {
     ///
     /// # Errors
     /// Returns the first validation or setup error.
-    pub fn new(mut config: SpeakerConfig) -> Result<(Self, SpeakerHandle), Error> {
+    pub fn new(config: SpeakerConfig) -> Result<(Self, SpeakerHandle), Error> {
+        Self::with_relay(config, Relay::Off)
+    }
+
+    /// Like [`Self::new`], for a speaker that shares its sessions with another process on this node.
+    ///
+    /// # Errors
+    /// Returns the first validation or setup error.
+    pub fn with_relay(mut config: SpeakerConfig, relay: Relay) -> Result<(Self, SpeakerHandle), Error> {
+        relay.restrict(&mut config);
         config.check()?;
         let listener = Listener::bind(&config)?;
         let (stop, stop_rx) = publish::channel(None);
@@ -158,7 +167,8 @@ impl Speaker {
         let (commands, command_rx) = mpsc::channel(COMMAND_QUEUE);
         #[cfg(test)]
         let listen_addresses = listener.addresses();
-        let supervisor = Supervisor::new(config, listener, stop_rx.clone(), draining)?;
+        let mut supervisor = Supervisor::new(config, listener, stop_rx.clone(), draining)?;
+        supervisor.relay = relay;
 
         let handle = SpeakerHandle {
             config: supervisor.config.subscribe(),

@@ -23,6 +23,7 @@ mod update;
 use std::net::Ipv4Addr;
 
 use ipnetwork::IpNetwork;
+use serde::{Deserialize, Serialize};
 
 pub use capability::MULTIPROTOCOL;
 pub use community::{Communities, Community, CommunityError};
@@ -43,7 +44,7 @@ const AFI_IPV6: u16 = 2;
 const SAFI_UNICAST: u8 = 1;
 
 /// A supported address family.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Family {
     /// AFI 1, SAFI 1.
     Ipv4Unicast,
@@ -233,7 +234,7 @@ pub struct Notification {
 }
 
 /// The session parameters that affect encoding and decoding.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Session {
     /// Four-octet AS numbers (RFC 6793) were negotiated and are used in AS_PATH.
     pub four_octet_as: bool,

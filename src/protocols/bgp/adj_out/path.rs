@@ -5,6 +5,7 @@ use std::fmt;
 use std::net::IpAddr;
 
 use ipnetwork::IpNetwork;
+use serde::{Deserialize, Serialize};
 
 use crate::bgp::RouteSet;
 use vipcast_base::peer::PeerName;
@@ -36,7 +37,7 @@ pub(crate) struct Profile {
 }
 
 /// Why a desired route cannot be advertised to this peer.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Unsendable {
     /// The route is restricted to other peers.
     OtherPeers,
@@ -110,7 +111,8 @@ impl Profile {
         routes: &RouteSet,
         names: &BTreeSet<PeerName>,
     ) -> Result<Path, Unsendable> {
-        let mut attributes = self.attributes_of(announcement, names).ok_or(Unsendable::OtherPeers)?;
+        let attributes = configured_attributes(announcement, &self.peer, &self.attributes, names);
+        let mut attributes = attributes.ok_or(Unsendable::OtherPeers)?;
 
         let family = Family::of(prefix);
         if !self.families.contains(&family) {
@@ -155,20 +157,6 @@ impl Profile {
         Ok(next_hop)
     }
 
-    /// Merges the route's attributes over those of the peer. `None` if the route is meant for other peers.
-    fn attributes_of(&self, announcement: &Announcement, names: &BTreeSet<PeerName>) -> Option<Attributes> {
-        match &announcement.via {
-            // The VIP follows the flags, which may restrict it to some peers.
-            Via::Configured if announcement.attributes.is_for(&self.peer) => {
-                Some(announcement.attributes.over(&self.attributes))
-            }
-            // API objects declare the routes, and select their peers by name.
-            Via::Routes(routes) => Some(vip::Route::merge(routes, names)?.over(&self.attributes)),
-            // The VIP is restricted to other peers, or is announced by ARP and NDP alone.
-            Via::Configured | Via::Lan(_) => None,
-        }
-    }
-
     /// Builds the AS_PATH (RFC 4271 §5.1.2): empty for iBGP, the local AS for eBGP. The prepend counts of the
     /// configuration and of the route's preference are added together.
     fn as_path(&self, configured_prepend: u8, preference_prepend: u8) -> Vec<u32> {
@@ -177,6 +165,24 @@ impl Profile {
         }
         let prepend_count = usize::from(configured_prepend) + usize::from(preference_prepend);
         vec![self.local_as; 1 + prepend_count]
+    }
+}
+
+/// Merges the route's attributes over those of the peer. `None` if the route is meant for other peers.
+pub(crate) fn configured_attributes(
+    announcement: &Announcement,
+    peer: &PeerHost,
+    of_peer: &Attributes,
+    names: &BTreeSet<PeerName>,
+) -> Option<Attributes> {
+    match &announcement.via {
+        Via::Configured if announcement.is_relayed => Some(announcement.attributes.clone()),
+        // The VIP follows the flags, which may restrict it to some peers.
+        Via::Configured if announcement.attributes.is_for(peer) => Some(announcement.attributes.over(of_peer)),
+        // API objects declare the routes, and select their peers by name.
+        Via::Routes(routes) => Some(vip::Route::merge(routes, names)?.over(of_peer)),
+        // The VIP is restricted to other peers, or is announced by ARP and NDP alone.
+        Via::Configured | Via::Lan(_) => None,
     }
 }
 

@@ -3,6 +3,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
+
 use super::{Config, SEND_HOLD_WITHOUT_HOLD};
 use vipcast_base::peer::{KEEPALIVES_PER_HOLD_TIME, fallback_hold_time};
 use vipcast_wire::bgp::{AS_TRANS, Capability, Family, MULTIPROTOCOL, Notification, Open, Session, error};
@@ -11,7 +13,7 @@ use vipcast_wire::bgp::{AS_TRANS, Capability, Family, MULTIPROTOCOL, Notificatio
 pub(super) const MIN_KEEPALIVE: Duration = Duration::from_secs(1);
 
 /// The session parameters negotiated in the OPEN exchange.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Negotiated {
     /// The shorter of both hold times; `None` is 0: no KEEPALIVEs and no hold timer.
     pub hold_time: Option<Duration>,

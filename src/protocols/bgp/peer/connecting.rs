@@ -14,7 +14,6 @@ use tokio::sync::mpsc;
 use super::Peer;
 use super::bfd::Bfd;
 use super::connection::Connection;
-use super::exchange::copy_routes;
 use super::link::{ConnectedLink, Link};
 use crate::bgp::Obstacle;
 use crate::bgp::fsm::{Admission, Close, Input, SessionState, Side};
@@ -379,8 +378,7 @@ impl Peer {
         self.links[side] = Link::None;
         // A closing connection can outlast the start of the next session, which has replaced its routes.
         let is_replaced = self.links.iter().any(|link| link.adj_out().is_some());
-        self.context.status.update(|status| {
-            copy_routes(&self.links, status);
+        self.report_routes(|status| {
             if has_routes && !is_replaced {
                 status.routes_lost_at = Some(clock::now());
             }

@@ -229,7 +229,7 @@ impl Peer {
         link.delivery.restart();
         // Outstanding routes were published by `apply_routes`. Publish advertised routes once all are queued.
         if adj_out.is_drained() {
-            report_routes(&self.context.status, &self.links);
+            self.report_routes(|_| ());
         }
     }
 
@@ -243,10 +243,31 @@ impl Peer {
 
         // Do not apply a copy. The lock blocks the next route set until this one is listed as outstanding, so that no
         // address is removed while its route is about to be advertised: see `PeerStatus::outstanding`.
-        // The receiver is cloned only because `apply_routes` borrows all of `self`.
+        // The receivers are cloned only because `apply_routes` borrows all of `self`.
         let mut receiver = self.context.routes.clone();
-        receiver.read_locked(|routes| self.apply_routes(now, side, routes));
+        let mut guest_receiver = self.merger.routes.clone();
+        receiver.read_locked(|own| {
+            guest_receiver.read_locked(|guest| {
+                let routes = self.merger.merge(own, guest);
+                self.apply_routes(now, side, &routes);
+            });
+        });
         self.context.routes = receiver;
+        self.merger.routes = guest_receiver;
+    }
+
+    /// Publishes the routes of both connections, together with `edit`. Those of a guest are reported to it instead.
+    pub(super) fn report_routes(&self, edit: impl FnOnce(&mut PeerStatus)) {
+        let mut guest_part = None;
+        self.context.status.update(|status| {
+            let was_outstanding = status.outstanding.clone();
+            copy_routes(&self.links, status);
+            guest_part = self.merger.separate(status, &was_outstanding);
+            edit(status);
+        });
+        if let Some(delivery) = guest_part {
+            self.merger.delivery.set(delivery);
+        }
     }
 
     /// Replaces the desired routes of the Adj-RIB-Out and publishes the outstanding ones.
@@ -270,7 +291,7 @@ impl Peer {
         }
 
         log_newly_unsendable(&self.settings, adj_out, &unsendable_before);
-        report_routes(&self.context.status, &self.links);
+        self.report_routes(|_| ());
     }
 
     /// Writes until the buffer is empty or the socket would block, checking lease expiry before each write.
@@ -315,7 +336,7 @@ impl Peer {
         let Link::Connected(link) = &mut self.links[side] else { return };
         let has_progress = link.check_delivery(clock::now());
         if has_progress {
-            report_routes(&self.context.status, &self.links);
+            self.report_routes(|_| ());
         }
     }
 
@@ -347,10 +368,6 @@ impl Peer {
 
 fn report_deferral(status_writer: &StatusWriter, deferral: Deferral) {
     status_writer.update(|status| status.is_deferring = deferral != Deferral::Over);
-}
-
-fn report_routes(status_writer: &StatusWriter, links: &BySide<Link>) {
-    status_writer.update(|status| copy_routes(links, status));
 }
 
 /// Copies the routes of both connections to the status. The peer may hold a connection's routes until it closes.

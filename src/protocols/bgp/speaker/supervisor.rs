@@ -13,6 +13,8 @@
 
 use std::collections::BTreeMap;
 
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
 use tokio::net::TcpStream;
 use tokio::sync::mpsc;
 use tokio::task::{Id, JoinError, JoinSet};
@@ -25,7 +27,8 @@ use crate::bgp::error::Error;
 use crate::bgp::listener::Listener;
 use crate::bgp::next_hops::HostAddresses;
 use crate::bgp::peer::{
-    DesiredPeer, ExitReason, GracefulRestart, Peer, PeerContext, PeerStatus, StatusWriter, Statuses, StopRequest,
+    DesiredPeer, ExitReason, GracefulRestart, Guest, Host, Peer, PeerContext, PeerStatus, Relay, StatusWriter,
+    Statuses, StopRequest,
 };
 use crate::bgp::settings::{Passwords, PeerKey, PeerSettings, SpeakerConfig};
 use crate::bgp::watchdog::Watchdog;
@@ -58,6 +61,7 @@ pub(super) struct Supervisor {
     pub(super) graceful_restart: Option<GracefulRestart>,
     /// The Graceful Restart settings for the declared peers that request it. `None` if they may not use it.
     pub(super) declared_restart: Option<GracefulRestart>,
+    pub(super) relay: Relay,
     stop: publish::Receiver<Option<StopRequest>>,
     draining: publish::Receiver<bool>,
     routes: publish::Receiver<RouteSet>,
@@ -92,6 +96,7 @@ impl Supervisor {
             passwords: publish::Sender::default(),
             graceful_restart: None,
             declared_restart: None,
+            relay: Relay::Off,
             stop,
             draining,
             routes,
@@ -148,7 +153,7 @@ impl Supervisor {
         sessions: &Sessions,
         settings: &PeerSettings,
         incoming: Option<mpsc::Receiver<TcpStream>>,
-    ) -> Result<(PeerTask, Peer), Error> {
+    ) -> Result<(PeerTask, BoxFuture<'static, ()>), Error> {
         let key = settings.key();
         let config = sessions.config.for_peer(settings);
         let desired = DesiredPeer { settings: settings.clone(), exit_reason: None };
@@ -169,7 +174,7 @@ impl Supervisor {
             stop: self.stop.clone(),
             desired: desired_rx,
             draining: self.draining.clone(),
-            status: StatusWriter::new(self.statuses.clone(), key.clone()),
+            status: StatusWriter::new(self.statuses.clone(), key),
             watchdog: self.watchdog.clone(),
             bfd: self.bfd.clone(),
             incoming,
@@ -177,12 +182,29 @@ impl Supervisor {
             graceful_restart: self.graceful_restart_for(settings),
         };
 
-        let fsm_config = config.fsm_config(settings, rand::random());
-        let peer = Peer::new(fsm_config, config.target(settings), settings.clone(), context)
-            .map_err(|error| Error::Timer(key, error))?;
+        let peer = self.driver(&config, settings, context)?;
         let task =
             PeerTask { desired, initial_config: config, initial_settings: settings.clone(), id: None, incoming: None };
         Ok((task, peer))
+    }
+
+    /// What the task of a peer runs.
+    fn driver(
+        &self,
+        config: &SpeakerConfig,
+        settings: &PeerSettings,
+        context: PeerContext,
+    ) -> Result<BoxFuture<'static, ()>, Error> {
+        if self.relay.is_guest_at(settings) {
+            return Ok(Guest::run(context).boxed());
+        }
+        let fsm_config = config.fsm_config(settings, rand::random());
+        let peer = Peer::new(fsm_config, config.target(settings), settings.clone(), context)
+            .map_err(|error| Error::Timer(settings.key(), error))?;
+        if self.relay == Relay::Host && !settings.is_declared() {
+            return Ok(Host::run(peer, config.clone(), self.statuses.clone()).boxed());
+        }
+        Ok(peer.run().boxed())
     }
 
     /// The session's Graceful Restart settings: those of the flags, or those for a declared peer that requests it.
@@ -195,7 +217,7 @@ impl Supervisor {
     }
 
     /// Starts a prepared peer, and resets the parts of its status that belong to the previous task.
-    fn spawn(&mut self, mut task: PeerTask, peer: Peer) {
+    fn spawn(&mut self, mut task: PeerTask, peer: BoxFuture<'static, ()>) {
         let settings = task.initial_settings.clone();
         let listen_error = if settings.accepts_incoming() { self.listener.permission_error() } else { None };
         if let Some(error) = listen_error {
@@ -217,7 +239,7 @@ impl Supervisor {
             }
         });
 
-        let handle = self.tasks.spawn(peer.run());
+        let handle = self.tasks.spawn(peer);
         task.id = Some(handle.id());
         self.peers.insert(settings.key(), task);
     }
@@ -286,6 +308,7 @@ impl Supervisor {
 
     /// Applies a new configuration of the flags, and returns how their peers change. Nothing changes on error.
     pub(super) async fn configure(&mut self, mut flags: SpeakerConfig) -> Result<Changes, Error> {
+        self.relay.restrict(&mut flags);
         flags.check()?;
         let changes = Changes::compare(&self.flags, &flags);
         self.apply(flags).await?;

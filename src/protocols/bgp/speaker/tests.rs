@@ -27,6 +27,7 @@ mod graceful_shutdown;
 mod incoming;
 mod links;
 mod passwords;
+mod relay;
 mod restart;
 mod sessions;
 mod ttl;
