@@ -9,6 +9,7 @@ mod identifier;
 mod interface;
 mod restart;
 mod rlimit;
+mod sharing;
 mod shutdown;
 mod summary;
 mod systemd;
@@ -25,6 +26,7 @@ use crate::daemon::http::{self, Alive, NodeAddresses};
 use crate::daemon::reload::{ConfigLoader, ReloadInputs, startup};
 use crate::daemon::shutdown::{SignalStream, Signals, death_on_demand, die, hang_on_demand};
 use restart::Restart;
+use sharing::Sharing;
 use shutdown::Daemon;
 use vipcast_base::vip::Facts;
 use vipcast_host::listen::wildcard;
@@ -115,11 +117,17 @@ async fn run_daemon(config: Config, loader: ConfigLoader, own_command: Command) 
 
     let startup = async {
         let mounts = MountTable::read();
+        // An idle process needs no provider, which may know only the workers.
+        let mut sharing = Sharing::new(&mut tasks, &config, vips.subscribe(), &nodes);
+        let config = match &mut sharing {
+            Some(sharing) => sharing.wait_while_idle(config, &loader, vips.subscribe()).await?,
+            None => config,
+        };
         let (config, reported) =
             wait_for_providers(config, &loader, &mounts, vips.subscribe(), &nodes, &mut tasks).await?;
         let mounted = MountedFiles::find(&mounts, &config, &loader);
         let inputs = ReloadInputs { loader, reported, reload_signal };
-        start_components(config, inputs, mounted, vips, &nodes, &mut tasks).await
+        start_components(config, inputs, mounted, vips, &nodes, sharing, &mut tasks).await
     };
     // Providers may never respond, so a signal must be able to interrupt startup.
     let daemon = tokio::select! {

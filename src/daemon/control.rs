@@ -8,6 +8,7 @@
 
 pub(crate) mod client;
 pub(crate) mod endpoints;
+pub(crate) mod idle;
 pub(crate) mod location;
 pub(crate) mod protocol;
 pub(crate) mod running;

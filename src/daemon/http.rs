@@ -24,6 +24,8 @@ pub(crate) use self::destinations::NodeAddresses;
 use self::destinations::Restriction;
 use vipcast_host::listen;
 
+/// The default port of `--prometheusHTTPServer`.
+pub(crate) const DEFAULT_PORT: u16 = 2112;
 /// At this limit, a new connection closes the oldest one, so idle clients cannot lock out kubelet's probes.
 const MAX_CONNECTIONS: usize = 32;
 /// The maximum lifetime of a connection.

@@ -7,11 +7,8 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 
 use super::args::{self, Action, DaemonArgs};
-use crate::daemon::control::location;
+use crate::daemon::control::location::{self, SERVICES_SOCKET};
 use vipcast_settings::options::CONTROL_SOCKET;
-
-/// The control socket of a Services-only instance, which may share a node with the control-plane instance.
-pub(super) const SERVICES_SOCKET: &str = "/run/vipcast/services.sock";
 
 /// The value of `--controlSocket` that disables the socket.
 pub(super) const SOCKET_OFF: &str = "off";

@@ -3,10 +3,8 @@
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 
+use crate::daemon::http::DEFAULT_PORT;
 use vipcast_settings::{is_dns_subdomain, split_host_port};
-
-/// The default port of `--prometheusHTTPServer`.
-pub(super) const DEFAULT_PORT: u16 = 2112;
 
 /// Where a process serves its status.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]

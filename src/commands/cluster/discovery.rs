@@ -9,10 +9,11 @@ use std::net::IpAddr;
 
 use k8s_openapi::api::coordination::v1::Lease;
 
-use super::address::{Address, DEFAULT_PORT};
+use super::address::Address;
 use super::api::percent_encode;
 use super::data::{NodeResponse, statuses};
 use super::pod::{Container, Pod};
+use crate::daemon::http::DEFAULT_PORT;
 use vipcast_base::vip::NodeHealth;
 use vipcast_ownership::status_page::StatusKey;
 use vipcast_ownership_core::election::candidates::{HEALTH, LEASE, PAGE, REASON, encode_health};

@@ -17,7 +17,7 @@ use vipcast_base::provider::ProviderStatuses;
 use vipcast_base::time::Until;
 use vipcast_base::vip::{Facts, Vip};
 use vipcast_host::net::{FailureCount, Links, removals};
-use vipcast_protocols::bgp::{Speaker, SpeakerHandle};
+use vipcast_protocols::bgp::{Relay, Speaker, SpeakerHandle};
 use vipcast_runtime::publish;
 use vipcast_runtime::tasks::Tasks;
 use vipcast_settings::Config;
@@ -51,6 +51,7 @@ pub(super) async fn start_announcer(
     tasks: &mut Tasks,
     config: &Config,
     vips: &[IpAddr],
+    relay: Relay,
     facts: publish::Receiver<Facts>,
 ) -> Result<AnnouncerHandles, Error> {
     let addresses = backends::addresses(config).await?;
@@ -72,7 +73,7 @@ pub(super) async fn start_announcer(
     let interface = addresses.interface().to_owned();
     log_start(config, &interface, router_id);
 
-    let (speaker, handle) = Speaker::new(speaker::settings(config, router_id))?;
+    let (speaker, handle) = Speaker::with_relay(speaker::settings(config, router_id), relay)?;
     let (links, host_addresses) = speaker::watch_links(tasks).await;
     let Backends { backend, routes, moves: elastic_ips, provider } =
         backends::all(tasks, config, &addresses, &handle, links.clone(), facts.clone())?;

@@ -10,6 +10,7 @@ use super::announcing::{AnnouncerHandles, start_announcer};
 use super::channels::{Channels, OtherSources};
 use super::cleanup::Cleanup;
 use super::restart::RestartRequest;
+use super::sharing::{self, Sharing};
 use super::shutdown::{Daemon, GracefulRestart};
 use super::{Error, interface};
 use crate::daemon::checks::Checks;
@@ -45,17 +46,19 @@ pub(super) async fn start_components(
     mounted: MountedFiles,
     vips: publish::Sender<Vec<IpAddr>>,
     nodes: &NodeWatch,
+    mut sharing: Option<Sharing>,
     tasks: &mut Tasks,
 ) -> Result<Daemon, Error> {
     // The announcer binds and advertises whatever the other components write to `facts`.
     vips.send(config.vip_addresses());
     let facts = publish::Sender::new(initial_facts(&config));
-    let handles = start_announcer(tasks, &config, &config.vip_addresses(), facts.subscribe()).await?;
+    let relay = sharing::choose_relay(sharing.as_mut(), &config).await;
+    let handles = start_announcer(tasks, &config, &config.vip_addresses(), relay, facts.subscribe()).await?;
 
     // Handles and channels that several components share.
     let drain_control = DrainControl::new(config.control_socket.as_deref());
     let drained = publish::Sender::new(drain_control.drains().get().is_effective);
-    let kubernetes = Kubernetes::connect(tasks, &config, vips.subscribe());
+    let kubernetes = sharing::connect(sharing.as_ref(), tasks, &config, vips.subscribe());
     let api = kubernetes.as_ref();
     let channels = Channels::new(tasks, &config, &handles, &facts, vips.subscribe(), drained.subscribe());
     let AnnouncerHandles { interface, speaker, state: announcer, elastic_ips, is_clean, netlink_failures, .. } =
@@ -97,7 +100,7 @@ pub(super) async fn start_components(
     };
     let sources = channels.for_status(controller, &elections, conditions, others);
     let checks = channels.for_checks(targets.current.subscribe(), interface, sources.clone());
-    let restart = start_checks(tasks, checks, api, mounted);
+    let restart = start_checks(tasks, checks, api, mounted, sharing);
     let node = record_history(tasks, &config, sources, kubernetes, speaker.clone(), drain_control, netlink_failures);
     tasks.spawn("status endpoints", serve_endpoints(&config, channels.for_endpoints(&config), node));
 
@@ -141,12 +144,21 @@ fn start_return_path(
 }
 
 /// Starts the checks, and watches whether a decision of the start must be made again.
-fn start_checks(tasks: &mut Tasks, checks: Checks, api: Option<&Kubernetes>, mounted: MountedFiles) -> RestartRequest {
+fn start_checks(
+    tasks: &mut Tasks,
+    checks: Checks,
+    api: Option<&Kubernetes>,
+    mounted: MountedFiles,
+    sharing: Option<Sharing>,
+) -> RestartRequest {
     let restart = RestartRequest::default();
     let Checks { config, links, sources, .. } = &checks;
     if interface::is_detected(&config.get()) {
         let cause = interface::wait_for_lan(checks.interface.clone(), config.clone(), links.clone(), sources.clone());
         tasks.spawn("interface watch", restart.after(cause));
+    }
+    if let Some(sharing) = sharing {
+        tasks.spawn("control-plane watch", restart.after(sharing.wait_for_change(config.clone(), sources.clone())));
     }
     checks.start(tasks, api.map(|kubernetes| kubernetes.api.clone()), mounted);
     restart

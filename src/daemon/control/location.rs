@@ -15,6 +15,8 @@ use rustix::process::geteuid;
 
 use super::socket::has_listener;
 
+/// The control socket of a Services-only instance, which may share a node with the control-plane instance.
+pub(crate) const SERVICES_SOCKET: &str = "/run/vipcast/services.sock";
 /// How many bytes of the hash of the configured path name the fallback socket.
 const NAME_HASH_BYTES: usize = 8;
 /// The mode of a directory that only its owner can enter.

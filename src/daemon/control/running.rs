@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::{CommandError, Controllable};
 use crate::daemon::checks::agreement::drain_losses;
-use crate::daemon::status::document::{BUILD, DrainCheck, NodeStatus, Pool, UNKNOWN_BUILD};
+use crate::daemon::status::document::{DrainCheck, NodeStatus, Pool, known_build};
 use crate::daemon::status::failover::{Failover, RouterDetection};
 use crate::daemon::status::features::{Hooks, Priority};
 use crate::daemon::status::history::EventLog;
@@ -96,7 +96,7 @@ impl RunningNode {
         let now = report.moment.now;
         let (advice, findings) = snapshot.findings.iter().cloned().partition(Finding::is_advice);
         NodeStatus {
-            build: (BUILD != UNKNOWN_BUILD).then(|| BUILD.to_owned()),
+            build: known_build(),
             failover: self.failover(snapshot),
             priority: Priority::new(self.config.priority, &snapshot.elections, now),
             drain_losses: drain_losses(&self.sources.candidate_settings.get(), snapshot, now),

@@ -16,6 +16,7 @@ use super::service_features::ServiceFeatures;
 use super::timestamps::{Moment, Utc};
 use vipcast_base::findings::{Finding, Severity};
 use vipcast_base::time::Instant;
+use vipcast_ownership::drain::DrainState;
 
 /// The version of the document and the control protocol. It increases on incompatible changes, but not for new fields.
 pub(crate) const VERSION: u32 = 1;
@@ -24,7 +25,12 @@ pub(crate) const BUILD: &str = match option_env!("VIPCAST_COMMIT") {
     Some(commit) if !commit.is_empty() => commit,
     Some(_) | None => UNKNOWN_BUILD,
 };
-pub(crate) const UNKNOWN_BUILD: &str = "unknown";
+const UNKNOWN_BUILD: &str = "unknown";
+
+/// The value of [`NodeStatus::build`].
+pub(crate) fn known_build() -> Option<String> {
+    (BUILD != UNKNOWN_BUILD).then(|| BUILD.to_owned())
+}
 
 /// The value of [`Peer::state`] for a working session.
 pub(crate) const ESTABLISHED: &str = "Established";
@@ -472,6 +478,19 @@ pub(crate) struct Drain {
     pub(crate) since: Option<Since>,
     /// Whether all VIPs are withdrawn and unbound.
     pub(crate) done: bool,
+}
+
+impl Drain {
+    pub(crate) fn new(drains: &DrainState, done: bool, moment: &Moment) -> Self {
+        Self {
+            drained: drains.is_wanted(),
+            by_hand: drains.manual.is_some(),
+            persistent: drains.manual.is_some_and(|manual| manual.persistent),
+            cordoned: drains.cordoned,
+            since: drains.since.map(|since| Since::new(since, moment)),
+            done,
+        }
+    }
 }
 
 /// One peer.

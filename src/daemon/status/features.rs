@@ -69,7 +69,7 @@ pub(crate) type LabelledLine = (&'static str, String);
 /// Describes the optional features that are on, for the text and the web page.
 pub(super) fn describe(status: &NodeStatus) -> Vec<LabelledLine> {
     let mut lines = Vec::new();
-    if status.ignores_services {
+    if status.ignores_services && !status.vips.is_empty() {
         // Only the view of the cluster knows whether another process serves the Services.
         let text = "the control plane only; `vipcast status --cluster` shows the Services";
         lines.push(("serves", text.to_owned()));

@@ -10,7 +10,7 @@ use super::image::Image;
 use super::objects::Names;
 use super::{ManifestKind, ManifestRequest, option_error, services};
 use crate::commands::cli::args::Flags;
-use crate::commands::cli::processes::SERVICES_SOCKET;
+use crate::daemon::control::location::SERVICES_SOCKET;
 use vipcast_settings::options::{
     ADDRESS, ANNOTATIONS, CONFIG_FILE, CONTROL_PLANE, CONTROL_SOCKET, HTTP, Kind, METAL, METALLB_NAMESPACE, OPTIONS,
     SERVICES, SERVICES_NAMESPACE, Spec, Support, VIP,

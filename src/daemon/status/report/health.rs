@@ -71,13 +71,7 @@ impl Report<'_> {
     pub(super) fn drain(&self) -> document::Drain {
         let drains = &self.snapshot.drains;
         let is_withdrawn = self.snapshot.peers.values().all(|peer| peer.outstanding.is_empty());
-        document::Drain {
-            drained: drains.is_wanted(),
-            by_hand: drains.manual.is_some(),
-            persistent: drains.manual.is_some_and(|manual| manual.persistent),
-            cordoned: drains.cordoned,
-            since: drains.since.map(|since| Since::new(since, &self.moment)),
-            done: drains.is_effective && self.snapshot.announcer.bound_or_retained().is_empty() && is_withdrawn,
-        }
+        let is_done = drains.is_effective && self.snapshot.announcer.bound_or_retained().is_empty() && is_withdrawn;
+        document::Drain::new(drains, is_done, &self.moment)
     }
 }
