@@ -52,6 +52,7 @@ pub use facts::HostFacts;
 
 use std::path::PathBuf;
 
+use super::finding::bounded;
 use super::options::{
     ANSWER_PING, ARP_BURST_RATE, DRAIN_ON_CORDON, EXCLUDE_LABEL, HEARTBEAT_PORT, INTERFACE, KUBECONFIG,
     KUBERNETES_ADDRESS, NODE_LABELING, PORT, PREFER_WORKERS, PRESERVE_VIP, PUBLIC_STATUS, RETURN_PATH,
@@ -92,10 +93,12 @@ pub fn check(raw: &RawConfig, command: Command, facts: &HostFacts) -> Result<Che
     // The loop ends because each pass removes at least one invalid setting.
     loop {
         match check_strictly(&raw, command, facts) {
-            Ok(checked) => return Ok(checked),
+            Ok(Checked { config, warnings, notes }) => {
+                return Ok(Checked { config, warnings: bounded(warnings), notes: bounded(notes) });
+            }
             Err(errors) => {
                 let reader = Reader::new(&raw, facts);
-                raw = fallback::without_tolerated(&reader, &errors).ok_or(ConfigErrors(errors))?;
+                raw = fallback::without_tolerated(&reader, &errors).ok_or_else(|| ConfigErrors(bounded(errors)))?;
             }
         }
     }
@@ -197,6 +200,7 @@ fn assemble(reader: &mut Reader<'_>, command: Command) -> Validated<Config> {
         node_name: node_name?,
         vips: vips?,
         names,
+        has_unserved_address: !has_control_plane && reader.raw.has_address_without_switch(),
         vip_attributes: vip_options?.attributes,
         vip_leases: vip_leases?,
         prefix_lengths: prefix_lengths?,

@@ -192,9 +192,14 @@ impl RawConfig {
     /// is unset, and Services are off. `start` always implies it.
     #[must_use]
     pub fn implies_control_plane(&self) -> bool {
-        let has_vip = self.is_set(&ADDRESS) || self.is_set(&VIP);
         let has_services = go_bool(self.get(&SERVICES).text) == Some(true) || self.is_set(&METALLB_NAMESPACE);
-        has_vip && !self.is_set(&CONTROL_PLANE) && !has_services
+        self.has_address_without_switch() && !has_services
+    }
+
+    /// Whether a VIP is set, and `--controlplane` is neither on nor off.
+    pub(crate) fn has_address_without_switch(&self) -> bool {
+        let has_vip = self.is_set(&ADDRESS) || self.is_set(&VIP);
+        has_vip && !self.is_set(&CONTROL_PLANE)
     }
 
     /// Whether a flag, a variable or the file gives the option a non-empty value.

@@ -24,6 +24,8 @@ pub struct Config {
     pub vips: Vec<Vip>,
     /// The VIP host names, if any.
     pub names: Option<NamesConfig>,
+    /// Whether `--address` would imply `--controlplane` if Services were off.
+    pub has_unserved_address: bool,
     /// The per-VIP route attributes.
     pub vip_attributes: BTreeMap<Vip, Attributes>,
     /// The Lease names of the VIPs that do not use the control-plane lease.
