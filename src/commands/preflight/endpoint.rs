@@ -17,7 +17,7 @@ pub(super) async fn run_checks(config: &Config, running: Option<&NodeStatus>) ->
 
 async fn check_endpoint(config: &Config, running: &NodeStatus, kubeconfigs: Vec<PathBuf>) -> Vec<Check> {
     // A process that serves only Services runs beside the control plane's.
-    if !config.has_control_plane() {
+    if !config.has_control_plane() && !config.has_unserved_address {
         return Vec::new();
     }
     let planned = PlannedVips::of(config).await;

@@ -11,6 +11,7 @@ const VIP: &str = "192.0.2.40";
 const TYPO: &str = "192.0.2.4";
 const VIP6: &str = "2001:db8::40";
 const SERVICES: (&str, &str) = ("services", "true");
+const METALLB: (&str, &str) = ("metallbNamespace", "metallb-system");
 const CONTROL_PLANE: (&str, &str) = ("controlplane", "true");
 
 /// ARP mode with an election, and these flags.
@@ -132,8 +133,8 @@ async fn a_mistyped_name_fails() {
 async fn options_for_services_alone_are_for_another_process() {
     let node = Node::new("services", &[VIP], &[VIP]);
     assert_eq!(node.verdicts(&[SERVICES]).await, []);
-    assert_eq!(node.verdicts(&[SERVICES, ("address", VIP)]).await, []);
-    assert_eq!(node.verdicts(&[("metallbNamespace", "metallb-system"), ("address", VIP)]).await, []);
+    assert_eq!(node.verdicts(&[METALLB]).await, []);
+    assert_eq!(node.verdicts(&[SERVICES, ("controlplane", "false"), ("address", VIP)]).await, []);
     assert_eq!(node.verdicts(&[SERVICES, CONTROL_PLANE, ("address", VIP)]).await, []);
     assert_eq!(node.verdicts(&[SERVICES, CONTROL_PLANE, ("address", TYPO)]).await, [Verdict::Error]);
 }
@@ -146,4 +147,21 @@ async fn the_address_of_a_service_stays_unless_it_is_a_shared_vip() {
     assert_eq!(node.verdicts(&[CONTROL_PLANE, ("address", TYPO)]).await, [Verdict::Error]);
     let sharing = [SERVICES, CONTROL_PLANE, ("address", TYPO), ("servicesShareControlPlaneVIP", "true")];
     assert_eq!(node.verdicts(&sharing).await, [Verdict::Error]);
+}
+
+#[tokio::test]
+async fn services_must_not_end_an_implied_control_plane() {
+    let mut node = Node::new("implied", &[VIP], &[VIP]);
+    for added in [SERVICES, METALLB] {
+        for address in [("address", VIP), ("vip", VIP), ("address", TYPO), ("address", "api.localhost")] {
+            let checks = node.check(&[added, address]).await;
+            let [check] = &checks[..] else { panic!("{added:?} {address:?}: {checks:?}") };
+            assert_eq!(check.verdict, Verdict::Error);
+            assert!(check.remedy.as_ref().unwrap().starts_with("add --controlplane"), "{check:?}");
+        }
+    }
+
+    // The running process is the one for Services, and one of them shares the VIP.
+    node.running.vips[0].services.push("default/ingress".to_owned());
+    assert_eq!(node.verdicts(&[SERVICES, ("address", VIP), ("servicesShareControlPlaneVIP", "true")]).await, []);
 }
