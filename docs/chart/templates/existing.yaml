@@ -11,9 +11,8 @@
 {{- end }}
 
 {{- if ne $name $own }}
-{{- $hasServices := or $variables.svc_enable $variables.metallb_namespace (eq (get $variables "control_socket") "/run/vipcast/services.sock") }}
-{{- if or (eq $release $.Release.Name) (and $hasServices (include "vipcast.readsServices" $)) }}
-{{- fail (printf "the DaemonSet %s is already installed; set servicesOnly=%t to update it" $name (not $.Values.servicesOnly)) }}
+{{- if or (eq $release $.Release.Name) (and (include "vipcast.servesServices" .) (include "vipcast.readsServices" $)) }}
+{{- fail (printf "the DaemonSet %s is already installed; set servicesOnly=%t to update it" $name (eq $name "vipcast-services")) }}
 {{- end }}
 
 {{- else if not $release }}
