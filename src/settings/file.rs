@@ -36,6 +36,7 @@ pub(crate) use place::Place;
 use place::Source;
 pub(super) use reference::{key_of, rows};
 pub use schema::schema;
+pub use selection::Target;
 use selection::{NODE_SELECTOR_KEY, NODES_KEY, OverrideFilter, Selection};
 use tree::{Node, Position, SyntaxError, Value};
 use type_errors::TypeErrors;
@@ -133,20 +134,43 @@ impl File {
         let mut variants = vec![self.convert_with_overrides(OverrideFilter::None)];
         // Each override gets a document of its own, so that its cost does not depend on the number of the others.
         for item in self.overrides() {
-            let root = selection::with_only_override(&self.root, item);
-            let file = Self {
-                source: self.source.clone(),
-                root,
-                is_vipcast_format: self.is_vipcast_format,
-                invisible: self.invisible.clone(),
-            };
-            variants.push(file.convert_with_overrides(OverrideFilter::All));
+            variants.push(self.with_only_overrides(&[item]).convert_with_overrides(OverrideFilter::All));
         }
         // With one override, this would repeat the last variant.
         if count > 1 {
             variants.push(self.convert_with_overrides(OverrideFilter::All));
         }
         variants
+    }
+
+    /// The distinct nodes that the overrides select. kube-vip's formats have none.
+    #[must_use]
+    pub fn targets(&self) -> Vec<Target> {
+        if self.is_vipcast_format { selection::targets(&self.root).into_iter().collect() } else { Vec::new() }
+    }
+
+    /// The file without the overrides that name only other nodes, so that a node's cost does not depend on their number.
+    #[must_use]
+    pub fn without_other_nodes(&self, target: &Target) -> Self {
+        let selection = Selection { node: target.name.as_deref().unwrap_or_default(), labels: None };
+        // A selector makes every node wait for its labels.
+        let matters = |item: &&Node| selection.matches_name(item) || item.get(NODE_SELECTOR_KEY).is_some();
+        self.with_only_overrides(&Vec::from_iter(self.overrides().filter(matters)))
+    }
+
+    /// Whether a diagnostic is about a place in this file.
+    #[must_use]
+    pub fn is_subject_of(&self, diagnostic: &Diagnostic) -> bool {
+        diagnostic.subject.strip_prefix(&*self.source.0).is_some_and(|rest| rest.starts_with(':'))
+    }
+
+    fn with_only_overrides(&self, items: &[&Node]) -> Self {
+        Self {
+            source: self.source.clone(),
+            root: selection::with_only_overrides(&self.root, items),
+            is_vipcast_format: self.is_vipcast_format,
+            invisible: self.invisible.clone(),
+        }
     }
 
     /// Converts the file with the overrides that `filter` includes. kube-vip's formats have none.

@@ -43,7 +43,7 @@ pub use check::{Checked, is_valid_vip, virtual_ip};
 pub use check::{Command, HostFacts, check};
 pub use egress::{EgressConfig, KeepConnectionsConfig};
 pub use fence::{FenceMode, OriginFence, OriginSetting};
-pub use file::{File, schema};
+pub use file::{File, Target, schema};
 pub(crate) use file::{FileOptions, Place};
 pub use finding::{ConfigErrors, Diagnostic};
 pub use health::{HealthConfig, HealthTarget};

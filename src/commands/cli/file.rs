@@ -28,26 +28,35 @@ pub(super) enum ReadError {
 
 /// Adds the values of the configuration file, if one is set.
 pub(super) fn merge(raw: &RawConfig, inputs: &RuntimeInputs) -> Result<RawConfig, ConfigErrors> {
-    let Some(path) = raw.file_path() else { return Ok(raw.clone()) };
+    Ok(merge_parsed(raw, parse(raw)?.as_ref(), inputs))
+}
+
+/// Adds the values of a file that has been read. It may be a pipe, which cannot be read again.
+pub(super) fn merge_parsed(raw: &RawConfig, file: Option<&File>, inputs: &RuntimeInputs) -> RawConfig {
+    let Some(file) = file else { return raw.clone() };
+    // The names of Nodes are in lower case.
+    let node = configured_node_name(raw, file).or_else(host_name).unwrap_or_default().to_lowercase();
+    let file_options = file.options_for(&node, inputs.node_labels.as_ref());
+    raw.clone().with_file(file_options)
+}
+
+/// Reads and parses the configuration file, if one is set.
+pub(super) fn parse(raw: &RawConfig) -> Result<Option<File>, ConfigErrors> {
+    let Some(path) = raw.file_path() else { return Ok(None) };
     let text = read(path).map_err(|error| {
         let text = format!("{path:?} {error}");
         ConfigErrors(vec![Diagnostic { subject: raw.name(&CONFIG_FILE), text: text.into() }])
     })?;
-    let file = File::parse(&path.to_string_lossy(), &text)?;
-    let node = node_name(raw, &file);
-    let file_options = file.options_for(&node, inputs.node_labels.as_ref());
-    Ok(raw.clone().with_file(file_options))
+    File::parse(&path.to_string_lossy(), &text).map(Some)
 }
 
-/// The name that selects the file's per-node overrides: that of a flag or variable, of the file, or of the host.
-fn node_name(raw: &RawConfig, file: &File) -> String {
+/// The name that selects the file's per-node overrides instead of the host's: that of a flag, a variable or the file.
+pub(super) fn configured_node_name(raw: &RawConfig, file: &File) -> Option<String> {
     let configured_name = match raw.get(&NODE_NAME).text {
         "" => file.node_name(),
         name => Some(name),
     };
-    let name = configured_name.map(str::to_owned).or_else(host_name);
-    // The names of Nodes are in lower case.
-    name.unwrap_or_default().to_lowercase()
+    configured_name.map(str::to_lowercase)
 }
 
 /// Reads a text file.

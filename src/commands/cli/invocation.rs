@@ -1,8 +1,11 @@
 //! The flags and variables that the process started with, from which its configuration is built at startup and again
 //! at each reload.
 
+mod overrides;
+
 use std::ffi::OsString;
 
+use self::overrides::Overrides;
 use super::args::DaemonArgs;
 use super::{facts, file};
 use vipcast_integrations::kube::local::parse_kubernetes_addr;
@@ -38,15 +41,23 @@ impl Invocation {
         self.check(&raw, &facts)
     }
 
-    /// Builds the configuration for `check`. If `offline`, it is for another host,
+    /// Builds the configuration for `check`. If `offline`, it is for any other host,
     /// and only the configuration file must exist locally.
     pub(super) fn read_for_check(&self, offline: bool) -> Result<Checked, ConfigErrors> {
         let inputs = RuntimeInputs::default();
-        let raw = file::merge(&self.raw, &inputs)?;
         if !offline {
-            return self.check(&raw, &facts::read(&raw, &inputs));
+            return self.read(&inputs);
         }
-        self.check(&raw, &HostFacts::elsewhere(&raw)).map(|checked| note_unread_files(&raw, checked))
+        let check = |raw: &RawConfig, facts: &HostFacts| Ok(note_unread_files(raw, self.check(raw, facts)?));
+        let file = file::parse(&self.raw)?;
+        if let Some(file) = &file
+            && !file.targets().is_empty()
+        {
+            let own_name = file::configured_node_name(&self.raw, file);
+            return Overrides { file, raw: &self.raw, check: &check }.validate(own_name);
+        }
+        let raw = file::merge_parsed(&self.raw, file.as_ref(), &inputs);
+        check(&raw, &HostFacts::elsewhere(&raw))
     }
 
     fn check(&self, raw: &RawConfig, facts: &HostFacts) -> Result<Checked, ConfigErrors> {

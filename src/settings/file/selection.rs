@@ -1,7 +1,8 @@
 //! Decides which overrides apply to a node. An override selects nodes by name (`nodes`), by labels (`nodeSelector`) or
 //! by both. A selector that fails only because of its spelling is recorded, so that the operator gets a warning.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 
 use super::place::Source;
 use super::tree::{Entry, Node, Value};
@@ -20,16 +21,71 @@ pub(super) fn overrides(root: &Node) -> &[Node] {
     root.get(OVERRIDES_KEY).map(Node::items).unwrap_or_default()
 }
 
-/// A copy of the document in which `item` is the only override.
-pub(super) fn with_only_override(root: &Node, item: &Node) -> Node {
+/// A copy of the document in which `items` are the only overrides.
+pub(super) fn with_only_overrides(root: &Node, items: &[&Node]) -> Node {
     let entries = root.entries().iter().map(|entry| {
         if entry.key != OVERRIDES_KEY {
             return entry.clone();
         }
-        let list = Node { at: entry.value.at, path: entry.value.path.clone(), value: Value::List(vec![item.clone()]) };
+        let value = Value::List(items.iter().copied().cloned().collect());
+        let list = Node { at: entry.value.at, path: entry.value.path.clone(), value };
         Entry { key: entry.key.clone(), at: entry.at, value: list }
     });
     Node { at: root.at, path: root.path.clone(), value: Value::Map(entries.collect()) }
+}
+
+/// What an override says about a node that it selects. The default is a node that none selects.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Target {
+    /// In lower case.
+    pub name: Option<String>,
+    pub labels: Labels,
+}
+
+impl Target {
+    /// This node, if it also had the labels of `other`. `None` if it cannot be `other`, or would gain no label.
+    #[must_use]
+    pub fn with_labels_of(&self, other: &Self) -> Option<Self> {
+        if other.name.is_some() && other.name != self.name {
+            return None;
+        }
+        let mut labels = self.labels.clone();
+        for (key, value) in &other.labels {
+            if labels.insert(key.clone(), value.clone()).is_some_and(|own| own != *value) {
+                return None;
+            }
+        }
+        if labels == self.labels { None } else { Some(Self { name: self.name.clone(), labels }) }
+    }
+}
+
+impl fmt::Display for Target {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.name {
+            Some(name) => write!(f, "node {name}")?,
+            None => f.write_str("nodes")?,
+        }
+        let labels: Vec<String> = self.labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
+        if labels.is_empty() { Ok(()) } else { write!(f, " with {}", labels.join(",")) }
+    }
+}
+
+/// The distinct nodes that the overrides of a document select, those without a name first.
+pub(super) fn targets(root: &Node) -> BTreeSet<Target> {
+    let mut targets = BTreeSet::new();
+    for patch in overrides(root) {
+        let required = required_labels(patch).iter();
+        let labels: Labels =
+            required.filter_map(|entry| Some((entry.key.clone(), entry.value.text()?.to_owned()))).collect();
+        let Some(list) = patch.get(NODES_KEY) else {
+            targets.insert(Target { name: None, labels });
+            continue;
+        };
+        for name in list.one_or_more().iter().filter_map(Node::text) {
+            targets.insert(Target { name: Some(name.to_lowercase()), labels: labels.clone() });
+        }
+    }
+    targets
 }
 
 /// A name in an override that does not select the node.
@@ -104,7 +160,7 @@ impl Selection<'_> {
     }
 
     /// Whether the override lists this node. True for an override without `nodes`.
-    fn matches_name(&self, patch: &Node) -> bool {
+    pub(super) fn matches_name(&self, patch: &Node) -> bool {
         let Some(list) = patch.get(NODES_KEY) else { return true };
         list.one_or_more().iter().filter_map(Node::text).any(|name| name.to_lowercase() == self.node)
     }
