@@ -27,6 +27,7 @@ pub mod response;
 mod rivalry;
 pub mod spread;
 pub mod state;
+pub mod transition;
 
 pub(crate) use grant::AnnounceRule;
 pub use grant::grant_without_election;

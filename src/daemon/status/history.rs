@@ -170,7 +170,7 @@ pub(crate) fn address_problems(before: &Observation, after: &Observation) -> Vec
 }
 
 /// Describes the start or the end of a drain. A further cause for the same drain is no event.
-fn drain_message(before: &DrainState, after: &DrainState) -> Option<String> {
+pub(crate) fn drain_message(before: &DrainState, after: &DrainState) -> Option<String> {
     let text = match (before.is_wanted(), after.is_wanted()) {
         (false, true) if after.manual.is_some() => "drained manually",
         (false, true) => "drained because the node is cordoned",
@@ -218,12 +218,12 @@ fn successor(election: &ElectionState) -> Option<&str> {
 
 /// Describes a change of the lease's holder, or a new term of this node.
 pub(crate) fn leadership_message(before: &ElectionState, after: &ElectionState) -> Option<String> {
-    let History { taken_from, lost, .. } = &after.history;
+    let History { transition, lost, .. } = &after.history;
     match (&before.leadership, &after.leadership) {
         (Leadership::Held { term: former, .. }, Leadership::Held { term, .. }) if former == term => None,
         (_, Leadership::Held { term, .. }) => {
-            let handover = taken_from.as_ref().map(|from| format!(": handover from {from}")).unwrap_or_default();
-            Some(format!("became the leader, term {term}{handover}"))
+            let cause = transition.as_ref().map(|transition| format!(": {transition}")).unwrap_or_default();
+            Some(format!("became the leader, term {term}{cause}"))
         }
         (Leadership::Held { .. }, Leadership::Follower { holder, .. }) => {
             let reason = match (lost, holder) {
@@ -331,6 +331,7 @@ mod tests {
     use vipcast_base::vip::{FenceAttributes, ObjectName};
     use vipcast_ownership::drain::ManualDrain;
     use vipcast_ownership::election::groups::Elections;
+    use vipcast_ownership_core::election::transition::{Basis, Transition};
     use vipcast_protocols::bgp::fsm::StateName;
     use vipcast_protocols::bgp::{Advertised, StatusMessage};
 
@@ -458,9 +459,10 @@ mod tests {
     #[test]
     fn each_handover_step_is_an_event() {
         let n2 = || Some("n2".to_owned());
+        let transition = Transition { basis: Basis::Offered, from: Some("n3".to_owned()), reason: None };
         let observations = [
             with_election(follows(Some("n3")), History::default()),
-            with_election(holds(7, None), History { taken_from: Some("n3".to_owned()), ..History::default() }),
+            with_election(holds(7, None), History { transition: Some(transition), ..History::default() }),
             with_election(holds(7, None), History { offered_to: n2(), ..History::default() }),
             with_election(holds(7, Some("n2")), History::default()),
             with_election(

@@ -9,7 +9,7 @@ use std::time::Duration;
 use k8s_openapi::jiff::Timestamp;
 use tokio::sync::mpsc;
 
-use super::history::{SessionMessages, address_problems, health_message, leadership_message};
+use super::history::{SessionMessages, address_problems, drain_message, health_message, leadership_message};
 use super::snapshot::Observation;
 use vipcast_base::time::Instant;
 use vipcast_base::vip::{NodeHealth, ObjectName, Owner, Vip};
@@ -75,6 +75,7 @@ impl EventRecorder {
 enum Topic {
     Lease(ObjectName),
     Health,
+    Drain,
     Session(PeerKey),
     Address(Vip),
     ServiceAddress(ObjectName, Vip),
@@ -85,6 +86,7 @@ enum Topic {
 fn derive_notices(before: &Observation, after: &Observation, node: &str) -> Vec<(Topic, Notice)> {
     let mut notices = lease_notices(before, after, node);
     notices.extend(health_notice(before, after, node));
+    notices.extend(drain_notice(before, after, node));
     notices.extend(session_notices(before, after, node));
     notices.extend(incident_notices(before, after, node));
     for (vip, text) in address_problems(before, after) {
@@ -126,6 +128,13 @@ fn health_notice(before: &Observation, after: &Observation, node: &str) -> Optio
         Notice::warning(Subject::node(node), "Unfit", text)
     };
     Some((Topic::Health, notice))
+}
+
+/// The start or the end of a drain. It also moves the addresses of Services, which have no Lease of their own.
+fn drain_notice(before: &Observation, after: &Observation, node: &str) -> Option<(Topic, Notice)> {
+    let text = drain_message(&before.drains, &after.drains)?;
+    let reason = if after.drains.is_wanted() { "Drained" } else { "Undrained" };
+    Some((Topic::Drain, Notice::normal(Subject::node(node), reason, text)))
 }
 
 /// The BGP sessions that have gone down or come up.

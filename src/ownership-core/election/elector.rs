@@ -45,10 +45,11 @@ use self::handover::{Offers, Overlap, Shutdown};
 use self::tracker::RequestTracker;
 pub use self::types::{Action, Attempt, ElectorPolicy, Event, Input, Loss, Moment, ReadFailed, Situation, WriteError};
 use self::types::{Freshness, Outbox};
-use self::view::{Holding, View};
+use self::view::{Holding, Provenance, View};
 use crate::election::Leadership;
 use crate::election::fence::Fence;
 use crate::election::record::{Record, Version};
+use crate::election::transition::Basis;
 use crate::liveness::{Interest, Protection};
 use crate::session::{HoldoverPolicy, Session};
 pub(crate) use vipcast_base::time::DWELL;
@@ -217,6 +218,35 @@ impl Elector {
     /// The last observed situation.
     pub const fn situation(&self) -> &Situation {
         &self.situation
+    }
+
+    /// What a claim that is sent now rests on, and the record that it replaces. `None` for the stored holder.
+    pub(crate) fn claim_basis(&self) -> Option<(Basis, Option<&Record>)> {
+        let (record, provenance) = match &self.view {
+            View::Ours(_) => return None,
+            View::Unknown | View::Absent { .. } => return Some((Basis::Absent, None)),
+            View::Theirs { record, provenance, .. } => (record, provenance),
+        };
+        let basis = match provenance {
+            _ if self.is_offered() => Basis::Offered,
+            Provenance::RolledBack => Basis::RolledBack,
+            _ if record.spec.holder().is_none() => Basis::Released,
+            Provenance::Predecessor => Basis::Resumed,
+            Provenance::Sibling => Basis::Joined,
+            Provenance::Regular if self.failover.is_claim_early() => Basis::Failed,
+            Provenance::Regular => Basis::Expired,
+        };
+        Some((basis, Some(record)))
+    }
+
+    /// Whether [`Self::hand_over`] or [`Self::release`] has been called.
+    pub(crate) fn is_leaving(&self) -> bool {
+        self.shutdown != Shutdown::Running
+    }
+
+    /// Whether a shutdown offers the lease.
+    pub(crate) fn is_handing_over(&self) -> bool {
+        self.shutdown == Shutdown::HandingOver
     }
 
     pub(crate) const fn fence(&self) -> &Fence {

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use super::elector::{Event, Loss};
 use super::record::{MicroTime, Record};
+use super::transition::Transition;
 use vipcast_base::time::Instant;
 
 /// The number of lease durations without a renewal after which a lease counts as abandoned.
@@ -24,8 +25,8 @@ pub struct History {
     pub is_ending: bool,
     /// The recipient of this node's current offer.
     pub offered_to: Option<String>,
-    /// The node that handed the lease over, while this node holds it.
-    pub taken_from: Option<String>,
+    /// How this node has acquired the lease, while it holds it.
+    pub transition: Option<Transition>,
     /// Why this node lost the lease. Cleared when it is reacquired.
     pub lost: Option<String>,
     /// Whether that loss was voluntary: a handover or a release.
@@ -94,11 +95,7 @@ impl History {
     pub(crate) fn handle_event(&mut self, event: &Event) {
         match event {
             Event::Offered { to } => self.offered_to = Some(to.clone()),
-            // The instance ID starts with the node name.
-            Event::TookOver { from } => {
-                self.taken_from = from.split('/').next().map(str::to_owned);
-                self.handovers += 1;
-            }
+            Event::TookOver { .. } => self.handovers += 1,
             Event::BecameHolder { .. } => {
                 self.offered_to = None;
                 self.lost = None;
@@ -116,7 +113,7 @@ impl History {
 
     fn record_loss(&mut self, loss: &Loss) {
         self.offered_to = None;
-        self.taken_from = None;
+        self.transition = None;
         self.lost = Some(loss.to_string());
         self.is_given_up = matches!(loss, Loss::Released | Loss::Yielding | Loss::HandedOver { .. });
     }
@@ -166,21 +163,20 @@ mod tests {
     #[test]
     fn offer_is_cleared_by_its_outcome() {
         let to = || "n2".to_owned();
-        let from = "n3".to_owned();
         let process = "n3/8c1f".to_owned();
         let mut history = History::default();
-        // Returns the recipient of the offer, the predecessor, and the reason for the loss.
+        // Returns the recipient of the offer, and the reason for the loss.
         let apply = |history: &mut History, event: &Event| {
             history.handle_event(event);
-            (history.offered_to.clone(), history.taken_from.clone(), history.lost.clone())
+            (history.offered_to.clone(), history.lost.clone())
         };
-        assert_eq!(apply(&mut history, &Event::TookOver { from: process }), (None, Some(from.clone()), None));
-        assert_eq!(apply(&mut history, &Event::BecameHolder { term: 7 }), (None, Some(from.clone()), None));
-        assert_eq!(apply(&mut history, &Event::Offered { to: to() }), (Some(to()), Some(from.clone()), None));
-        assert_eq!(apply(&mut history, &Event::HandingOver { to: to() }), (None, Some(from), None));
+        assert_eq!(apply(&mut history, &Event::TookOver { from: process }), (None, None));
+        assert_eq!(apply(&mut history, &Event::BecameHolder { term: 7 }), (None, None));
+        assert_eq!(apply(&mut history, &Event::Offered { to: to() }), (Some(to()), None));
+        assert_eq!(apply(&mut history, &Event::HandingOver { to: to() }), (None, None));
         let lost = Some("no renewal was confirmed within the renew deadline".to_owned());
-        assert_eq!(apply(&mut history, &Event::Lost(Loss::Expired)), (None, None, lost));
-        assert_eq!(apply(&mut history, &Event::BecameHolder { term: 9 }), (None, None, None));
+        assert_eq!(apply(&mut history, &Event::Lost(Loss::Expired)), (None, lost));
+        assert_eq!(apply(&mut history, &Event::BecameHolder { term: 9 }), (None, None));
         assert_eq!(history.handovers, 1);
     }
 }

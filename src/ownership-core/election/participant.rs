@@ -13,10 +13,11 @@ use super::holder::HolderTracker;
 use super::lapse::LapseTracker;
 use super::policy::Policy;
 use super::priority::{HealthyCandidate, Ranking};
-use super::record::UNSERVED;
+use super::record::{Record, UNSERVED};
 use super::recovery::{HealthReport, Recovery};
 use super::response::{FailedCall, Response};
 use super::rivalry::{FamilyComparison, FamilyLack, SessionComparison};
+use super::transition::{Basis, Departure, Transition};
 use super::{Candidate, Leadership, OtherCandidates};
 use crate::kube_vip::Holder;
 use crate::liveness::{Contact, Evidence, Interest};
@@ -27,6 +28,7 @@ use vipcast_settings::LeaseConfig;
 
 /// Why a leader has lost the lease if it fenced itself.
 pub const FENCED_REASON: &str = "no successor acknowledged a heartbeat in time";
+const SHUTDOWN_REASON: &str = "vipcast is shutting down";
 
 /// What the node currently observes, apart from the Lease.
 pub struct Observation<'a> {
@@ -99,6 +101,12 @@ pub struct Participant {
     /// The last failed request, until the election recovers from it.
     pub failure: Option<FailedCall>,
     pub history: History,
+    /// What the last claim would mean, until this node leads.
+    pending_transition: Option<Transition>,
+    /// Why this node is not healthy, as last observed.
+    health_reason: String,
+    /// Whether a shutdown has ended its handover. An election also ends if its Service is deleted.
+    is_shutting_down: bool,
     lapses: LapseTracker,
     /// Whether the holder is a vipcast that places Service addresses.
     holder: HolderTracker,
@@ -125,6 +133,9 @@ impl Participant {
             rejection: None,
             failure: None,
             history: History::default(),
+            pending_transition: None,
+            health_reason: String::new(),
+            is_shutting_down: false,
             lapses,
             holder: HolderTracker::default(),
             recovery: Recovery::default(),
@@ -191,6 +202,7 @@ impl Participant {
         let behind_other_routers = observation.rival_by_peering(Peering::has_other_routers);
         self.incomparable_node = in_other_as.or(behind_other_routers).map(str::to_owned);
 
+        self.health_reason.clone_from(&observation.condition.reason);
         let situation = self.assess(at.now, observation);
         let previous_fences = self.elector.fence().fences();
         self.elector.observe(at, situation);
@@ -383,14 +395,16 @@ impl Participant {
     pub fn poll_action(&mut self, now: Instant) -> Option<Action> {
         self.history.is_ending = self.elector.is_ending();
         let mut action = self.elector.poll_action()?;
-        if let Action::Create { record, .. } | Action::Update { record, .. } = &mut action
-            && record.is_new()
-        {
+        if let Action::Create { record, .. } | Action::Update { record, .. } = &mut action {
             // No node has served a new Lease's VIPs, so their addresses may still belong to other hosts.
-            record.annotations.insert(UNSERVED.to_owned(), "true".to_owned());
+            if record.is_new() {
+                record.annotations.insert(UNSERVED.to_owned(), "true".to_owned());
+            }
+            self.explain_write(record);
         }
         if let Action::Report(event) = &action {
             self.history.handle_event(event);
+            self.explain_event(event);
             // The elector reports self-fencing as an expiry, which would mislead the operator.
             if self.is_self_fencing(now, event) {
                 self.history.lost = Some(FENCED_REASON.to_owned());
@@ -399,6 +413,47 @@ impl Participant {
             }
         }
         Some(action)
+    }
+
+    /// Notes in an offer or a release why this node gives the lease up, and remembers what a claim rests on.
+    fn explain_write(&mut self, record: &mut Record) {
+        let is_release = record.spec.holder().is_none();
+        let reason = if is_release || record.offered_to().is_some() { Some(self.departure_reason()) } else { None };
+        Departure::write(record, &self.identity, reason.as_deref());
+
+        if let Some((basis, replaced)) = self.elector.claim_basis() {
+            let last_holder = self.history.holder.as_ref().map(|holder| holder.node.as_str());
+            self.pending_transition = Some(Transition::new(basis, replaced, last_holder));
+        }
+    }
+
+    /// Adds the causes that the elector's event lacks to the history.
+    fn explain_event(&mut self, event: &Event) {
+        if let Event::BecameHolder { .. } = event {
+            let renewal = || Transition::new(Basis::Renewed, None, Some(&self.identity));
+            self.history.transition = Some(self.pending_transition.take().unwrap_or_else(renewal));
+        } else if let Event::HandedOver { .. } = event {
+            self.is_shutting_down = true;
+        } else if let Event::Lost(loss @ (Loss::Released | Loss::Yielding)) = event {
+            self.history.lost = Some(format!("{loss} ({})", self.departure_reason()));
+        }
+    }
+
+    /// Why this leader gives the lease up.
+    fn departure_reason(&self) -> String {
+        let Situation { health, outranked_at, .. } = self.elector.situation();
+        let reason = &self.health_reason;
+        match health {
+            _ if self.is_shutting_down || self.elector.is_handing_over() => SHUTDOWN_REASON.to_owned(),
+            _ if self.elector.is_leaving() => "it no longer takes part in the election".to_owned(),
+            NodeHealth::Drained => reason.clone(),
+            NodeHealth::Unhealthy => format!("unhealthy: {reason}"),
+            NodeHealth::Disconnected => format!("degraded: {reason}"),
+            NodeHealth::Healthy if outranked_at.is_some() => "it has fewer BGP sessions or address families".to_owned(),
+            NodeHealth::Healthy if self.elector.failback().is_some() => "fail-back to a higher priority".to_owned(),
+            // It has recovered between its decision to yield and the release.
+            NodeHealth::Healthy | NodeHealth::Unknown | NodeHealth::Starting => "it was unhealthy".to_owned(),
+        }
     }
 
     /// Whether `event` reports that the leader has stopped because its successors no longer acknowledge heartbeats,

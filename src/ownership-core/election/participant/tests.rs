@@ -13,6 +13,10 @@ struct Node {
 
 impl Node {
     fn new() -> Self {
+        Self::named("n1", "n1/a")
+    }
+
+    fn named(name: &str, instance: &str) -> Self {
         let config = LeaseConfig {
             name: "lock".to_owned(),
             namespace: "ns".to_owned(),
@@ -21,8 +25,8 @@ impl Node {
             retry_period: Duration::from_secs(1),
         };
         let at = Moment { now: Instant::from_boot(Duration::from_secs(100)), wall: MicroTime(0) };
-        let policy = Policy { priority: Some(100), ..Policy::plain("n1", &config) };
-        let mut participant = Participant::new(config, "n1", "n1/a".to_owned(), Fence::default(), policy);
+        let policy = Policy { priority: Some(100), ..Policy::plain(name, &config) };
+        let mut participant = Participant::new(config, name, instance.to_owned(), Fence::default(), policy);
         participant.elector_mut().observe(at, Situation { health: NodeHealth::Healthy, ..Situation::default() });
         Self { participant, at }
     }
@@ -205,4 +209,73 @@ fn a_route_is_withdrawn_once_it_is_replaced_or_its_vips_are_gone() {
     ] {
         assert_eq!(is_route_withdrawn(at(now), grant, || are_vips_gone), expected, "{grant:?} at {now}");
     }
+}
+
+/// The record with which the leader n1 offers or releases the lease after `cause`.
+fn departure(cause: impl FnOnce(&mut Node) -> Vec<Action>) -> Record {
+    let mut leader = Node::new();
+    let mut stored = leader.acquire();
+    leader.observe(Priority::default(), stored.term());
+    if let Some(Action::Update { attempt, record }) = cause(&mut leader).pop() {
+        stored = Record { version: Version("2".to_owned()), ..record };
+        let response = Response::of_write(attempt, leader.at.now, false, Ok(stored.clone()));
+        leader.participant.handle_response(leader.at, response);
+    }
+    for version in 3..100 {
+        if stored.offered_to().is_some() || stored.spec.holder().is_none() {
+            return stored;
+        }
+        let previous = stored.clone();
+        leader.write(Some(&previous), |record| {
+            stored = Record { version: Version(version.to_string()), ..record };
+            Ok(stored.clone())
+        });
+    }
+    panic!("the leader keeps the lease");
+}
+
+/// What n2 reports once it has acquired the lease that is `stored`.
+fn transition_from(stored: Option<&Record>) -> String {
+    let mut node = Node::named("n2", "n2/b");
+    node.write(stored, |record| Ok(Record { version: Version("200".to_owned()), ..record }));
+    while node.participant.poll_action(node.at.now).is_some() {}
+    node.participant.history().transition.as_ref().unwrap().to_string()
+}
+
+#[test]
+fn a_new_leader_knows_the_former_holder_and_the_reason() {
+    let healthy = Condition { health: NodeHealth::Healthy, ..Condition::default() };
+    for (health, reason, expected) in [
+        (NodeHealth::Drained, "drained by the operator", "handover from n1 (drained by the operator)"),
+        (NodeHealth::Unhealthy, "HTTP 503", "handover from n1 (unhealthy: HTTP 503)"),
+        (NodeHealth::Disconnected, "no carrier", "handover from n1 (degraded: no carrier)"),
+    ] {
+        let own = Condition { health, reason: reason.to_owned(), ..Condition::default() };
+        let offer = departure(|node| node.observe_conditions(&own, &healthy, Priority::default(), None));
+        assert_eq!(transition_from(Some(&offer)), expected);
+    }
+
+    let preferred = Priority { value: 200, failback: Some(Duration::from_secs(1)) };
+    let offer = departure(|node| {
+        node.at.now = node.at.now + Duration::from_millis(100);
+        node.observe(preferred, None);
+        node.at.now = node.at.now + Duration::from_secs(1);
+        node.observe(preferred, None)
+    });
+    assert_eq!(transition_from(Some(&offer)), "handover from n1 (fail-back to a higher priority)");
+
+    let offer = departure(|node| {
+        node.participant.elector_mut().hand_over(node.at);
+        Vec::new()
+    });
+    assert_eq!(transition_from(Some(&offer)), "handover from n1 (vipcast is shutting down)");
+    let release = departure(|node| {
+        node.participant.elector_mut().release(node.at);
+        Vec::new()
+    });
+    assert_eq!(transition_from(Some(&release)), "released by n1 (it no longer takes part in the election)");
+
+    assert_eq!(transition_from(None), "the lease is new");
+    let abandoned = Node::new().acquire();
+    assert_eq!(transition_from(Some(&abandoned)), "takeover from n1 (it did not renew the lease in time)");
 }

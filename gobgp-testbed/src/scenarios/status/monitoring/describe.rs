@@ -4,12 +4,14 @@ use anyhow::{Result, ensure};
 use serde_json::{Value, json};
 
 use crate::cluster::Cluster;
+use crate::heartbeats::{self, Role};
 use crate::lab::{VIP, node_address};
 use crate::parts::api::{Api, LEASE_EVENTS, NODES};
 use crate::parts::router::{Router, RouterConfig, RouterKind};
 use crate::parts::service::EVENTS;
 use crate::process::Process;
 use crate::site::PREFIX;
+use crate::support::control::Control;
 use crate::support::monitoring::expect_metrics;
 use crate::wait::{self, TIMEOUT};
 
@@ -50,13 +52,13 @@ pub(crate) fn describe(cluster: &mut Cluster) -> Result<()> {
     let n1 = cluster.site.vipcast(1, &cluster.spec(1, &[&bird])?.switch("enableNodeLabeling"))?;
     cluster.wait_holder("n1", TIMEOUT)?;
     bird.wait_best(PREFIX, node_address(1), TIMEOUT)?;
-    cluster.site.vipcast(2, &cluster.spec(2, &[&gobgpd])?.switch("enableNodeLabeling"))?;
+    let n2 = cluster.site.vipcast(2, &cluster.spec(2, &[&gobgpd])?.switch("enableNodeLabeling"))?;
 
     // Only the leader has the label, and other labels stay.
     wait_labels(&api, "n1", leader_labels())?;
     wait_labels(&api, "n2", follower_labels())?;
 
-    let became_leader = "Normal LeaderElection: n1: became the leader, term *";
+    let became_leader = "Normal LeaderElection: n1: became the leader, term *: the lease is new";
     wait_events(&api, LEASE_EVENTS, "Lease", "plndr-cp-lock", &[became_leader])?;
     restart_follower_router(&api, &gobgpd, &n1)?;
 
@@ -65,10 +67,47 @@ pub(crate) fn describe(cluster: &mut Cluster) -> Result<()> {
     wait_labels(&api, "n1", follower_labels())?;
     wait_labels(&api, "n2", leader_labels())?;
 
-    let took_over = "Normal LeaderElection: n2: became the leader, term *: handover from n1";
+    let took_over = "Normal LeaderElection: n2: became the leader, term *: handover from n1 (vipcast is shutting down)";
     wait_events(&api, LEASE_EVENTS, "Lease", "plndr-cp-lock", &[became_leader, took_over])?;
     wait_events(&api, EVENTS, "Node", "n2", AFTER_ROUTER_RESTART)?;
-    expect_metrics(cluster.site.node(2)?, EXPECTED_METRICS)
+    expect_metrics(cluster.site.node(2)?, EXPECTED_METRICS)?;
+    drain_and_crash(cluster, &bird, &n2)
+}
+
+/// n1 returns and takes over from the drained n2. It then crashes, and n2 takes over and stops as the last node.
+fn drain_and_crash(cluster: &mut Cluster, router: &Router, n2: &Process) -> Result<()> {
+    let api = cluster.api(1)?;
+    let n1 = cluster.site.vipcast(1, &cluster.spec(1, &[router])?)?;
+    let control = Control::of(cluster.site.node(2)?);
+    wait_candidates(n2, &["n1"])?;
+    control.drain()?;
+    wait_lease_event(&api, "n1: became the leader, term *: handover from n2 (drained by the operator)")?;
+
+    control.undrain()?;
+    wait::until("the Events of the drain", TIMEOUT, || {
+        let events = api.events(EVENTS, "Node", "n2")?;
+        let expected = ["Normal Drained: drained manually", "Normal Undrained: undrained"];
+        ensure!(expected.iter().all(|text| events.iter().any(|event| event == text)), "they are {events:#?}");
+        Ok(())
+    })?;
+
+    heartbeats::wait_ready(&n1, Role::Leader, 1, TIMEOUT)?;
+    n1.kill();
+    wait_lease_event(&api, "n2: became the leader, term *: takeover from n1 (its heartbeats stopped)")?;
+
+    // A process that starts after the release learns its cause too.
+    n2.terminate(TIMEOUT * 2)?;
+    cluster.site.vipcast(1, &cluster.spec(1, &[router])?)?;
+    wait_lease_event(&api, "n1: became the leader, term *: released by n2 (vipcast is shutting down)")
+}
+
+/// Waits until the Lease has an Event with this message.
+fn wait_lease_event(api: &Api, message: &str) -> Result<()> {
+    wait::until(&format!("the Event {message:?}"), TIMEOUT, || {
+        let events = api.events(LEASE_EVENTS, "Lease", "plndr-cp-lock")?;
+        ensure!(events.iter().any(|event| mask_term(event).ends_with(message)), "the Events are {events:#?}");
+        Ok(())
+    })
 }
 
 /// The labels of the leader's Node. `role` stands for a label that vipcast does not own.
@@ -105,6 +144,10 @@ fn restart_follower_router(api: &Api, router: &Router, leader: &Process) -> Resu
 /// Waits until the Node n2 has these Events, and the leader has these candidates.
 fn wait_reported(api: &Api, leader: &Process, events: &[&str], candidates: &[&str]) -> Result<()> {
     wait_events(api, EVENTS, "Node", "n2", events)?;
+    wait_candidates(leader, candidates)
+}
+
+fn wait_candidates(leader: &Process, candidates: &[&str]) -> Result<()> {
     wait::until(&format!("the leader's candidates to be {candidates:?}"), TIMEOUT, || {
         let actual = leader.candidates();
         ensure!(actual == candidates, "they are {actual:?}");
