@@ -61,7 +61,12 @@ pub(super) fn service_warning(code: Code, service: &ObjectName, message: &Messag
 
 /// The known name that `name` is most likely a typo of.
 pub(super) fn similar<'a>(name: &str, known: impl Iterator<Item = &'a str>) -> Option<&'a str> {
-    let name = name.to_lowercase();
-    let (edits, closest) = known.map(|known| (distance(&name, known), known)).min()?;
+    let (edits, closest) = nearest(name, known)?;
     if edits <= MAX_TYPO_DISTANCE { Some(closest) } else { None }
+}
+
+/// The known name with the smallest edit distance from `name`, after that distance.
+pub(super) fn nearest<'a>(name: &str, known: impl Iterator<Item = &'a str>) -> Option<(usize, &'a str)> {
+    let name = name.to_lowercase();
+    known.map(|known| (distance(&name, known), known)).min()
 }

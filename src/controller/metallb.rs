@@ -15,6 +15,7 @@ mod object;
 mod parent;
 mod peers;
 mod pools;
+mod references;
 mod report;
 mod schema;
 mod specs;

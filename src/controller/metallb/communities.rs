@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::object::Object;
+use super::references;
 use super::schema::{self, Invalid, invalid};
 use super::specs::{AliasSpec, CommunitySpec};
 use vipcast_base::message::Message;
@@ -18,7 +19,8 @@ pub(super) fn resolve(texts: &[String], aliases: &Aliases) -> Result<Communities
     for text in texts {
         let Some(community) = aliases.get(text).copied().or_else(|| parse_community(text)) else {
             let expected = "expected a value such as 65000:1 or large:65000:1:2, or a name from a Community object";
-            return Err(Invalid::new(format!("communities has the invalid entry {}", shortened(text)), expected));
+            let remedy = references::remedy(text, aliases.keys().map(String::as_str), expected);
+            return Err(Invalid::new(format!("communities has the invalid entry {}", shortened(text)), remedy));
         };
         communities.push(community);
     }

@@ -13,6 +13,7 @@ use jiff::SignedDuration;
 use secrecy::SecretString;
 
 use super::object::{Kind, Object};
+use super::references;
 use super::schema::{self, Invalid, invalid};
 use super::specs::{PeerSpec, any_of};
 use super::store::Store;
@@ -133,7 +134,7 @@ fn session_settings(
         let Some(profile) = profiles.get(&spec.bfd_profile) else {
             return Err(Invalid::new(
                 format!("bfdProfile {} is missing or invalid", shortened(&spec.bfd_profile)),
-                "create it",
+                references::remedy(&spec.bfd_profile, profiles.keys().map(String::as_str), "create it"),
             ));
         };
         settings.bfd = Some(*profile);
@@ -175,7 +176,11 @@ pub(super) fn names_secret(peer: &Object, name: &str) -> bool {
 
 fn read_secret(store: &Store, name: &str) -> Result<String, Invalid> {
     let error = |reason: &str| invalid!("passwordSecret: Secret {} {reason}", shortened(name));
-    let secret = store.get(Kind::Secret, name).ok_or_else(|| error("was not found in this namespace"))?;
+    let Some(secret) = store.get(Kind::Secret, name) else {
+        let Invalid(message) = error("was not found in this namespace");
+        let remedy = references::remedy(name, store.objects(Kind::Secret).into_iter().map(Object::name), "create it");
+        return Err(Invalid(message.with_remedy(Some(remedy))));
+    };
     if secret.secret_type.as_deref() != Some(BASIC_AUTH) {
         return Err(error(&format!("is not of the type {BASIC_AUTH}")));
     }

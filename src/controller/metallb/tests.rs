@@ -185,6 +185,8 @@ fn communities_resolve_and_survive_the_loss_of_an_alias() {
 #[test]
 fn differing_preferences_are_reported_only_for_the_same_routes() {
     let mut cluster = Cluster::new();
+    cluster.put(Kind::Peer, "x", peer(json!({})));
+    cluster.put(Kind::Peer, "y", peer(json!({})));
     cluster.put(Kind::BgpAdvertisement, "one", json!({"localPref": 10, "peers": ["x"]}));
     let mut other = |peer| cluster.put(Kind::BgpAdvertisement, "two", json!({"localPref": 20, "peers": [peer]}));
     assert_eq!([other("x").problems.len(), other("y").problems.len()], [1, 0]);
@@ -379,7 +381,12 @@ fn a_namespace_is_translated_only_if_a_pool_selects_it_before_or_after() {
         "listed",
         json!({"addresses": ["10.0.1.0/24"], "serviceAllocation": {"namespaces": ["shop"]}}),
     );
-    assert_eq!(cluster.is_affected_by(Kind::Namespace, "shop", json!({"team": "x"})), [false; 2]);
+    assert_eq!(cluster.is_affected_by(Kind::Namespace, "other", json!({"team": "x"})), [false; 2]);
+    // Of a listed one, only the existence matters.
+    assert_eq!(cluster.is_affected_by(Kind::Namespace, "shop", json!({"team": "x"})), [true; 2]);
+    cluster.put_object(Kind::Namespace, "shop", json!({}));
+    assert_eq!(cluster.is_affected_by(Kind::Namespace, "shop", json!({"team": "x"})), [false, true]);
+    cluster.delete(Kind::Pool, "listed");
 
     let allocation = json!({"namespaceSelectors": [{"matchLabels": {"team": "x"}}]});
     cluster.put(Kind::Pool, "selected", json!({"addresses": ["10.0.2.0/24"], "serviceAllocation": allocation}));
@@ -400,4 +407,60 @@ fn a_secret_is_translated_only_if_a_peer_names_it() {
     assert_eq!(cluster.is_affected_by(Kind::Secret, "md5", json!({})), [true; 2]);
     assert_eq!(cluster.is_affected_by(Kind::Secret, "webhook-certificate", json!({})), [false; 2]);
     assert_eq!(cluster.is_affected_by(Kind::Pool, "new", json!({})), [true; 2]);
+}
+
+/// Has the BGPPeers t1 and t2, and one valid object of each other kind that a name can refer to.
+fn cluster_with_names() -> Cluster {
+    let mut cluster = Cluster::new();
+    cluster.put(Kind::Peer, "t1", peer(json!({})));
+    cluster.put(Kind::Peer, "t2", peer(json!({})));
+    cluster.put(Kind::Pool, "public", json!({"addresses": ["::1/128"]}));
+    cluster.put(Kind::BfdProfile, "fast", json!({}));
+    cluster.put(Kind::Community, "c", json!({"communities": [{"name": "edge", "value": "1:2"}]}));
+    cluster.put_object(Kind::Secret, "md5", json!({}));
+    cluster.put_object(Kind::Namespace, "shop", json!({}));
+    cluster
+}
+
+#[test]
+fn a_name_that_refers_to_nothing_is_reported_with_the_nearest() {
+    let pool = "ipAddressPools lists \"pubic\", but no IPAddressPool has that name; did you mean public? (keep a \
+                deleted pool listed while Services have its addresses)";
+    let bgp = Kind::BgpAdvertisement;
+    for (kind, spec, expected) in [
+        (bgp, json!({"peers": ["t1", "tor2"]}), "peers lists \"tor2\", but no BGPPeer has that name; did you mean t2?"),
+        (bgp, json!({"peers": ["t1", "t3"]}), "did you mean t2?"),
+        (bgp, json!({"peers": ["T2"]}), "did you mean t2?"),
+        (bgp, json!({"peers": ["router-2"]}), "; create it, or correct the name; the nearest is t2"),
+        (bgp, json!({"peers": ["t1", "t2", "t3"]}), "no BGPPeer has that name; create it, or correct the name"),
+        (bgp, json!({"ipAddressPools": ["pubic"]}), pool),
+        (Kind::L2Advertisement, json!({"ipAddressPools": ["pubic"]}), pool),
+        (bgp, json!({"communities": ["egde"]}), "\"egde\"; did you mean edge?"),
+        (Kind::Peer, peer(json!({"bfdProfile": "fats"})), "\"fats\" is missing or invalid; did you mean fast?"),
+        (Kind::Peer, peer(json!({"passwordSecret": {"name": "md-5"}})), "in this namespace; did you mean md5?"),
+        (
+            Kind::Pool,
+            json!({"addresses": ["::2/128"], "serviceAllocation": {"namespaces": ["shops"]}}),
+            "serviceAllocation.namespaces lists \"shops\", but no Namespace has that name; did you mean shop?",
+        ),
+    ] {
+        let found = problems(&cluster_with_names().put(kind, "x", spec));
+        assert!(found.len() == 1 && found[0].ends_with(expected), "{found:#?}");
+    }
+}
+
+#[test]
+fn a_name_is_not_unknown_if_its_object_is_invalid_elsewhere_deleted_or_unreadable() {
+    let mut cluster = cluster_with_names();
+    let result = cluster.put(Kind::BgpAdvertisement, "b", json!({"peers": ["t1", "t3"], "ipAddressPools": ["public"]}));
+    assert_eq!((result.model.bgp.len(), result.problems.len()), (1, 1));
+
+    let elsewhere = json!({"nodeSelectors": [{"matchLabels": {"rack": "9"}}]});
+    assert_eq!(problems(&cluster.put(Kind::Peer, "t3", peer(elsewhere))), [""; 0]);
+    cluster.delete(Kind::Pool, "public");
+    cluster.delete(Kind::Namespace, "shop");
+    let spec = json!({"addresses": ["::2/128"], "serviceAllocation": {"namespaces": ["shop"]}});
+    assert_eq!(problems(&cluster.put(Kind::Pool, "p", spec)), [""; 0]);
+    let result = cluster.put(Kind::Peer, "t1", json!({}));
+    assert_eq!(Vec::from_iter(result.problems.iter().map(|problem| &problem.name)), ["t1"]);
 }

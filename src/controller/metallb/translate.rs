@@ -15,6 +15,7 @@ use super::communities::{self, Aliases};
 use super::object::{Kind, Object};
 use super::peers::{ParsedPeer, names_secret};
 use super::pools::{Overlap, ParsedPool};
+use super::references;
 use super::schema::Invalid;
 use super::store::Store;
 use crate::findings::{INVALID_OBJECT, POOL_MISSING, from_message};
@@ -90,12 +91,14 @@ pub(crate) enum Effect {
     Outdated,
     /// It applies, apart from one field.
     Partial,
+    /// It applies, but lists a name that no object has.
+    UnknownName,
 }
 
 impl Problem {
     pub(super) fn finding(&self) -> Finding {
         let severity = match self.effect {
-            Effect::Partial => Severity::Warning,
+            Effect::Partial | Effect::UnknownName => Severity::Warning,
             Effect::Rejected | Effect::Outdated => Severity::Error,
         };
         from_message(severity, INVALID_OBJECT, resource(self.kind, &self.name), &self.message())
@@ -105,7 +108,7 @@ impl Problem {
         self.text.clone().prefixed(match self.effect {
             Effect::Rejected => "not applied: ",
             Effect::Outdated => "keeping the last valid version: ",
-            Effect::Partial => "",
+            Effect::Partial | Effect::UnknownName => "",
         })
     }
 
@@ -181,7 +184,12 @@ impl Translator {
         };
         match kind {
             Kind::Namespace => {
-                let mut versions = store.get(kind, object.name()).into_iter().chain([object]);
+                let stored = store.get(kind, object.name());
+                let comes_or_goes = stored.is_none() || matches!(update, WatchUpdate::Deleted(_));
+                if comes_or_goes && references::lists_namespace(store, object.name()) {
+                    return true;
+                }
+                let mut versions = stored.into_iter().chain([object]);
                 versions.any(|namespace| self.pools.values().any(|pool| pool.selects(namespace)))
             }
             Kind::Secret => store.objects(Kind::Peer).into_iter().any(|peer| names_secret(peer, object.name())),
@@ -215,10 +223,13 @@ impl Translator {
         let bgp = self.resolve_bgp(&mut pass, &candidates, &pools);
 
         let peers = self.translate_peers(&mut pass, nodes.local);
+        pass.problems.extend(references::unknown_names(store, |name| self.pool_labels.contains_key(name)));
         self.specs = pass.specs;
         self.coverages = pass.coverages;
         let mut model = Model { pools, l2, bgp, ..Model::default() };
         model.selected_labels = self.selected_labels(&model);
+        let unavailable = nodes.inventory.by_any_name().filter(|(_, node)| node.is_network_unavailable);
+        model.unavailable_nodes = unavailable.map(|(name, _)| name.clone()).collect();
         self.note_missing_objects(&mut model, &pass.problems);
         Translation { model, peers, problems: pass.problems }
     }

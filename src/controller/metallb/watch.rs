@@ -231,6 +231,7 @@ impl ObjectWatch {
         let subject = Subject::namespaced(kind.api_version(), kind.name(), &self.inputs.namespace, name, uid);
         let reason = match effect {
             Effect::Partial => "UnsupportedField",
+            Effect::UnknownName => "UnknownName",
             Effect::Rejected | Effect::Outdated => "InvalidConfiguration",
         };
         let notice = Notice::warning(subject, reason, problem.to_string());

@@ -36,6 +36,8 @@ pub struct Model {
     pub(crate) rejected_advertisements: BTreeSet<String>,
     /// The peers that advertisements list, and that no valid BGPPeer declares.
     pub(crate) unknown_peers: BTreeSet<PeerName>,
+    /// The nodes that no advertisement selects because of their condition `NetworkUnavailable`.
+    pub(crate) unavailable_nodes: BTreeSet<String>,
 }
 
 impl Model {

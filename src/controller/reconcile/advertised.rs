@@ -43,7 +43,7 @@ const INTERNAL_INTERFACES: &[&str] = &[
     "vxlan.calico",
 ];
 
-const EXCLUSION_REMEDY: &str = "remove the label, or set --servicesHonorExcludeLabel=false";
+pub(super) const EXCLUSION_REMEDY: &str = "remove the label, or set --servicesHonorExcludeLabel=false";
 
 pub(super) fn is_internal(interface: &str) -> bool {
     INTERNAL_INTERFACES.iter().any(|prefix| interface.starts_with(prefix))
@@ -161,9 +161,20 @@ impl Advertisements<'_> {
             return Some(UnservedReason::everywhere(NOT_ADVERTISED, reason));
         }
         if base_obstacle.is_none() && !self.has_route_from(self.node) {
-            return Some(UnservedReason::Ineligible("no BGPAdvertisement selects this node".to_owned()));
+            return Some(self.explain_unselected("BGPAdvertisement", self.model.bgp.iter().map(|bgp| &bgp.coverage)));
         }
         base_obstacle
+    }
+
+    /// Why none of `all` advertisements of a kind has this node announce the Service.
+    fn explain_unselected<'c>(&self, kind: &str, mut all: impl Iterator<Item = &'c Coverage>) -> UnservedReason {
+        if all.any(|coverage| self.is_for_service(coverage) && coverage.excluded_nodes.contains(self.node)) {
+            return UnservedReason::excluded();
+        }
+        if self.model.unavailable_nodes.contains(self.node) {
+            return UnservedReason::Ineligible("this node has the condition NetworkUnavailable".to_owned());
+        }
+        UnservedReason::Ineligible(format!("no {kind} selects this node"))
     }
 
     pub(super) fn has_bgp(&self) -> bool {
@@ -176,8 +187,11 @@ impl Advertisements<'_> {
 
     /// The advertisements for the Service's pool and labels, including those that select no node.
     fn matching(&self) -> impl Iterator<Item = &Coverage> {
-        let for_pool = self.model.coverages().filter(|coverage| self.pool.is_some_and(|pool| coverage.has_pool(pool)));
-        for_pool.filter(|coverage| coverage.services.matches(self.labels))
+        self.model.coverages().filter(|coverage| self.is_for_service(coverage))
+    }
+
+    fn is_for_service(&self, coverage: &Coverage) -> bool {
+        self.pool.is_some_and(|pool| coverage.has_pool(pool)) && coverage.services.matches(self.labels)
     }
 
     /// Why no advertisement covers the Service, from the one that comes closest.
@@ -282,7 +296,7 @@ impl Advertisements<'_> {
     /// Why the L2 advertisements keep this node from answering on `binding`.
     pub(super) fn l2_obstacle(&self, request: &ServiceRequest, binding: &Interface) -> Option<UnservedReason> {
         if self.l2_for_this_node().next().is_none() {
-            return Some(UnservedReason::Ineligible("no L2Advertisement selects this node".to_owned()));
+            return Some(self.explain_unselected("L2Advertisement", self.model.l2.iter().map(|l2| &l2.coverage)));
         }
         if *binding != Interface::None {
             return None;

@@ -2,7 +2,9 @@
 
 use std::fmt;
 
+use super::advertised::EXCLUSION_REMEDY;
 use crate::findings::{NO_ENDPOINTS, service_error};
+use crate::pools::model::EXCLUDE_LABEL;
 use vipcast_base::annotations::OPTIONS;
 use vipcast_base::findings::{Code, Finding};
 use vipcast_base::ip_version::IpVersion;
@@ -36,6 +38,11 @@ impl UnservedReason {
 
     pub(crate) fn everywhere(code: Code, message: Message) -> Self {
         Self::Everywhere(Box::new((code, message)))
+    }
+
+    /// This node is excluded from load balancers, as kubeadm's control-plane nodes are.
+    pub(crate) fn excluded() -> Self {
+        Self::Ineligible(format!("this node has the label {EXCLUDE_LABEL}; to serve here, {EXCLUSION_REMEDY}"))
     }
 
     /// Whether the reason applies to all nodes, and so has a [finding](Self::finding) of its own.

@@ -22,7 +22,7 @@ use vipcast_ownership_core::placement::agent::Agent;
 use vipcast_ownership_core::placement::demand::Demand;
 use vipcast_ownership_core::placement::eligibility::{Candidate, Obstacle, explain};
 use vipcast_ownership_core::placement::plan::{Entry, Node, Phase};
-use vipcast_ownership_core::placement::report::Profile;
+use vipcast_ownership_core::placement::report::{Impairment, Profile};
 
 /// The keys to render again.
 #[derive(Debug, Default)]
@@ -151,6 +151,10 @@ impl RenderPass<'_> {
             return None;
         }
         let (node, _) = self.context.healthier.iter().find(|(node, profile)| self.can_serve(node, profile, demand))?;
+        let own = self.context.profile.as_ref();
+        if own.is_some_and(|own| own.impairments.iter().eq([&Impairment::Excluded])) {
+            return Some(UnservedReason::excluded());
+        }
         Some(UnservedReason::YieldsTo(node.to_string()))
     }
 

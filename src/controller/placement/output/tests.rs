@@ -157,3 +157,20 @@ fn a_change_renders_only_its_address_and_its_service() {
         assert_eq!(inputs.render(&mut output), 2);
     }
 }
+
+#[test]
+fn a_node_that_yields_only_for_the_exclusion_label_is_not_called_unhealthy() {
+    use vipcast_ownership_core::placement::report::Impairment::{Excluded, NoProxy};
+    let reason = |impairment| {
+        let mut inputs = Inputs::new(RenderMode::Ecmp);
+        let mut cache = services(Election::None, &[object("web", 1, 1, 80, "Cluster")], &[("web", &["n1"])]);
+        inputs.tables.reconciled = cache.reconcile(&host());
+        inputs.context.profile = Some(Profile { impairments: [impairment].into(), ..Profile::default() });
+        inputs.context.healthier = vec![("n2".into(), Profile::default())];
+        let mut output = Output::default();
+        inputs.render(&mut output);
+        output.desired.verdicts.get(&name("web")).unwrap().unserved_reason.as_ref().unwrap().to_string()
+    };
+    assert!(reason(Excluded).starts_with("this node has the label node.kubernetes.io/exclude-from-external-load-"));
+    assert_eq!(reason(NoProxy), "this node is unhealthy and n2 is not");
+}

@@ -300,3 +300,29 @@ fn a_cluster_ip_inside_a_pool_is_not_allocated() {
     let mut cache = cache(&model(vec![], vec![]), &other);
     assert_eq!(cache.desired_for(&host()).reserved.get(&ip(2)), Some(&ReservedBy::ClusterIp));
 }
+
+#[test]
+fn a_node_that_an_advertisement_would_select_names_what_keeps_it_out() {
+    let excluded = "this node has the label node.kubernetes.io/exclude-from-external-load-balancers; to serve here, \
+                    remove the label, or set --servicesHonorExcludeLabel=false";
+    let without_n1 = |pool, nodes| Coverage { excluded_nodes: ["n1".to_owned()].into(), ..coverage(pool, nodes) };
+    let routed = |pool, nodes| BgpAdvertisement { coverage: without_n1(pool, nodes), ..bgp(pool, nodes) };
+    let on_lan = L2Advertisement { coverage: without_n1("lan", &["n2"]), ..L2Advertisement::default() };
+    let unavailable = Model {
+        pools: vec![pool("lan", &["10.0.0.1-10.0.0.5"])],
+        bgp: vec![bgp("lan", &["n2"])],
+        unavailable_nodes: ["n1".to_owned()].into(),
+        ..Model::default()
+    };
+    for (pools, expected) in [
+        (model(vec![], vec![routed("lan", &["n2"])]), excluded),
+        (model(vec![], vec![bgp("lan", &["n2"]), routed("lan", &[])]), excluded),
+        (model(vec![on_lan], vec![]), excluded),
+        // Without the label, this node would not be selected either.
+        (model(vec![], vec![bgp("lan", &["n2"]), routed("other", &["n2"])]), "no BGPAdvertisement selects this node"),
+        (model(vec![l2("lan", &["n2"])], vec![routed("lan", &["n2"])]), "no L2Advertisement selects this node"),
+        (Pools::Objects(Arc::new(unavailable)), "this node has the condition NetworkUnavailable"),
+    ] {
+        assert_eq!(announced(&mut cache(&pools, &allocated("Cluster")), &host()), [expected]);
+    }
+}
