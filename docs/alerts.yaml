@@ -37,7 +37,7 @@ groups:
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} does not announce {{ $labels.address }} to all peers, or has an address conflict"
+          summary: "{{ $labels.address }} is degraded or down: {{ $labels.instance }} does not announce it to all peers, or has an address conflict"
           description: 'Run `sudo vipcast status` on the node to identify the peer or the conflicting host.'
       - alert: VipcastSessionDown
         # While the node has a session, peers that never came up are ignored. A restart of vipcast hides a lost peer only after a day.

@@ -37,7 +37,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, cluster: a, instance: n1, address: 10.88.0.40}
             exp_annotations:
-              summary: "n1 does not announce 10.88.0.40 to all peers, or has an address conflict"
+              summary: "10.88.0.40 is degraded or down: n1 does not announce it to all peers, or has an address conflict"
               description: 'Run `sudo vipcast status` on the node to identify the peer or the conflicting host.'
       - eval_time: 2m
         alertname: VipcastNoSuccessor

@@ -98,11 +98,19 @@ impl Overview {
         if !self.nodes.iter().any(|node| node.reachable) {
             return Some("no node is reachable".to_owned());
         }
-        let count = self.vips.iter().filter(|vip| vip.state != VipState::Up).count();
-        if count == 0 {
-            return None;
+        let total = self.vips.len();
+        let not_up = self.count(VipState::Down) + self.count(VipState::Unknown);
+        match (not_up, self.count(VipState::Degraded)) {
+            (0, 0) => None,
+            (0, degraded) => Some(format!("{degraded} of {total} VIPs are degraded")),
+            (_, 0) => Some(format!("{not_up} of {total} VIPs are not up")),
+            (_, degraded) => Some(format!("{not_up} of {total} VIPs are not up, and {degraded} are degraded")),
         }
-        Some(format!("{count} of {} VIPs are not up", self.vips.len()))
+    }
+
+    /// The number of VIPs in a state.
+    pub(super) fn count(&self, state: VipState) -> usize {
+        self.vips.iter().filter(|vip| vip.state == state).count()
     }
 }
 

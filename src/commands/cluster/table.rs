@@ -66,14 +66,22 @@ pub(crate) fn render(overview: &Overview) -> String {
     text.0
 }
 
-fn summary(Overview { vips, nodes, pending_services, .. }: &Overview) -> String {
-    let vips_up = vips.iter().filter(|vip| vip.state == VipState::Up).count();
+/// A degraded VIP still answers, so it counts as up.
+fn summary(overview: &Overview) -> String {
+    let Overview { vips, nodes, pending_services, .. } = overview;
+    let degraded_count = overview.count(VipState::Degraded);
+    let vips_up = overview.count(VipState::Up) + degraded_count;
+    let degraded = if degraded_count == 0 { String::new() } else { format!(" ({degraded_count} degraded)") };
     let nodes_reachable = nodes.iter().filter(|node| node.reachable).count();
     let pending = match pending_services.len() {
         0 => String::new(),
         count => format!(" ({count} pending, because nobody serves Services)"),
     };
-    format!("{vips_up} of {} VIPs up{pending}, {nodes_reachable} of {} processes reachable", vips.len(), nodes.len())
+    format!(
+        "{vips_up} of {} VIPs up{degraded}{pending}, {nodes_reachable} of {} processes reachable",
+        vips.len(),
+        nodes.len()
+    )
 }
 
 /// The causes among the findings of all nodes.

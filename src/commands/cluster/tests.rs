@@ -200,6 +200,29 @@ fn a_vip_is_up_only_if_an_owner_confirms_it() {
 }
 
 #[test]
+fn a_degraded_vip_counts_as_up_but_not_as_ready() {
+    let verdicts = |vips: Value| {
+        let responses = vec![reachable("n1", json!({"vips": vips, "standby": ["10.0.0.2"]}))];
+        let overview = Overview::new(&ClusterData { responses, ..ClusterData::default() }, NOW);
+        [render(&overview).lines().last().unwrap().to_owned(), overview.unready_reason().unwrap()]
+    };
+    let up = vip("10.0.0.1", &[], true, None);
+    let degraded = vip("10.0.0.2", &[], true, None);
+    let down = vip("10.0.0.3", &[], true, Some("failed to bind the VIP"));
+    assert_eq!(
+        verdicts(json!([up, degraded])),
+        ["2 of 2 VIPs up (1 degraded), 1 of 1 processes reachable; no findings", "1 of 2 VIPs are degraded"]
+    );
+    assert_eq!(
+        verdicts(json!([up, degraded, down])),
+        [
+            "2 of 3 VIPs up (1 degraded), 1 of 1 processes reachable; no findings",
+            "1 of 3 VIPs are not up, and 1 are degraded"
+        ]
+    );
+}
+
+#[test]
 fn a_blocked_egress_tunnel_degrades_the_vip() {
     let with_state = |state: &str| {
         let owner = reachable("n1", json!({"vips": [vip("10.0.0.1", &["a/web"], true, None)]}));

@@ -18,6 +18,7 @@ use vipcast_ownership_core::paxos::survey::{Outcome, Survey};
 use vipcast_protocols::bgp::adj_out::Unsendable;
 use vipcast_protocols::bgp::{Obstacle, PeerKey, PeerStatus};
 use vipcast_settings::{Config, Diagnostic, LeaseConfig, advise_on_med};
+use vipcast_wire::bgp::error::CEASE_ADMINISTRATIVE_SHUTDOWN;
 
 const CONFIG_WARNING: Code = Code::new("config_warning");
 const CONFIG_REJECTED: Code = Code::new("config_rejected");
@@ -46,6 +47,7 @@ pub(super) const HOOK_FAILING: Code = Code::new("hook_failing");
 /// The remedy for a peer that does not answer, while another one does.
 pub(crate) const OTHER_RACK: &str = "ignore this if the router serves another rack";
 const CHECK_LINK: &str = Obstacle::Lost.remedy(false);
+const SHUT_DOWN: Obstacle = Obstacle::Received(CEASE_ADMINISTRATIVE_SHUTDOWN);
 const CHECK_STORE: &str = "run `vipcast check` on this node to test the lease store";
 
 /// The lease duration of the recipe for slow disks.
@@ -126,6 +128,10 @@ fn check_sessions(peers: &BTreeMap<PeerKey, PeerStatus>) -> Vec<Finding> {
         }
         let error = peer.last_error.clone().unwrap_or_else(|| "waiting for a connection".into());
         let code = if peer.established_count == 0 { PEER_UNREACHABLE } else { SESSION_DOWN };
+        if let Some(message) = explain_shutdown(peer, &error) {
+            findings.push(message.into_finding(severity, code, Kind::Peer.named(key), SHUT_DOWN.remedy(false)));
+            continue;
+        }
         // An error without an obstacle has arisen on this node, before any attempt.
         let default = match peer.last_error {
             Some(_) => "correct this node's settings for the peer, and read its log",
@@ -142,6 +148,22 @@ fn check_sessions(peers: &BTreeMap<PeerKey, PeerStatus>) -> Vec<Finding> {
         findings.push(error.prefixed("no session: ").into_finding(severity, code, Kind::Peer.named(key), &remedy));
     }
     findings
+}
+
+/// The cause if the router has shut the session down. Later attempts fail with an `error` that says less. A note also
+/// explains a router that is switched off afterwards.
+fn explain_shutdown(peer: &PeerStatus, error: &Message) -> Option<Message> {
+    let obstacle = peer.obstacle?;
+    let note = peer.shutdown_note.as_ref().map(|note| format!(": {note:?}")).unwrap_or_default();
+    let cause = format!("no session: the router has shut it down{note}");
+    if obstacle == SHUT_DOWN {
+        return Some(Message::plain(cause));
+    }
+    if peer.shutdown_note.is_none() || !obstacle.suggests_absent_router() {
+        return None;
+    }
+    let remedy = format!("if the router should be back, {}", obstacle.remedy(peer.has_password));
+    Some(Message::new(format!("{cause}; the last attempt failed: {error}"), remedy))
 }
 
 /// Finds the routes that a working session cannot carry.
@@ -405,6 +427,26 @@ mod tests {
                 assert_eq!(check_sessions(&peers([peer, up()])).remove(0).remedy, obstacle.remedy(false));
             }
         }
+    }
+
+    #[test]
+    fn a_routers_note_is_the_cause_until_it_reports_another() {
+        let finding = |note: Option<&str>, obstacle| {
+            let shutdown_note = note.map(str::to_owned);
+            let peer = PeerStatus { established_count: 1, obstacle: Some(obstacle), shutdown_note, ..down() };
+            check_sessions(&peers([peer, up()])).remove(0)
+        };
+        let note = Some("CHG-7\n");
+        let noted = r#"no session: the router has shut it down: "CHG-7\n""#;
+        assert_eq!(finding(note, SHUT_DOWN).cause, noted);
+        assert_eq!(finding(None, SHUT_DOWN).cause, "no session: the router has shut it down");
+
+        let switched_off = finding(note, Obstacle::TimedOut);
+        assert_eq!(switched_off.cause, format!("{noted}; the last attempt failed: connection reset"));
+        assert!(switched_off.remedy.ends_with(Obstacle::TimedOut.remedy(false)));
+
+        assert_eq!(finding(None, Obstacle::TimedOut).cause, "no session: connection reset");
+        assert_eq!(finding(note, Obstacle::Received((2, 6))).cause, "no session: connection reset");
     }
 
     #[test]

@@ -163,7 +163,7 @@ const fn remedy_for_received(code: ErrorCode) -> &'static str {
         (5, _) => "clear the session on the router; if this recurs, report it with the router's log",
         (6, 0) => "read the router's log; FRR sends this if IPv6 is offered and its interface has no IPv6 address",
         error::CEASE_MAXIMUM_PREFIXES => "raise the prefix limit for this node on the router",
-        error::CEASE_ADMINISTRATIVE_SHUTDOWN => "enable the session on the router, where it has been shut down",
+        error::CEASE_ADMINISTRATIVE_SHUTDOWN => "if this is not planned maintenance, undo the shutdown on the router",
         error::CEASE_PEER_DECONFIGURED => "start BGP on the router, or restore this node as its neighbour",
         error::CEASE_ADMINISTRATIVE_RESET => "if this recurs, find out what clears the session on the router",
         error::CEASE_CONNECTION_REJECTED => {

@@ -171,7 +171,7 @@ fn expect_blocked_tunnel_reported(cluster: &Cluster, web: &Service, pod: &Pod, v
     }
     wait_alert(&cluster.site.lab.nodes, "VipcastEgressBlocked", "instance", &["n3:2112"], TIMEOUT)?;
     let error = expect_all_vips_up(forwarder).err().context("status --cluster --ready succeeds")?;
-    ensure!(error.to_string().contains("2 of 2 VIPs are not up"), "the error is {error}");
+    ensure!(error.to_string().contains("2 of 2 VIPs are degraded"), "the error is {error}");
 
     // The probes alone end the report, without traffic from the pod.
     drop(firewall);

@@ -4,6 +4,7 @@ mod anycast;
 mod exposure;
 mod large;
 mod lease_failures;
+mod maintenance;
 mod monitoring;
 mod outage_estimates;
 mod overview;
@@ -25,6 +26,12 @@ pub(super) const SCENARIOS: &[Scenario] = &[
         description: "`status` shows BFD and a router's shutdown message; `vipcast log debug` changes the log level",
         tags: Tags::full().one_per_cpu(),
         run: Run::Site(anycast::shutdown_message),
+    },
+    Scenario {
+        name: "44-status-maintenance",
+        description: "two of three routers are shut down: the VIP counts as up, and their notes are the causes",
+        tags: Tags::full(),
+        run: Run::Site(maintenance::run),
     },
     Scenario {
         name: "44-status-large",
@@ -104,7 +111,7 @@ pub(super) const SCENARIOS: &[Scenario] = &[
     },
     Scenario {
         name: "90-describe",
-        description: "Events, the node label and metrics reflect a handover and a lost session",
+        description: "Events, the node label and metrics reflect a lost session, a stop, a drain and a crash",
         tags: Tags::gate(),
         run: Run::Cluster(monitoring::describe::describe),
     },

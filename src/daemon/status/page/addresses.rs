@@ -79,7 +79,7 @@ enum State {
     Unannounced,
     Warning,
     /// This node announces it, but not everywhere.
-    Partial,
+    Degraded,
     Announced,
     Standby,
     /// This node is not meant to announce it.
@@ -93,7 +93,7 @@ impl State {
         } else if !vip.is_served() {
             Self::Unannounced
         } else if vip.is_incomplete() {
-            Self::Partial
+            Self::Degraded
         } else if is_standby {
             Self::Standby
         } else {
@@ -106,7 +106,7 @@ impl State {
             Self::Error => (Tone::Bad, "error"),
             Self::Warning => (Tone::Warning, "warning"),
             Self::Unannounced => (Tone::Bad, "unannounced"),
-            Self::Partial => (Tone::Warning, "partial"),
+            Self::Degraded => (Tone::Warning, "degraded"),
             Self::Announced => (Tone::Good, "announced"),
             Self::Standby => (Tone::Neutral, "standby"),
             Self::NotHere => (Tone::Neutral, "not here"),

@@ -14,7 +14,7 @@ use crate::bgp::{Mismatch, Obstacle};
 use vipcast_base::keyed::{Change, Map};
 use vipcast_base::message;
 use vipcast_base::time::Instant;
-use vipcast_wire::bgp::error::{BAD_IDENTIFIER, BAD_PEER_AS};
+use vipcast_wire::bgp::error::{BAD_IDENTIFIER, BAD_PEER_AS, CEASE_ADMINISTRATIVE_SHUTDOWN};
 use vipcast_wire::bgp::{Family, Message, MessageType, Outcome, Outgoing, Route, Update};
 
 /// How many consecutive attempts with the same failure are logged.
@@ -145,6 +145,7 @@ impl Reporter {
             if to == StateName::Established {
                 status.established_count += 1;
                 status.obstacle = None;
+                status.shutdown_note = None;
             }
             if from == StateName::Established && state != StateName::Established {
                 status.last_down = Some(StatusMessage { at: now, text: text.to_string() });
@@ -172,7 +173,14 @@ impl Reporter {
             Input::Received(Message::Update(update)) => log_malformed_update(settings, &update.outcome),
             Input::Received(Message::Notification(notification)) => {
                 let record = StatusMessage { at: now, text: notification.to_string() };
-                self.status.update(|status| status.last_received = Some(record));
+                let is_shutdown = notification.error() == CEASE_ADMINISTRATIVE_SHUTDOWN;
+                let note = notification.text().filter(|text| is_shutdown && !text.is_empty());
+                self.status.update(|status| {
+                    status.last_received = Some(record);
+                    if let Some(note) = note {
+                        status.shutdown_note = Some(note.to_owned());
+                    }
+                });
                 self.traffic.record_notification(Direction::Received, notification);
             }
             // The other inputs carry nothing to record.

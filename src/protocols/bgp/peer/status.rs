@@ -66,6 +66,9 @@ pub struct PeerStatus {
     /// Why the router last rejected an OPEN or the number of routes, until a session is established. It outlasts
     /// `last_error`, because a router then refuses connections for a while.
     pub mismatch: Option<Mismatch>,
+    /// The message with which the router has shut the session down (RFC 9003), until one is established. It is foreign
+    /// text.
+    pub shutdown_note: Option<String>,
     /// Why the last established session ended.
     pub last_down: Option<StatusMessage>,
     /// The last NOTIFICATION to the peer.
@@ -109,6 +112,7 @@ impl PeerStatus {
             last_error: None,
             obstacle: None,
             mismatch: None,
+            shutdown_note: None,
             last_down: None,
             last_sent: None,
             last_received: None,

@@ -39,6 +39,7 @@ fn a_session_comes_up_announces_withdraws_and_ends() {
             last_error: None,
             obstacle: None,
             mismatch: None,
+            shutdown_note: None,
             last_down: None,
             last_sent: None,
             last_received: None,
