@@ -93,7 +93,8 @@ options! { SERVICE_ROWS:
         EXCLUDE_LABEL = switch(
             "servicesHonorExcludeLabel",
             &["svc_honor_exclude_label"],
-            "avoid nodes with the label node.kubernetes.io/exclude-from-external-load-balancers",
+            "avoid nodes with the label node.kubernetes.io/exclude-from-external-load-balancers; on by default with \
+             --metallbNamespace",
         )
         .extension()
         .file_key("services.honorExcludeLabel")
