@@ -8,6 +8,7 @@ mod completion;
 pub(crate) mod control;
 mod facts;
 mod file;
+mod install;
 mod invocation;
 pub(crate) mod manifest;
 mod processes;
@@ -46,6 +47,7 @@ pub fn main() -> ExitCode {
         Action::Schema => print(&schema()),
         Action::Run(args) => run_daemon(args).unwrap_or_else(|errors| report_errors(&errors)),
         Action::Check(args, flags) => run_preflight(args_to_check(args), flags),
+        Action::Install(request) => install::run(&request),
         Action::Manifest(request, flags) => print_manifest(request, flags),
         Action::Cluster(request) => cluster::run(request),
         Action::Control(request, flags) => run_control(&request, flags),

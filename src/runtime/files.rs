@@ -32,11 +32,15 @@ pub enum Undecodable {
 
 /// Like [`read`], for UTF-8, or UTF-16 with a byte order mark, which PowerShell writes. The mark is removed.
 pub fn read_to_string(path: &Path, limit: u64) -> io::Result<String> {
-    let bytes = read(path, limit)?;
-    let (text, encoding, is_malformed) = UTF_8.decode(&bytes);
+    decode(&read(path, limit)?)
+}
+
+/// The text of a file's content, as [`read_to_string`] returns it.
+pub fn decode(bytes: &[u8]) -> io::Result<String> {
+    let (text, encoding, is_malformed) = UTF_8.decode(bytes);
     if is_malformed {
         let error =
-            if encoding == UTF_8 { Undecodable::Utf8 { line: first_invalid_line(&bytes) } } else { Undecodable::Utf16 };
+            if encoding == UTF_8 { Undecodable::Utf8 { line: first_invalid_line(bytes) } } else { Undecodable::Utf16 };
         return Err(io::Error::new(io::ErrorKind::InvalidData, error));
     }
     // iconv adds a second mark to a file that has one.

@@ -13,6 +13,7 @@ use clap::{Arg, ArgAction, ArgMatches, Command as Clap};
 use super::cluster::{self, ClusterRequest};
 use super::completion::{self, Shell};
 use super::control::{self, ControlRequest};
+use super::install::{self, InstallRequest};
 use super::manifest::{self, ManifestRequest, crds, viewer};
 use crate::daemon::checks::catalog;
 use vipcast_base::text::escape;
@@ -61,6 +62,8 @@ pub(crate) enum Action {
     Run(DaemonArgs),
     /// Validate the configuration and run the preflight checks.
     Check(DaemonArgs, CheckFlags),
+    /// Install, change or roll back the static pod.
+    Install(InstallRequest),
     /// Send a request to the running daemon.
     Control(ControlRequest, control::DrainFlags),
     /// Run `status` for its exit code and its errors alone.
@@ -170,6 +173,10 @@ fn select_action(matches: &ArgMatches) -> Action {
         Some(("check", sub_matches)) => {
             Action::Check(daemon_args(Command::Manager, matches, sub_matches), check_flags(sub_matches))
         }
+        Some((install::NAME, sub_matches)) => {
+            let flags = daemon_flags(matches).chain(daemon_flags(sub_matches)).collect();
+            Action::Install(install::request(sub_matches, flags))
+        }
         Some((name @ ("manifest" | "kubeadm" | "sample"), sub_matches)) => manifest_action(name, matches, sub_matches),
         Some(("version", _)) => Action::Version,
         Some(("schema", _)) => Action::Schema,
@@ -243,6 +250,7 @@ fn command() -> Clap {
         .about("Virtual IPs for bare-metal Kubernetes, using BGP or ARP")
         .version(env!("CARGO_PKG_VERSION"))
         .args(hidden_options())
+        .subcommand(install::command())
         .subcommand(daemon_command("manager", "Run the daemon"))
         .subcommand(with_check_flags(daemon_command("check", "Validate the configuration and run preflight checks")))
         .subcommands(control::commands())

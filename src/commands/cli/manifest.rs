@@ -28,14 +28,20 @@ pub(super) mod viewer;
 mod volumes;
 mod yaml;
 
-pub(super) use command::{commands, request};
+pub(super) use command::{IMAGE, IN_CLUSTER, commands, pod_command, request, request_for};
 use config_file::ReadFile;
-use image::Image;
+pub(super) use image::Image;
 use options::Options;
 use rbac::Scope;
 use requirements::Requirements;
+pub(super) use secrets::SecretFile;
 use secrets::Secrets;
 pub(in crate::commands) use secrets::{PLACEHOLDER, SECRET_DIRECTORY, password_file_name};
+pub(super) use yaml::document as yaml_document;
+
+use std::collections::BTreeMap;
+
+use k8s_openapi::api::core::v1::Pod;
 
 use vipcast_base::message::Message;
 use vipcast_settings::options::{
@@ -181,6 +187,20 @@ pub(super) fn generate(
             Ok(manifest)
         }
     }
+}
+
+/// The object of `manifest pod`, and the secrets that it reads from [`SECRET_DIRECTORY`], by file name.
+///
+/// # Errors
+/// If the options are invalid. The caller must validate a configuration file.
+pub(super) fn static_pod(
+    request: &ManifestRequest,
+    flags: Vec<(&'static Spec, String)>,
+    read: ReadFile<'_>,
+) -> Result<(Pod, BTreeMap<String, SecretFile>), ConfigErrors> {
+    let options = Options::for_workload(request, flags, Vec::new(), read)?;
+    let spec = container::pod(&options, &Requirements::derive(&options)?, &mut Vec::new())?;
+    Ok((objects::pod(&options, spec), Secrets::extract(&options)?.files))
 }
 
 /// The error for a configuration file that exists here, but cannot be parsed.

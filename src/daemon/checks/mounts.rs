@@ -33,7 +33,7 @@ use vipcast_runtime::publish;
 use vipcast_runtime::publisher::Publisher;
 use vipcast_settings::{Config, LeaseConfig, LeaseStoreKind};
 
-const FILE_REPLACED: Code = Code::new("file_replaced");
+pub(crate) const FILE_REPLACED: Code = Code::new("file_replaced");
 
 /// How often the mounts are read, if the configuration names one.
 const INTERVAL: Duration = Duration::from_secs(2);

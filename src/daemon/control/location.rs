@@ -48,7 +48,7 @@ fn fallback_directory() -> PathBuf {
 }
 
 /// Named by a hash, so that different configured paths stay distinct within the length limit of socket paths.
-fn fallback_path(configured: &Path) -> PathBuf {
+pub(crate) fn fallback_path(configured: &Path) -> PathBuf {
     let hash = digest(&SHA256, configured.as_os_str().as_bytes());
     let name: String = hash.as_ref().iter().take(NAME_HASH_BYTES).map(|byte| format!("{byte:02x}")).collect();
     fallback_directory().join(name + ".sock")

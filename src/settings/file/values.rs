@@ -6,9 +6,9 @@ use std::path::PathBuf;
 use super::place::PlacedText;
 use super::selection::UnmatchedName;
 use super::{FilePeer, FileVip, Place};
-use crate::Diagnostic;
 use crate::option_keys::Setting;
 use crate::options::Spec;
+use crate::{Diagnostic, RawConfig};
 use vipcast_base::message::Message;
 
 /// A file's option values with their locations, and its structured settings.
@@ -28,6 +28,14 @@ pub struct FileOptions {
     pub(crate) unmatched_names: Vec<UnmatchedName>,
     pub(super) errors: Vec<PlacedText<Message>>,
     pub(crate) warnings: Vec<Diagnostic>,
+}
+
+impl RawConfig {
+    /// Whether the file lists peers. They are no value of an option.
+    #[must_use]
+    pub fn has_file_peers(&self) -> bool {
+        self.file().is_some_and(|file| file.peers.is_some())
+    }
 }
 
 impl FileOptions {

@@ -13,10 +13,11 @@ fn arguments(path: &str) -> &'static [&'static str] {
     match path {
         "" => &[
             "manifest services --addressRange 192.168.0.200-192.168.0.220",
-            "manifest pod --arp --leaderElection --address 192.168.0.75",
+            "install --arp --leaderElection --address 192.168.0.75",
             "status --cluster",
         ],
         "manager" | "start" | "service" | "check" | "manifest pod" | "kubeadm init" | "kubeadm join" => &[ARP, BGP],
+        "install" => &[ARP, BGP, "--image vipcast:NEW", "--rollback"],
         "manifest" => &[
             "services --addressRange 192.168.0.200-192.168.0.220",
             "pod --arp --leaderElection --address 192.168.0.75",
@@ -108,6 +109,7 @@ mod tests {
                         assert_eq!((checked.warnings, checked.notes), (vec![], vec![]), "{line}");
                     }
                     Action::Print(_)
+                    | Action::Install(_)
                     | Action::Version
                     | Action::Schema
                     | Action::Control(..)

@@ -7,8 +7,8 @@ use super::image::DEFAULT_IMAGE;
 use super::{ManifestKind, ManifestRequest};
 use vipcast_settings::go_bool;
 
-const IN_CLUSTER: &str = "inCluster";
-const IMAGE: &str = "image";
+pub(in super::super) const IN_CLUSTER: &str = "inCluster";
+pub(in super::super) const IMAGE: &str = "image";
 const TAINT: &str = "taint";
 const ADDRESS_RANGE: &str = "addressRange";
 const ROLE: &str = "role";
@@ -65,7 +65,7 @@ pub(in super::super) fn commands() -> [Clap; 3] {
 }
 
 /// A command that generates a Pod or a DaemonSet.
-fn pod_command(name: &'static str, about: &'static str) -> Clap {
+pub(in super::super) fn pod_command(name: &'static str, about: &'static str) -> Clap {
     leaf_command(name, about).args([in_cluster_arg(), image_arg(), password_arg()])
 }
 
@@ -161,15 +161,19 @@ pub(in super::super) fn request<'a>(
         // `viewer` and `crds` take none of the daemon's options, and have their own generators.
         _ => return None,
     };
-    let request = ManifestRequest {
+    Some((request_for(what, leaf_matches), [group, leaf_matches]))
+}
+
+/// The manifest-specific options of a command.
+pub(in super::super) fn request_for(what: ManifestKind, matches: &ArgMatches) -> ManifestRequest {
+    ManifestRequest {
         what,
-        in_cluster: is_set(leaf_matches, IN_CLUSTER),
-        taint: is_set(leaf_matches, TAINT),
-        password_in_manifest: switch_of(leaf_matches, PASSWORD),
-        image: value_of(leaf_matches, IMAGE),
-        config: value_of(leaf_matches, CONFIG).is_some(),
-    };
-    Some((request, [group, leaf_matches]))
+        in_cluster: is_set(matches, IN_CLUSTER),
+        taint: is_set(matches, TAINT),
+        password_in_manifest: switch_of(matches, PASSWORD),
+        image: value_of(matches, IMAGE),
+        config: value_of(matches, CONFIG).is_some(),
+    }
 }
 
 /// Whether a switch is on. `false` if the subcommand does not have it.

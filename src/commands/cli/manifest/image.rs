@@ -7,11 +7,11 @@ pub(super) const DEFAULT_IMAGE: &str = match option_env!("VIPCAST_IMAGE") {
 };
 
 /// An image reference with a tag or a digest: `[REGISTRY/]NAME[:TAG][@DIGEST]`.
-pub(super) struct Image(String);
+pub(in crate::commands::cli) struct Image(String);
 
 impl Image {
     /// The image that `--image` selects. As in kube-vip, the tag defaults to the program's version.
-    pub(super) fn new(flag_value: Option<&str>) -> Self {
+    pub(crate) fn new(flag_value: Option<&str>) -> Self {
         let image = flag_value.unwrap_or(DEFAULT_IMAGE);
         if last_segment(image).contains([':', '@']) {
             return Self(image.to_owned());
@@ -24,19 +24,23 @@ impl Image {
         Self(format!("{DEFAULT_IMAGE}:{}-kube-vip", env!("CARGO_PKG_VERSION")))
     }
 
-    pub(super) fn reference(&self) -> &str {
+    pub(crate) fn reference(&self) -> &str {
         &self.0
     }
 
-    pub(super) fn tag(&self) -> Option<&str> {
+    /// The last part of the repository.
+    pub(crate) fn name(&self) -> &str {
+        self.name_and_tag().split(':').next().unwrap_or_default()
+    }
+
+    pub(crate) fn tag(&self) -> Option<&str> {
         let (_name, tag) = self.name_and_tag().split_once(':')?;
         Some(tag)
     }
 
     /// Whether the image is vipcast, which is assumed unless it is named `kube-vip` and is not the default.
-    pub(super) fn is_vipcast(&self) -> bool {
-        let is_named_kube_vip = self.name_and_tag().split(':').next() == Some("kube-vip");
-        !is_named_kube_vip || self.0 == Self::new(None).0
+    pub(crate) fn is_vipcast(&self) -> bool {
+        self.name() != "kube-vip" || self.0 == Self::new(None).0
     }
 
     /// `NAME[:TAG]`. The registry and the digest are removed, because both may contain a colon too.

@@ -6,7 +6,7 @@ use vipcast_base::text::escape;
 
 /// Serializes one document with a trailing newline. Ambiguous strings ("off", "6443", "1e3") are quoted, and long ones
 /// are not folded.
-pub(super) fn document(object: &impl Serialize) -> String {
+pub(in crate::commands::cli) fn document(object: &impl Serialize) -> String {
     let options = serde_saphyr::ser_options! { compact_list_indent: true, prefer_block_scalars: false };
     let mut text = String::new();
     // Serializing plain data into a string cannot fail.
