@@ -15,8 +15,8 @@ use crate::process::{Log, Process};
 use crate::{paths, wait};
 
 pub use images::{
-    BUSYBOX, Terminal, busybox_image, import, kube_vip_image, kubernetes_images, kubernetes_images_with_iptables,
-    run_kube_vip_image, vipcast_image,
+    BUSYBOX, KUBE_VIP_RELEASE, Terminal, busybox_image, import, kube_vip_image, kube_vip_release_image,
+    kubernetes_images, kubernetes_images_with_iptables, run_kube_vip_image, vipcast_image,
 };
 
 /// The name of the directory that stores a node's changes to `/etc`, `/opt` and `/var`.

@@ -51,6 +51,7 @@ pub fn install_pages() -> Result<String> {
 }
 
 /// The first `vipcast manifest` command that has all these arguments, with `vip` as the control-plane VIP.
+/// `vipcast install` counts as `manifest pod`.
 ///
 /// # Errors
 /// If the pages have no such command.
@@ -75,6 +76,7 @@ fn find_and_adapt_command(text: &str, arguments: &[&str], vip: IpAddr) -> Option
 }
 
 fn is_manifest_command_with(line: &str, arguments: &[&str]) -> bool {
+    let line = line.replace("sudo vipcast install", "vipcast manifest pod");
     let tokens: Vec<&str> = line.split_whitespace().collect();
     tokens.starts_with(&["vipcast", "manifest"]) && arguments.iter().all(|argument| tokens.contains(argument))
 }

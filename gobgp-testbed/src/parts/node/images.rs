@@ -19,6 +19,9 @@ use crate::paths;
 /// The name of [`busybox_image`].
 pub const BUSYBOX: &str = "testbed.invalid/busybox:1";
 
+/// The name of [`kube_vip_release_image`].
+pub const KUBE_VIP_RELEASE: &str = "ghcr.io/kube-vip/kube-vip:v1.2.1";
+
 /// The name of [`vipcast_image`].
 const VIPCAST: &str = "docker.io/library/vipcast:0.1.0";
 /// The name of [`kube_vip_image`].
@@ -183,6 +186,18 @@ pub fn vipcast_image(dir: &Path) -> Result<PathBuf> {
 /// If a file cannot be written.
 pub fn kube_vip_image(dir: &Path) -> Result<PathBuf> {
     containerfile_image(dir, "kube-vip", KUBE_VIP_TAG)
+}
+
+/// An image of kube-vip itself.
+///
+/// # Errors
+/// If kube-vip has not been built, or a file cannot be written.
+pub fn kube_vip_release_image(dir: &Path) -> Result<PathBuf> {
+    let program = paths::cached("kube-vip")?;
+    let root = dir.join("kube-vip-release");
+    copy_libraries(&root, &program)?;
+    copy_into(&root, &program, "/kube-vip")?;
+    pack_image(&root, &ImageConfig::program("/kube-vip"), &[KUBE_VIP_RELEASE])
 }
 
 /// A target of the Containerfile, with the vipcast under test.

@@ -153,16 +153,23 @@ pub(super) const SCENARIOS: &[Scenario] = &[
         run: Run::Site(bootstrap::maintenance::run),
     },
     Scenario {
+        name: "56-install",
+        description: "`install` on two kubeadm nodes loses no ping: a migration from kube-vip, an upgrade, their \
+             rollbacks, a typed password, a failed and a killed change, and a configuration file with three routers",
+        tags: Tags::full().exclusive(),
+        run: Run::Site(bootstrap::changes::lifecycle::run),
+    },
+    Scenario {
         name: "56-changes",
-        description: "the manual's procedure for static pods on two kubeadm nodes: a wrong AS and a missing password \
-             stop it; a second router and a new VIP lose no ping",
+        description: "`install` on two kubeadm nodes: another AS of the only router; a missing password stops it; a \
+             second router and a new VIP lose no ping",
         tags: Tags::full().exclusive(),
         run: Run::Site(bootstrap::changes::run),
     },
     Scenario {
         name: "56-slips",
-        description: "slips in the manual's procedure for static pods lose no ping: a lost digit of the VIP, a new \
-             router's filter, a rollback after an early stop, and repeated steps",
+        description: "slips with `install` lose no ping: a lost digit of the VIP, a new \
+             router's filter, a rollback after an early stop, and a repeated command",
         tags: Tags::full().exclusive(),
         run: Run::Site(bootstrap::changes::slips::run),
     },

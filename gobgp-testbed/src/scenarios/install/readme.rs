@@ -88,9 +88,10 @@ fn k3s_manifest(host: &Host) -> Result<String> {
     capture(command.env("vipAddress", "192.168.0.75").env("vipInterface", "ens192"))
 }
 
-/// Returns the arguments of each `vipcast manifest` command in the README and the BGP guide.
+/// Returns the arguments of each `vipcast manifest` command in the README and the BGP guide. `install` counts as
+/// `manifest pod`, whose pod it writes.
 fn readme_manifest_commands() -> Result<Vec<Vec<String>>> {
-    let text = install_pages()?;
+    let text = install_pages()?.replace("\nsudo vipcast install ", "\nvipcast manifest pod ").replace("\n```", "|");
     let invocations = text.split("\nvipcast ").skip(1);
     Ok(invocations.filter(|rest| rest.starts_with("manifest ")).map(leading_arguments).collect())
 }

@@ -1,5 +1,6 @@
 //! The changes of docs/operate/changes.md to static pods, on two kubeadm nodes that use BGP.
 
+pub(in crate::scenarios::install) mod lifecycle;
 pub(in crate::scenarios::install) mod slips;
 
 use std::net::Ipv4Addr;
@@ -8,12 +9,12 @@ use anyhow::{Context, Result, bail, ensure};
 
 use super::guides::CONTROL_PLANE;
 use super::machines::{PING_INTERVAL, blocks, init_with, start_machines};
-use super::procedures::{self, STATIC_PODS};
+use super::procedures::{self, install};
 use super::{FIRST_NODE, SECOND_NODE};
 use crate::clock;
 use crate::expect::print_timing;
 use crate::host::Host;
-use crate::lab::{NODE_AS, VIP, node_address};
+use crate::lab::{VIP, node_address};
 use crate::parts::apiserver;
 use crate::parts::kubeadm::POD_TIMEOUT;
 use crate::parts::node::{Node, PREFLIGHT};
@@ -42,18 +43,14 @@ pub(crate) fn run(site: &mut Site) -> Result<()> {
     let changes = step("a cluster, and a new node", || Changes::start(site))?;
     let probe = changes.probe(VIP)?;
 
-    step("a pod that is not ready", || without_loss(&probe, || changes.stop_at_follower()))?;
     step("another AS", || changes.change_router_as(site, &router, &probe))?;
     step("a second router", || without_loss(&probe, || changes.add_router(site)))?;
     site.lab.client_via(SECOND_ROUTER.number())?;
     step("a new VIP", || changes.change_vip(&probe))
 }
 
-fn options(addresses: &str, peers: &str) -> String {
-    format!(
-        "--interface lo --address {addresses} --controlplane --bgp --leaderElection --localAS {NODE_AS} \
-         --bgppeers {peers}"
-    )
+fn peer(router: RouterKind) -> String {
+    format!("{}:{}", router.address(), router.asn())
 }
 
 /// The first router with its new AS.
@@ -62,7 +59,7 @@ fn first_peer() -> String {
 }
 
 fn both_peers() -> String {
-    format!("{},{}:{}:x", first_peer(), SECOND_ROUTER.address(), SECOND_ROUTER.asn())
+    format!("{},{}:x", first_peer(), peer(SECOND_ROUTER))
 }
 
 /// The client must lose no ping during `change`.
@@ -79,18 +76,16 @@ fn without_loss(probe: &Probe, change: impl FnOnce() -> Result<()>) -> Result<()
 }
 
 impl Changes {
-    /// The second node gets the first one's manifest before it joins, as a replacement would.
+    /// Runs the README's command on each node, before `kubeadm init` and `kubeadm join`.
     fn start(site: &mut Site) -> Result<Self> {
         let Ok([first, second]) = <[Node; 2]>::try_from(start_machines(site, 2)?) else { bail!("expected two nodes") };
         for machine in [&first, &second] {
-            machine.run("mkdir -p /etc/kubernetes/manifests")?;
+            procedures::expect_exit(machine, &manifest_command(&["pod", "--bgp"], VIP.into())?, 0, "kubeadm init")?;
         }
-        first.run(&manifest_command(&["pod", "--bgp"], VIP.into())?)?;
         let version = "--kubernetes-version $(kubeadm version -o short)";
         let endpoint = format!("--control-plane-endpoint {VIP}:{}", apiserver::PORT);
         let join = init_with(&first, &format!("{version} {endpoint} --upload-certs"))?;
 
-        second.write(MANIFEST, &first.run(&format!("cat {MANIFEST}"))?)?;
         second.run(&format!("{join} {PREFLIGHT}"))?;
         wait::until("the new node to be healthy", POD_TIMEOUT, || {
             first.run("vipcast status --cluster | grep '^n2 .* healthy'")
@@ -113,54 +108,41 @@ impl Changes {
 
     fn change_all(&self, options: &str) -> Result<()> {
         for machine in self.in_order()? {
-            procedures::follow(machine, STATIC_PODS, options)?;
+            install(machine, options)?;
         }
         Ok(())
-    }
-
-    /// `check` does not probe a router that has a session, so only the wait for the new pod finds a wrong AS.
-    fn stop_at_follower(&self) -> Result<()> {
-        let [follower, _] = self.in_order()?;
-        let commands = procedures::commands(STATIC_PODS, &options(&VIP.to_string(), &first_peer()))?;
-        let output = procedures::expect_stop(follower, &commands)?;
-        let is_explained = output.contains("is not ready (state") && output.ends_with("the new pod is not ready\n");
-        ensure!(is_explained, "the procedure has failed for another reason: {output}");
-
-        follower.run(&procedures::rollback()?)?;
-        wait::until("the previous pod to be ready", POD_TIMEOUT, || follower.run("vipcast status --ready")).map(drop)
     }
 
     /// The only router changes first. The VIP must return with the first new pod.
     fn change_router_as(&self, site: &mut Site, router: &Router, probe: &Probe) -> Result<()> {
         let [follower, leader] = self.in_order()?;
-        let options = options(&VIP.to_string(), &first_peer());
+        let options = format!("--bgppeers {}", first_peer());
         let stopped = clock::now();
         router.stop()?;
         site.router(ROUTER, RouterConfig { asn: NEW_AS, ..RouterConfig::new(ROUTER) })?;
 
-        procedures::follow(follower, STATIC_PODS, &options)?;
+        install(follower, &options)?;
         let ready = clock::now();
         let number = if std::ptr::eq(follower, &raw const self.first) { FIRST_NODE } else { SECOND_NODE };
         let returned = probe.wait_reply(number, stopped, TIMEOUT)?;
         print_timing("outage for another AS", probe.longest_gap(stopped, returned)?);
         print_timing("from the first ready pod to the first reply", returned.saturating_sub(ready));
-        without_loss(probe, || procedures::follow(leader, STATIC_PODS, &options).map(drop))
+        without_loss(probe, || install(leader, &options).map(drop))
     }
 
-    /// Without the router's password file, the procedure must stop before it touches the pod.
+    /// Without the router's password file, the command must stop before it touches the pod.
     fn add_router(&self, site: &mut Site) -> Result<()> {
         let nodes = [FIRST_NODE, SECOND_NODE].map(node_address);
         let neighbors = nodes.map(|node| Neighbor { password: Some(PASSWORD.to_owned()), ..Neighbor::new(node) });
         let conf = RouterConfig { neighbors: neighbors.to_vec(), ..RouterConfig::new(SECOND_ROUTER) };
         let router = site.router(SECOND_ROUTER, conf)?;
         let address = SECOND_ROUTER.address().to_string();
-        let options = options(&VIP.to_string(), &both_peers());
+        let options = format!("--bgppeers {}", both_peers());
 
         for machine in self.in_order()? {
             let before = machine.run(&format!("cat {MANIFEST}"))?;
-            let error = procedures::follow(machine, STATIC_PODS, &options).err().context("no password is needed")?;
-            ensure!(error.to_string().contains(&format!("bgp-{address}")), "no output names the file: {error}");
-            ensure!(machine.run(&format!("cat {MANIFEST}"))? == before, "the manifest has changed: {error}");
+            procedures::expect_exit(machine, &format!("vipcast install -y {options}"), 1, &format!("bgp-{address}"))?;
+            ensure!(machine.run(&format!("cat {MANIFEST}"))? == before, "the manifest has changed");
             procedures::store_password(machine, &address, PASSWORD)?;
         }
         self.change_all(&options)?;
@@ -171,7 +153,7 @@ impl Changes {
     fn change_vip(&self, old_probe: &Probe) -> Result<()> {
         self.add_to_certificates()?;
         self.wait_for_api(VIP)?;
-        without_loss(old_probe, || self.change_all(&options(&format!("{VIP},{NEW_VIP}"), &both_peers())))?;
+        without_loss(old_probe, || self.change_all(&format!("--address {VIP},{NEW_VIP}")))?;
         let new_probe = self.probe(NEW_VIP)?;
         self.wait_for_api(NEW_VIP)?;
 
@@ -185,7 +167,7 @@ impl Changes {
             self.first.run(&format!("{get} | grep -F {VIP}: && {get} | sed {replace} | kubectl replace -f -"))?;
         }
 
-        without_loss(&new_probe, || self.change_all(&options(&NEW_VIP.to_string(), &both_peers())))?;
+        without_loss(&new_probe, || self.change_all(&format!("--address {NEW_VIP}")))?;
         self.wait_for_api(NEW_VIP)?;
         ensure!(self.request(VIP).is_err(), "the old VIP still answers");
         // Only a kubelet that reaches the API can publish its new static pod.

@@ -26,7 +26,7 @@ pub(super) const CURRENT_IMAGE: &str = "docker.io/library/vipcast:0.1.0";
 /// The same image, as the chart and `manifest` name it.
 pub(super) const DEFAULT_IMAGE: &str = "vipcast:0.1.0";
 /// The image to upgrade to. The guides write `NEW` for the next version, which happens to be a valid tag.
-const NEW_IMAGE: &str = "docker.io/library/vipcast:NEW";
+pub(super) const NEW_IMAGE: &str = "docker.io/library/vipcast:NEW";
 /// Debian builds Prometheus without this mechanism, so a file of targets takes its place.
 const POD_DISCOVERY: &str = "kubernetes_sd_configs: [{role: pod, namespaces: {names: [kube-system]}}]";
 /// A jq filter that gives a list of pods the labels of that mechanism.
@@ -78,7 +78,7 @@ pub(super) fn roll_back(node: &Node, section: &str, workload: &str, image: &str)
     wait_for_image(node, workload, image)
 }
 
-fn wait_for_image(node: &Node, workload: &str, image: &str) -> Result<()> {
+pub(super) fn wait_for_image(node: &Node, workload: &str, image: &str) -> Result<()> {
     // One line for each pod, with its name, image and readiness.
     let format = concat!(
         "{range .items[*]}",

@@ -1,13 +1,12 @@
 //! Runs the commands of docs/install/from-kube-vip.md on manifests that always pull their image. The node has vipcast's
 //! image, but no registry.
 
-use anyhow::{Result, bail, ensure};
+use anyhow::{Result, ensure};
 
 use super::guides::{self, UNINSTALL};
-use super::machines::blocks;
+use super::procedures::{self, STATIC_PODS, expect_exit};
 use crate::parts::kubeadm::POD_TIMEOUT;
 use crate::parts::node::Node;
-use crate::parts::readme::manifest_command;
 use crate::{lan, wait};
 
 pub(super) const PAGE: &str = "docs/install/from-kube-vip.md";
@@ -28,34 +27,22 @@ pub(super) fn daemon_set(machine: &Node, manifest: &str) -> Result<()> {
     guides::follow(machine, PAGE, "DaemonSet").map(drop)
 }
 
-/// Migrates a static pod, regenerates its manifest, and removes it.
+/// Migrates a static pod, and removes it.
 pub(super) fn static_pod(machine: &Node) -> Result<()> {
-    let install = manifest_command(&["pod", "--arp"], lan::vip())?;
-    machine.run(&format!("vipcast() {{ command vipcast \"$@\" | {AS_KUBE_VIP}; }}\n{install}"))?;
-    let [_, replace_image, _, regenerate, install] = &blocks(PAGE, "Static pods", "sh")?[..] else {
-        bail!("unexpected code blocks in {PAGE}")
-    };
-    let elect = r#"sed -i 's/^\( *\)env:$/&\n\1- name: svc_election\n\1  value: "true"/'"#;
-    machine.run(&format!("{elect} {MANIFEST}; ! {{\n{replace_image}\n}}"))?;
+    let generate = format!("vipcast manifest pod --address {} --arp --leaderElection --image kube-vip", lan::vip());
+    let elect = r#"sed 's/^\( *\)env:$/&\n\1- name: svc_election\n\1  value: "true"/'"#;
+    machine.run(&format!("{generate} | {AS_KUBE_VIP} | {elect} >vip.yaml && mv vip.yaml {MANIFEST}"))?;
+    expect_exit(machine, &procedures::command(PAGE, STATIC_PODS)?, 1, "svc_election")?;
     machine.run(&format!("sed -i '/svc_election/{{n;s/true/false/}}' {MANIFEST}"))?;
-    machine.run(replace_image)?;
+    replace_image(machine)?;
     wait_until_ready(machine)?;
-
-    // The generator's default would be the image's short name.
-    machine.run(&regenerate.replace("NODE", "n1"))?;
-    let old_pod = pod_uid(machine)?;
-    machine.run(install)?;
-    machine.run(&format!("grep -F {} {MANIFEST}", guides::CURRENT_IMAGE))?;
-    wait::until("the kubelet to replace the pod", POD_TIMEOUT, || {
-        ensure!(pod_uid(machine)? != old_pod, "it has not");
-        Ok(())
-    })?;
-    wait_until_ready(machine)?;
-    guides::follow(machine, UNINSTALL, "Static pods").map(drop)
+    guides::follow(machine, UNINSTALL, STATIC_PODS).map(drop)
 }
 
-fn pod_uid(machine: &Node) -> Result<String> {
-    machine.run("kubectl -n kube-system get pod kube-vip-n1 -o jsonpath={.metadata.uid}")
+/// Runs the guide's command for a static pod.
+pub(super) fn replace_image(machine: &Node) -> Result<()> {
+    let command = format!("{} --yes", procedures::command(PAGE, STATIC_PODS)?);
+    expect_exit(machine, &command, 0, &format!("+ image: {}", guides::CURRENT_IMAGE)).map(drop)
 }
 
 fn wait_until_ready(machine: &Node) -> Result<()> {

@@ -4,6 +4,7 @@ use anyhow::{Context, Result, bail, ensure};
 
 use super::machines::blocks;
 use crate::parts::node::Node;
+use crate::support::markdown;
 
 pub(super) const CHANGES: &str = "docs/operate/changes.md";
 pub(super) const STATIC_PODS: &str = "Static pods";
@@ -19,10 +20,36 @@ pub(super) fn commands(procedure: &str, options: &str) -> Result<String> {
     Ok(format!("set +e; exec 2>&1\n{}\n{apply}", prepare.replace("OPTIONS", options)))
 }
 
-/// The block that rolls a static pod back.
-pub(super) fn rollback() -> Result<String> {
-    let [_, _, rollback] = &blocks(CHANGES, STATIC_PODS, "sh")?[..] else { bail!("expected three blocks") };
-    Ok(rollback.clone())
+/// The first `vipcast install` command of a section.
+pub(super) fn command(page: &str, section: &str) -> Result<String> {
+    let block = blocks(page, section, "sh")?.into_iter().find(|block| block.contains("sudo vipcast install"));
+    Ok(block.with_context(|| format!("{section:?} of {page} does not install"))?.trim().to_owned())
+}
+
+/// Changes the static pod with the documented command, and returns its output.
+pub(super) fn install(node: &Node, options: &str) -> Result<String> {
+    let command = command(CHANGES, STATIC_PODS)?.replace("OPTIONS", options);
+    expect_exit(node, &format!("{command} --yes"), 0, "installed /etc/kubernetes/manifests/")
+}
+
+/// Rolls the static pod back as a page does.
+pub(super) fn roll_back(node: &Node, page: &str) -> Result<()> {
+    let command = markdown::way_back(page, STATIC_PODS)?;
+    expect_exit(node, &format!("{command} --yes"), 0, "rolled back").map(drop)
+}
+
+/// Runs a command, which must print `text` and exit with `code`. Returns its output.
+pub(super) fn expect_exit(node: &Node, command: &str, code: u8, text: &str) -> Result<String> {
+    let output = node.run(&format!("set +e; ({command}) 2>&1; echo \"exit code $?\""))?;
+    println!("$ {command}\n{output}");
+    let is_expected = output.contains(text) && output.ends_with(&format!("exit code {code}\n"));
+    ensure!(is_expected, "expected {text:?} and the exit code {code} from {command}, but got:\n{output}");
+    Ok(output)
+}
+
+/// Runs `command` at a terminal, at which the user types `line` and Enter. It must have no single quotes.
+pub(super) fn at_terminal(line: &str, command: &str) -> String {
+    typing(line, &format!("script -qec '{command}' /dev/null"))
 }
 
 /// Runs commands that must fail, and returns their output. Unlike an error, that does not quote the commands.

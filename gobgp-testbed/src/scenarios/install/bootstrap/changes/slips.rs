@@ -4,22 +4,20 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 
-use super::{Changes, MANIFEST, SECOND_ROUTER, options, without_loss};
-use crate::clock;
+use super::{Changes, MANIFEST, SECOND_ROUTER, peer, without_loss};
 use crate::lab::{VIP, node_address};
-use crate::parts::kubeadm::POD_TIMEOUT;
 use crate::parts::node::Node;
 use crate::parts::probe::Probe;
 use crate::parts::readme::ROUTER;
 use crate::parts::router::{Router, RouterConfig, RouterKind};
 use crate::scenarios::install::bootstrap::bgp_examples::usual_config;
 use crate::scenarios::install::bootstrap::machines::blocks;
-use crate::scenarios::install::bootstrap::procedures::{self, CHANGES, STATIC_PODS};
+use crate::scenarios::install::bootstrap::procedures::{self, CHANGES, expect_exit};
 use crate::scenarios::install::bootstrap::{FIRST_NODE, SECOND_NODE};
 use crate::site::{PREFIX, Site, step};
 use crate::wait::{self, TIMEOUT};
 
-const BACKUP: &str = "/etc/kubernetes/kube-vip.yaml.old";
+const BACKUP: &str = "/etc/kubernetes/vipcast-backups/previous/kube-vip.yaml";
 /// The VIP without its last digit.
 const TYPO: &str = "10.88.0.4";
 /// The range that the documented filter accepts, and one without the VIP.
@@ -38,15 +36,11 @@ pub(crate) fn run(site: &mut Site) -> Result<()> {
     // The backups name only the old router, so from here on a rollback of both nodes would lose the VIP.
     step("the old router goes", || without_loss(&probe, || retire(site, &old_router)))?;
     step("a rollback after an early stop", || without_loss(&probe, || roll_back_after_stop(&changes)))?;
-    step("repeated steps", || without_loss(&probe, || repeat_steps(&changes)))
+    step("a repeated command", || without_loss(&probe, || repeat_command(&changes)))
 }
 
-fn peer(router: RouterKind) -> String {
-    format!("{}:{}", router.address(), router.asn())
-}
-
-fn with_both_routers(address: &str) -> String {
-    options(address, &format!("{},{}", peer(ROUTER), peer(SECOND_ROUTER)))
+fn both_routers() -> String {
+    format!("--bgppeers {},{}", peer(ROUTER), peer(SECOND_ROUTER))
 }
 
 /// The manifest and its backup.
@@ -56,11 +50,10 @@ fn files(node: &Node) -> Result<String> {
 
 /// The operator goes through all nodes whatever they print, so the client's pings are judged first.
 fn lose_a_digit(changes: &Changes, probe: &Probe) -> Result<()> {
-    let commands = procedures::commands(STATIC_PODS, &options(TYPO, &peer(ROUTER)))?;
     let mut outputs = Vec::new();
     without_loss(probe, || {
         for node in changes.in_order()? {
-            outputs.push(node.run(&format!("{commands}\ntrue"))?);
+            outputs.push(node.run(&format!("vipcast install --yes --address {TYPO} 2>&1 || echo failed"))?);
         }
         changes.client.exec("ping", &["-c1", "-W5", &VIP.to_string()]).context("the client has lost the VIP").map(drop)
     })?;
@@ -68,8 +61,8 @@ fn lose_a_digit(changes: &Changes, probe: &Probe) -> Result<()> {
     for output in outputs {
         println!("{output}");
         let is_error = |line: &str| line.starts_with("ERROR") && line.contains(&format!("endpoint {VIP}"));
-        let is_explained = output.lines().any(is_error) && output.ends_with("step 1 has prepared no change\n");
-        ensure!(is_explained, "the procedure has stopped for another reason: {output}");
+        let is_explained = output.lines().any(is_error) && output.ends_with("failed\n");
+        ensure!(is_explained, "the command has stopped for another reason: {output}");
     }
     Ok(())
 }
@@ -81,7 +74,7 @@ fn add_filtering_router(site: &mut Site, changes: &Changes) -> Result<()> {
     let router = site.router(SECOND_ROUTER, RouterConfig { text: Some(text), ..RouterConfig::new(SECOND_ROUTER) })?;
     // Other tools write the image in quotes, which are not part of its name.
     changes.first.run(&format!(r#"sed -i 's/image: \(.*\)/image: "\1"/' {MANIFEST}"#))?;
-    changes.change_all(&with_both_routers(&VIP.to_string()))?;
+    changes.change_all(&both_routers())?;
     for number in [FIRST_NODE, SECOND_NODE] {
         router.wait_established(node_address(number), TIMEOUT)?;
     }
@@ -134,57 +127,36 @@ fn retire(site: &Site, old_router: &Router) -> Result<()> {
     Ok(())
 }
 
-/// Step 1 stops at an invalid option, and step 2 at a missing password. The rollback must then ask, and Enter
-/// must leave the pod alone.
+/// One command stops at an invalid option, and one at a missing password. A rollback would then undo the change before
+/// them, and must stop even if the operator confirms it.
 fn roll_back_after_stop(changes: &Changes) -> Result<()> {
-    let without_password = format!("{}:x", peer(SECOND_ROUTER));
-    let password_file = format!("bgp-{}': No such file", SECOND_ROUTER.address());
-    let stops = [
-        ("OPTIONS".to_owned(), "step 1 has prepared no change"),
-        (options(&VIP.to_string(), &without_password), password_file.as_str()),
-    ];
+    let without_password = format!("--bgppeers {}:x", peer(SECOND_ROUTER));
+    let password_file = format!("bgp-{} does not exist", SECOND_ROUTER.address());
     for node in changes.in_order()? {
         let before = files(node)?;
-        for (options, reason) in &stops {
-            let output = procedures::expect_stop(node, &procedures::commands(STATIC_PODS, options)?)?;
-            ensure!(output.contains(reason), "the procedure has stopped for another reason: {output}");
-            // Whether `cp` fails after an answer other than yes depends on its version.
-            let output = node.run(&procedures::typing("", &format!("set +e; {}true", procedures::rollback()?)))?;
-            let is_explained = output.starts_with("the pod is not from your last") && output.contains("bgp_peers");
-            ensure!(is_explained, "the rollback has printed {output}");
+        for (options, reason) in [("OPTIONS", "unexpected argument"), (&without_password, &password_file)] {
+            expect_exit(node, &format!("vipcast install --yes {options}"), 1, reason)?;
+            expect_exit(node, "vipcast install --rollback --yes", 1, "a preflight check has failed")?;
             ensure!(files(node)? == before, "the manifest or its backup has changed");
         }
     }
     Ok(())
 }
 
-/// The steps end at once and keep the backup, so that the rollback still undoes the change.
-fn repeat_steps(changes: &Changes) -> Result<()> {
-    let commands = procedures::commands(STATIC_PODS, &with_both_routers(&VIP.to_string()))?;
+/// A repeat keeps the backup, so that the rollback still undoes the change. Even a forced one leaves a working pod.
+fn repeat_command(changes: &Changes) -> Result<()> {
     let [follower, leader] = changes.in_order()?;
     for node in [follower, leader] {
         let before = files(node)?;
-        let started = clock::now();
-        // Neither another procedure's file nor `noclobber` may matter.
-        let output = procedures::expect_stop(node, &format!("echo stale >new.yaml; set -C\n{commands}"))?;
-        ensure!(output.ends_with("nothing changes\nstep 1 has prepared no change\n"), "the output is {output}");
-        ensure!(clock::since(started) < POD_TIMEOUT, "the steps have waited for a new pod");
+        expect_exit(node, &format!("vipcast install --detailed-exitcode {}", both_routers()), 0, "nothing changes")?;
         ensure!(files(node)? == before, "the manifest or its backup has changed");
     }
 
-    let backup = follower.run(&format!("cat {BACKUP}"))?;
-    let installed = follower.run(&format!("cat {MANIFEST}"))?;
-    follower.run(&procedures::rollback()?)?;
-    ensure!(follower.run(&format!("cat {MANIFEST}"))? == backup, "the rollback has not restored the backup");
-
-    // After a later attempt that has stopped, the operator can still confirm the rollback.
-    follower.write(MANIFEST, installed.trim_end())?;
-    procedures::expect_stop(follower, &procedures::commands(STATIC_PODS, "OPTIONS")?)?;
-    follower.run(&procedures::typing("y", &format!("set +e; {}", procedures::rollback()?)))?;
-    ensure!(follower.run(&format!("cat {MANIFEST}"))? == backup, "the confirmed rollback has not restored the backup");
-    wait::until("the pod without the new router", POD_TIMEOUT, || {
-        let status = follower.run("vipcast status --json")?;
-        ensure!(!status.contains(&format!("{}:179", SECOND_ROUTER.address())), "the status is {status}");
-        Ok(())
-    })
+    let before = files(follower)?;
+    let rollback = "vipcast install --rollback --force --timeout 15";
+    let removed_router = format!("- bgp_peers: {},{}", peer(ROUTER), peer(SECOND_ROUTER));
+    expect_exit(follower, &procedures::at_terminal("", rollback), 1, &removed_router)?;
+    expect_exit(follower, &procedures::at_terminal("y", rollback), 1, "passwords are restored")?;
+    ensure!(files(follower)? == before, "the manifest or its backup has changed");
+    follower.run("vipcast status --ready").map(drop)
 }
