@@ -81,6 +81,10 @@ pub struct HostState {
     pub addresses: Set<IpAddr>,
     /// Addresses that another program may have added as VIPs.
     pub floating: Set<IpAddr>,
+    /// The host addresses that the administrator has put on `lo` or a dummy interface.
+    pub loopback: Set<IpAddr>,
+    /// The addresses in `--address` that no other process or host announces.
+    pub vacant_vips: Set<IpAddr>,
     /// The VIPs that this process has bound.
     pub bound: Set<Vip>,
     /// The BGP peers.

@@ -16,7 +16,7 @@ use crate::dataplane::effects::{Effects, Reporter};
 use crate::dataplane::locator::Locator;
 use crate::dataplane::{connections, egress, firewall, flush, vlan};
 use crate::inputs::follow::{lan_interface, new_cache, run_reconciler};
-use crate::inputs::host::{HostWatch, Prober};
+use crate::inputs::host::{HostWatch, Prober, VacancyWatch};
 use crate::inputs::reservations::{self, services_lease};
 use crate::ipam::ledger::PoolErrors;
 use crate::ipam::source::{PoolSource, watch_pool};
@@ -25,6 +25,7 @@ use crate::metallb;
 use crate::placement::proxy::DataPlane;
 use crate::placement::{Channels, PlacementSetup, owners};
 use crate::pools::config_map::Pool;
+use crate::reconcile::admission::ClusterReserved;
 use crate::reconcile::{DesiredServices, HostState, Reconciled};
 use crate::report::events::DiagnosisInputs;
 use crate::report::neighbours::watch_neighbours;
@@ -32,6 +33,7 @@ use crate::report::reported_vips;
 use crate::writer::ServiceWriter;
 use crate::writer::reporting::Reporting;
 use vipcast_base::findings::Findings;
+use vipcast_base::keyed::Set;
 use vipcast_base::observed::AnnouncerState;
 use vipcast_base::peer::{DeclaredPeer, PeerProblems};
 use vipcast_base::vip::{Facts, Nodes, ObjectName};
@@ -327,6 +329,7 @@ impl Controller<'_> {
             links: self.inputs.links.clone(),
             peers: self.inputs.sessions.clone(),
             vips: self.inputs.vips.clone(),
+            vacant_vips: self.watch_vacancy(tasks, &cluster, placements),
             cluster,
             probes,
             kube_vip_masks: self.config.kube_vip_masks.clone(),
@@ -340,6 +343,28 @@ impl Controller<'_> {
         cache.interfaces.default_lan = lan_interface(self.config, self.interface);
         tasks.spawn("Service watch", run_reconciler(cache, self.api.clone(), host, links, pool, reconciled_tx));
         reconciled
+    }
+
+    /// Starts the probes of the addresses that `--address` names for another process, if there are any.
+    fn watch_vacancy(
+        &self,
+        tasks: &mut Tasks,
+        cluster: &publish::Receiver<Option<ClusterReserved>>,
+        placements: &publish::Receiver<Placements>,
+    ) -> publish::Receiver<Option<Set<IpAddr>>> {
+        if self.services.reserved.is_empty() {
+            return publish::constant(Some(Set::new()));
+        }
+        let watch = VacancyWatch {
+            addresses: self.services.reserved.clone(),
+            port: self.config.api_port,
+            cluster: cluster.clone(),
+            placements: placements.clone(),
+            announcer: self.inputs.bindings.clone(),
+        };
+        let (vacant_tx, vacant) = publish::channel(None);
+        tasks.spawn("VIP vacancy", watch.run(vacant_tx));
+        vacant
     }
 
     /// Whether the status waits for a conflict probe. With MetalLB's objects it is the record of the allocation.

@@ -356,10 +356,9 @@ pub(crate) fn new_cache(config: &Config, services: &ServicesConfig) -> ServiceCa
     if config.metallb_namespace.is_some() {
         cache.use_pool_objects();
     }
-    if config.shares_control_plane_vip {
-        let ports = config.balancers.iter().map(|balancer| balancer.port).chain([config.api_port]);
-        cache.admission.control_plane_ports = Some(ports.collect());
-    }
+    let ports = config.balancers.iter().map(|balancer| balancer.port).chain([config.api_port]);
+    cache.admission.control_plane_ports = ports.collect();
+    cache.admission.shares_control_plane_vip = config.shares_control_plane_vip;
     cache
 }
 

@@ -4,6 +4,7 @@
 //! node is about to announce.
 
 mod prober;
+mod vacancy;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -11,9 +12,10 @@ use std::time::Duration;
 
 pub(crate) use self::prober::Prober;
 use self::prober::Probes;
+pub(crate) use self::vacancy::VacancyWatch;
 use crate::reconcile::admission::ClusterReserved;
 use crate::reconcile::{HostState, ReservedBy};
-use vipcast_base::keyed::Map;
+use vipcast_base::keyed::{Map, Set};
 use vipcast_base::observed::{AnnouncerState, BindFailure};
 use vipcast_base::schedule::Schedule;
 use vipcast_base::time::Instant;
@@ -43,6 +45,7 @@ pub(crate) struct HostWatch {
     pub(crate) vips: publish::Receiver<Vec<IpAddr>>,
     pub(crate) cluster: publish::Receiver<Option<ClusterReserved>>,
     pub(crate) probes: publish::Receiver<Probes>,
+    pub(crate) vacant_vips: publish::Receiver<Option<Set<IpAddr>>>,
     pub(crate) kube_vip_masks: KubeVipMasks,
 }
 
@@ -91,6 +94,10 @@ impl HostWatch {
                     self.read_nodes(&mut state);
                     result
                 }
+                Ok(()) = self.vacant_vips.changed() => {
+                    self.read_nodes(&mut state);
+                    Ok(())
+                }
                 // Only ARP mode has a prober.
                 Ok(()) = self.probes.changed() => Ok(()),
                 result = self.announcer.changed() => result,
@@ -113,15 +120,19 @@ impl HostWatch {
         state.floating = links.values().filter(|link| !link.is_for_ipvs()).flat_map(Link::floating).collect();
         // These look like VIPs too, and the same evidence decides whether they are.
         state.floating.extend(links.values().flat_map(|link| link.kube_vip_service_leftovers(&self.kube_vip_masks)));
+        state.loopback = links.values().flat_map(Link::loopback_addresses).collect();
         state.interfaces = links.values().flat_map(Link::names).cloned().collect();
         self.read_ipvs(state);
     }
 
     fn read_nodes(&mut self, state: &mut HostState) {
         let nodes = self.nodes.get_and_update();
-        // Reconciliation waits for the Nodes, and so for this list too.
-        let Some(cluster) = Option::clone(&self.cluster.get_and_update()) else { return };
+        let cluster = Option::clone(&self.cluster.get_and_update());
+        let vacant_vips = Option::clone(&self.vacant_vips.get_and_update());
+        // Reconciliation waits for the Nodes, and so for these lists too.
+        let (Some(cluster), Some(vacant_vips)) = (cluster, vacant_vips) else { return };
         state.cluster = cluster;
+        state.vacant_vips = vacant_vips;
         state.nodes = Option::as_ref(&nodes).map(|nodes| nodes.values().flatten().copied().collect());
         self.read_ipvs(state);
     }

@@ -25,6 +25,7 @@ use crate::reconcile::admission::{ClusterNetwork, ClusterReserved};
 use crate::writer::service_api::REQUEST_TIMEOUT;
 use vipcast_base::call::CallError;
 use vipcast_base::inventory::Inventory;
+use vipcast_base::keyed::Set;
 use vipcast_base::time::LogThrottle;
 use vipcast_base::vip::ObjectName;
 use vipcast_host::net::{GatewayCache, Link, Links, is_routable};
@@ -44,6 +45,8 @@ use vipcast_settings::{Config, LeaseConfig, ServicesConfig};
 
 /// The label of these Leases, and the annotation with their [`HostRecord`].
 const RESERVED: &str = "vipcast.io/reserved";
+/// Follows the election's name in the name of such a Lease. A dot and the node's name follow it.
+const NAME_SUFFIX: &str = "-reserved";
 /// Where static pods have their Leases. Other namespaces are not watched, because tenants can create Leases too.
 const STATIC_POD_NAMESPACE: &str = "kube-system";
 const RENEW_INTERVAL: Duration = Duration::from_secs(3600);
@@ -61,6 +64,9 @@ struct HostRecord {
     addresses: BTreeSet<IpAddr>,
     /// Host addresses beside a regular one, such as a provider's floating IP.
     floating: BTreeSet<IpAddr>,
+    /// Those of `addresses` that are host addresses on `lo` or a dummy interface.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    loopback: BTreeSet<IpAddr>,
     subnets: BTreeSet<(IpAddr, u8)>,
     routers: BTreeSet<IpAddr>,
     control_plane: BTreeSet<IpAddr>,
@@ -80,10 +86,12 @@ impl HostRecord {
         let links = links.values().filter(|link| !link.is_for_ipvs());
         let floating: BTreeSet<IpAddr> = links.clone().flat_map(Link::floating).collect();
         let own: BTreeSet<IpAddr> = links.clone().flat_map(Link::own).filter(is_routable).collect();
+        let loopback = links.clone().flat_map(Link::loopback_addresses).take(MAX_ITEMS).collect();
         let subnets = links.flat_map(Link::subnet_addresses);
         Self {
             addresses: own.difference(&floating).copied().take(MAX_ITEMS).collect(),
             floating: own.intersection(&floating).copied().take(MAX_ITEMS).collect(),
+            loopback,
             subnets: subnets.map(|subnet| (subnet.network(), subnet.prefix())).take(MAX_ITEMS).collect(),
             ipvs,
             ..Self::default()
@@ -93,7 +101,7 @@ impl HostRecord {
 
 /// The Lease with the record of the process that takes part in `election` on this node.
 pub(crate) fn lease_name(election: &LeaseConfig, node: &str) -> ObjectName {
-    ObjectName::new(&election.namespace, &candidate_lease(&format!("{}-reserved", election.name), node))
+    ObjectName::new(&election.namespace, &candidate_lease(&format!("{}{NAME_SUFFIX}", election.name), node))
 }
 
 /// The status key in a Lease, and the addresses of its host.
@@ -199,7 +207,7 @@ resource!(ServiceCidr, ClusterResourceScope, "ServiceCIDR", "networking.k8s.io",
 
 /// What one watched object adds to the list.
 enum Entry {
-    Host { record: HostRecord, renewed: Timestamp },
+    Host { node: String, record: HostRecord, renewed: Timestamp },
     ServiceNetworks(Vec<IpNetwork>),
 }
 
@@ -208,7 +216,9 @@ impl Entry {
     fn of_lease(lease: Lease) -> (String, Self) {
         let record = HostRecord::of_lease(&lease);
         let renewed = lease.spec.and_then(|spec| spec.renew_time).map_or(Timestamp::UNIX_EPOCH, |time| time.0);
-        (lease.metadata.name.unwrap_or_default(), Self::Host { record: record.unwrap_or_default(), renewed })
+        let name = lease.metadata.name.unwrap_or_default();
+        let node = name.split_once(&format!("{NAME_SUFFIX}.")).map(|(_, node)| node).unwrap_or_default().to_owned();
+        (name, Self::Host { node, record: record.unwrap_or_default(), renewed })
     }
 
     fn of_service_cidr(ServiceCidr { metadata, spec }: ServiceCidr) -> (String, Self) {
@@ -305,13 +315,15 @@ fn apply(entries: &mut Entries, update: Option<WatchUpdate<(String, Entry)>>) {
 fn merge<'a>(entries: impl Iterator<Item = &'a Entry>, now: Timestamp) -> ClusterReserved {
     let mut cluster = ClusterReserved::default();
     let mut all = HostRecord::default();
+    let mut hosts = Vec::new();
     for entry in entries {
         match entry {
             Entry::ServiceNetworks(networks) => {
                 cluster.networks.extend(networks.iter().map(|network| (*network, ClusterNetwork::Services)));
             }
             Entry::Host { renewed, .. } if now.duration_since(*renewed) > LIFETIME => {}
-            Entry::Host { record, .. } => {
+            Entry::Host { node, record, .. } => {
+                hosts.push((node.as_str(), record));
                 cluster.has_ipvs |= record.ipvs;
                 all.addresses.extend(&record.addresses);
                 all.floating.extend(&record.floating);
@@ -324,11 +336,29 @@ fn merge<'a>(entries: impl Iterator<Item = &'a Entry>, now: Timestamp) -> Cluste
 
     cluster.subnets = all.subnets.iter().filter_map(|(ip, length)| IpNetwork::new(*ip, *length).ok()).collect();
     cluster.floating = all.floating.difference(&all.addresses).copied().collect();
+    cluster.shared_loopback = shared_loopback(&hosts);
     // Of several reasons, the last applies.
     cluster.addresses.extend(all.addresses.union(&all.floating).map(|address| (*address, ReservedBy::Node)));
     cluster.addresses.extend(all.routers.iter().map(|address| (*address, ReservedBy::Router)));
     cluster.addresses.extend(all.control_plane.iter().map(|address| (*address, ReservedBy::ControlPlane)));
     cluster
+}
+
+/// The loopback addresses that several nodes have, or the only one. A node can have one record per process.
+fn shared_loopback(hosts: &[(&str, &HostRecord)]) -> Set<IpAddr> {
+    let is_alone = hosts.iter().map(|(node, _)| node).collect::<BTreeSet<_>>().len() == 1;
+    let mut nodes_by_address = BTreeMap::<IpAddr, BTreeSet<&str>>::new();
+    for &(node, record) in hosts {
+        for address in &record.loopback {
+            nodes_by_address.entry(*address).or_default().insert(node);
+        }
+    }
+    // A node may have the address in another form, or run a release that would refuse it.
+    for address in hosts.iter().flat_map(|(_, record)| record.addresses.difference(&record.loopback)) {
+        nodes_by_address.remove(address);
+    }
+    nodes_by_address.retain(|_, nodes| is_alone || nodes.len() > 1);
+    nodes_by_address.into_keys().collect()
 }
 
 /// The Services lease. Member Leases are named after it, even if no election uses it.
@@ -350,6 +380,25 @@ fn default_lease() -> LeaseConfig {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_loopback_address_is_shared_unless_it_tells_one_node_from_the_others() {
+        const ON_LOOPBACK: &str = r#"{"addresses": ["10.0.0.1"], "loopback": ["10.0.0.1"]}"#;
+        const REGULAR: &str = r#"{"addresses": ["10.0.0.1"]}"#;
+        let is_shared = |records: &[(&str, &str)]| {
+            let leases = records.iter().map(|(name, record)| {
+                let metadata = serde_json::json!({"name": name, "annotations": {RESERVED: record}});
+                serde_json::from_value(serde_json::json!({"metadata": metadata})).unwrap()
+            });
+            let entries: Entries = leases.map(Entry::of_lease).collect();
+            !merge(entries.values(), Timestamp::UNIX_EPOCH).shared_loopback.is_empty()
+        };
+        let [n1, n2] = [("a-reserved.n1", ON_LOOPBACK), ("a-reserved.n2", ON_LOOPBACK)];
+        assert!(is_shared(&[n1]));
+        assert!(is_shared(&[n1, n2, ("a-reserved.n3", "{}")]));
+        assert!(!is_shared(&[n1, ("b-reserved.n1", ON_LOOPBACK), ("a-reserved.n3", "{}")]));
+        assert!(!is_shared(&[n1, n2, ("a-reserved.n3", REGULAR)]));
+    }
 
     #[test]
     fn the_list_leaves_out_damaged_and_expired_records() {

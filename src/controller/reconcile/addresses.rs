@@ -233,21 +233,27 @@ impl ServiceCache {
         let phrase = self
             .admission
             .refusal(service.name, service.request, address)
-            .or_else(|| self.reservation_refusal(reserved_by?, service.request))
+            .or_else(|| self.reservation_refusal(reserved_by?, service.request, address))
             .or_else(|| self.reserved().network_refusal(service.name, address))
             .or_else(|| occupants.refusal(service, address, self.config.election))
             .or_else(|| self.guest_refusal(service, address, &occupants.holders));
         // Strict mode comes last, because the command in its message removes no other obstacle.
         let Some(phrase) = phrase else { return self.boundary_refusal(service, address, occupants) };
         let copy_remedy = if reserved_by.is_none() { self.copy_remedy(service) } else { None };
-        let remedy = copy_remedy.unwrap_or_else(|| self.admission.remedy(reserved_by, service.request).to_owned());
+        let remedy =
+            copy_remedy.unwrap_or_else(|| self.admission.remedy(reserved_by, service.request, address).to_owned());
         Some(Message::new(format!("{address} {phrase}"), remedy))
     }
 
     /// Why a Service cannot use a reserved address, as a phrase that follows the address.
-    fn reservation_refusal(&self, reserved_by: ReservedBy, request: &ServiceRequest) -> Option<String> {
+    fn reservation_refusal(
+        &self,
+        reserved_by: ReservedBy,
+        request: &ServiceRequest,
+        address: IpAddr,
+    ) -> Option<String> {
         if reserved_by == ReservedBy::ControlPlane {
-            return self.admission.control_plane_refusal(request);
+            return self.admission.control_plane_refusal(request, address);
         }
         Some(reserved_by.phrase().to_owned())
     }

@@ -3,7 +3,7 @@
 //! A *refusal* is the reason why it may not, worded to follow the address in an Event. There are two sets of rules:
 //!
 //! - Addresses that would break the LAN or another load balancer are always refused.
-//! - A control-plane VIP may be shared only if that is enabled, and on other ports.
+//! - A control-plane VIP may be shared only on other ports, and by a new Service only if that is enabled.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -14,6 +14,7 @@ use super::ReservedBy;
 use super::sharing::shown_to;
 use crate::index::AddressIndex;
 use crate::pools::config_map::Pool;
+use crate::request::evidence::Mark;
 use crate::request::{ServiceObject, ServiceRequest, TCP};
 use vipcast_base::annotations::SHARE_WITH;
 use vipcast_base::keyed::{Map, Set};
@@ -31,6 +32,8 @@ pub struct ClusterReserved {
     pub(crate) addresses: Map<IpAddr, ReservedBy>,
     /// The addresses of nodes that look like a provider's floating IP.
     pub(crate) floating: Set<IpAddr>,
+    /// The addresses on `lo` or a dummy interface that identify no single node, because several or all have them.
+    pub(crate) shared_loopback: Set<IpAddr>,
     pub(crate) networks: Map<IpNetwork, ClusterNetwork>,
     /// The subnets that any node is attached to.
     pub(crate) subnets: Set<IpNetwork>,
@@ -54,8 +57,10 @@ pub(crate) enum ClusterNetwork {
 pub(crate) struct Admission {
     /// The subnets that this host is attached to.
     pub(crate) subnets: BTreeSet<IpNetwork>,
-    /// The TCP ports in use on the control-plane VIPs, if Services may use the others.
-    pub(crate) control_plane_ports: Option<BTreeSet<u16>>,
+    /// The TCP ports in use on the control-plane VIPs.
+    pub(crate) control_plane_ports: BTreeSet<u16>,
+    /// Whether a new Service may use the other ports.
+    pub(crate) shares_control_plane_vip: bool,
     /// Whether a new address has to pass a conflict probe before it appears in a status.
     pub(crate) probes_lan: bool,
     /// The pool ConfigMap, which enables strict mode.
@@ -127,21 +132,32 @@ impl Admission {
         listed(allowed).any(|entry| entry == namespace || entry == "*")
     }
 
-    /// Why a Service cannot share a control-plane VIP, as a phrase that follows the address.
-    pub(crate) fn control_plane_refusal(&self, request: &ServiceRequest) -> Option<String> {
-        let Some(used_ports) = &self.control_plane_ports else { return Some("is a control-plane VIP".to_owned()) };
-        if request.is_local {
+    /// Why a Service cannot share a control-plane VIP, as a phrase that follows the address. kube-vip has no such
+    /// rules, so only the ports count for a Service that has the VIP in its status.
+    pub(crate) fn control_plane_refusal(&self, request: &ServiceRequest, address: IpAddr) -> Option<String> {
+        let is_new = !has_vip(request, address);
+        if is_new && !self.shares_control_plane_vip {
+            return Some("is a control-plane VIP".to_owned());
+        }
+        if is_new && request.is_local {
             return Some(
                 "is a control-plane VIP, which cannot follow the pods of externalTrafficPolicy Local".to_owned(),
             );
         }
+        let used_ports = &self.control_plane_ports;
         let port = request.ports.iter().find(|port| port.protocol == TCP && used_ports.contains(&port.port))?;
         Some(format!("is a control-plane VIP that already uses port {}/TCP", port.port))
     }
 
     /// The remedy for a refused address.
-    pub(crate) fn remedy(&self, reserved_by: Option<ReservedBy>, request: &ServiceRequest) -> &'static str {
-        let needs_sharing = reserved_by == Some(ReservedBy::ControlPlane) && self.control_plane_ports.is_none();
+    pub(crate) fn remedy(
+        &self,
+        reserved_by: Option<ReservedBy>,
+        request: &ServiceRequest,
+        address: IpAddr,
+    ) -> &'static str {
+        let is_new_vip = reserved_by == Some(ReservedBy::ControlPlane) && !has_vip(request, address);
+        let needs_sharing = is_new_vip && !self.shares_control_plane_vip;
         match (needs_sharing, request.is_local) {
             (false, _) => "choose a different address",
             (true, false) => "choose a different address, or set svc_share_control_plane_vip=true on all nodes",
@@ -168,4 +184,9 @@ impl Admission {
         let other = shown_to(name, self.foreign_users(address).first()?);
         Some(format!("is assigned to {other} by another load balancer"))
     }
+}
+
+/// Whether a Service has a control-plane VIP in its status, and has not got it as the address of a node.
+fn has_vip(request: &ServiceRequest, address: IpAddr) -> bool {
+    request.ingress.contains(&address) && !request.marks.contains(&Mark::OnNode(address))
 }

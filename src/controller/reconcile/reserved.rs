@@ -16,7 +16,7 @@ use super::services::ServiceTable;
 use super::{Dirty, HostState, ReservedBy};
 use crate::index::AddressIndex;
 use crate::request::evidence::Mark;
-use vipcast_base::vip::{ObjectName, Vip};
+use vipcast_base::vip::{Interface, ObjectName, Vip};
 use vipcast_settings::ServicesConfig;
 
 /// The state that only reservations depend on. An edit marks the addresses that it affects.
@@ -84,9 +84,12 @@ impl Reserved<'_> {
         dirty.addresses.extend(nodes.changed_keys(&before.nodes.clone().unwrap_or_default()));
         dirty.addresses.extend(host.addresses.changed_keys(&before.addresses));
         dirty.addresses.extend(host.floating.changed_keys(&before.floating));
+        dirty.addresses.extend(host.loopback.changed_keys(&before.loopback));
+        dirty.addresses.extend(host.vacant_vips.changed_keys(&before.vacant_vips));
         dirty.addresses.extend(host.bound.changed_keys(&before.bound).map(|vip| vip.address()));
         dirty.addresses.extend(host.cluster.addresses.changed_keys(&before.cluster.addresses));
         dirty.addresses.extend(host.cluster.floating.changed_keys(&before.cluster.floating));
+        dirty.addresses.extend(host.cluster.shared_loopback.changed_keys(&before.cluster.shared_loopback));
         // The addresses of Nodes decide which parts of a pod network are a LAN.
         let has_other_lans = host.nodes != before.nodes && !host.cluster.networks.is_empty();
         if has_other_lans || host.cluster.networks != before.cluster.networks {
@@ -98,14 +101,19 @@ impl Reserved<'_> {
 
     /// Why no Service can have an address.
     pub(super) fn reserved_by(&self, address: IpAddr) -> Option<ReservedBy> {
-        if self.state.api_servers.contains(&address) {
-            return Some(ReservedBy::ApiServer);
-        }
+        let is_kept = || self.services.address_state(address) == AddressState::Kept;
         // These come from the node's run-time state, such as its routers.
-        if let Some(reserved_by) = self.host.reserved.get(&address) {
-            return Some(*reserved_by);
+        let on_host = self.host.reserved.get(&address).copied();
+        if self.state.api_servers.contains(&address) || on_host == Some(ReservedBy::ApiServer) {
+            // A kubeconfig or an API server may name the VIP that a Service shares.
+            let is_shared_vip = self.is_named_as_vip(address) && is_kept();
+            return Some(if is_shared_vip { ReservedBy::ControlPlane } else { ReservedBy::ApiServer });
         }
-        if self.config.reserved.contains(&address) {
+        if on_host.is_some() {
+            return on_host;
+        }
+        // If nobody else announces the address, it is an ordinary one of the Service that has it.
+        if self.config.reserved.contains(&address) && !(self.host.vacant_vips.contains(&address) && is_kept()) {
             return Some(ReservedBy::ControlPlane);
         }
         if let Some(reserved_by) = self.cluster_reservation(address) {
@@ -124,12 +132,20 @@ impl Reserved<'_> {
         None
     }
 
+    /// Whether the options of any process name an address as a control-plane VIP.
+    fn is_named_as_vip(&self, address: IpAddr) -> bool {
+        let reasons = [self.host.reserved.get(&address), self.host.cluster.addresses.get(&address)];
+        reasons.contains(&Some(&ReservedBy::ControlPlane)) || self.config.reserved.contains(&address)
+    }
+
     /// Why every node refuses an address, according to the cluster-wide list.
     pub(super) fn cluster_reservation(&self, address: IpAddr) -> Option<ReservedBy> {
         let reserved_by = *self.host.cluster.addresses.get(&address)?;
         // A node cannot tell its own addresses from those that kube-vip has bound for a Service.
         if reserved_by == ReservedBy::Node
-            && (self.services.address_state(address) == AddressState::Kept || self.is_pooled_floating_ip(address))
+            && (self.services.address_state(address) == AddressState::Kept
+                || self.is_pooled_floating_ip(address)
+                || self.is_on_loopback_for_services(address))
         {
             return None;
         }
@@ -182,6 +198,25 @@ impl Reserved<'_> {
         (is_floating || is_inherited) && self.pooled.is_some_and(|pooled| pooled.model.pool_of(address).is_some())
     }
 
+    /// Whether the administrator has put an address on the hosts' `lo` for Services, as hosting providers ask for with
+    /// BGP. A node's own address looks the same, but is in no status, and no other node has it.
+    fn is_on_loopback_for_services(&self, address: IpAddr) -> bool {
+        let is_shared = self.host.cluster.shared_loopback.contains(&address);
+        if !(is_shared || self.host.loopback.contains(&address)) || self.host.is_in_node_status(address) {
+            return false;
+        }
+        let is_kept = self.services.address_state(address) == AddressState::Kept;
+        if let Some(pooled) = self.pooled {
+            return is_kept || (is_shared && pooled.model.pool_of(address).is_some());
+        }
+
+        // Binding the address would replace the administrator's, and unbinding would remove it.
+        if self.config.interface != Interface::None {
+            return false;
+        }
+        is_kept || (is_shared && self.admission.pool.all().iter().any(|pool| pool.spans(address)))
+    }
+
     /// Like [`Self::reserved_by`], but includes the addresses that only the pool has to avoid.
     pub(super) fn published_reservation(&self, address: IpAddr, is_incomplete: bool) -> Option<ReservedBy> {
         // A Service may still request these: another host answers for them, another controller's Service has them, or
@@ -214,6 +249,10 @@ impl Reserved<'_> {
         let host = self.host;
         // vipcast has bound it for a Service, or may have done so since `host` was read.
         if host.bound.contains(&Vip::new(address)) || self.state.previous_addresses.contains(&address) {
+            return false;
+        }
+
+        if self.is_on_loopback_for_services(address) {
             return false;
         }
 

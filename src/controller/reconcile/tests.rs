@@ -1,6 +1,7 @@
 mod assignments;
 mod failed_edits;
 mod incremental;
+mod migration;
 mod node_addresses;
 mod node_lists;
 mod pool_objects;
@@ -375,7 +376,8 @@ fn a_refused_control_plane_vip_names_the_sharing_option_while_it_is_off() {
     let refusal = |port, policy, is_shared: bool| {
         let mut services = services(Election::None, &[object("web", 1, 7, port, policy)], &[("web", &["n1"])]);
         services.config.reserved = vec![ip(7)];
-        services.admission.control_plane_ports = is_shared.then(|| [6443].into());
+        services.admission.control_plane_ports = [6443].into();
+        services.admission.shares_control_plane_vip = is_shared;
         refusals_of(&services.desired_for(&host()).verdicts[0]).join(", ")
     };
     let cause = "10.0.0.7 is a control-plane VIP";

@@ -71,7 +71,7 @@ fn expect_bgp_leftover_removed(cluster: &mut Cluster) -> Result<()> {
 }
 
 /// Creates a ready Service whose status already has its address, as kube-vip would have left it.
-fn service_with_status(api: &Api, name: &str, address: IpAddr) -> Result<Service> {
+pub(super) fn service_with_status(api: &Api, name: &str, address: IpAddr) -> Result<Service> {
     let service = Service::at(api, name, &address.to_string())?;
     write_foreign_status(api, &service, &json!({"ip": address}))?;
     service.set_endpoints(MAIN_SLICE, &[ready_on("n3")])?;

@@ -21,6 +21,7 @@ mod pool;
 mod pool_options;
 mod ports;
 mod problems;
+mod reserved;
 mod selection;
 mod shards;
 mod tenants;
@@ -259,6 +260,30 @@ pub(super) const SCENARIOS: &[Scenario] = &[
              them (ARP and BGP)",
         tags: Tags::full(),
         run: Run::Cluster(coexistence::leftovers),
+    },
+    Scenario {
+        name: "80-services-kept-vip",
+        description: "a Service keeps the control-plane VIP that it had under kube-vip, and a new one does not get it",
+        tags: Tags::full(),
+        run: Run::Cluster(reserved::control_plane_vip),
+    },
+    Scenario {
+        name: "80-services-named-vip",
+        description: "a Service's address in --address is announced without --controlplane, unless another host has it",
+        tags: Tags::full(),
+        run: Run::Cluster(reserved::named_by_arp),
+    },
+    Scenario {
+        name: "80-services-on-lo",
+        description: "BGP advertises a Service's address that the hosts have on lo, or that --address names",
+        tags: Tags::full(),
+        run: Run::Cluster(reserved::routed),
+    },
+    Scenario {
+        name: "80-services-pool-on-lo",
+        description: "an IPAddressPool gives out an address that the hosts have on lo",
+        tags: Tags::full(),
+        run: Run::Cluster(reserved::routed_from_pool_object),
     },
     Scenario {
         name: "80-services-beside",

@@ -17,11 +17,10 @@ use crate::parts::api::{Api, LEASES, NODES};
 use crate::parts::apiserver;
 use crate::parts::probe::Probe;
 use crate::parts::service::{ADDRESSES, Service, ready_on, terminating_on};
-use crate::support::markdown::blocks;
 use crate::support::services::observe::{owners, wait_bound_on, wait_host, wait_owner};
 use crate::support::services::{
-    CONTROL_PLANE_HOST, SELECTOR, WEB_HOST, create_nodes, lan_address, lan_spec, ready_service, run_as_admin,
-    start_lan_node, write_foreign_status,
+    CONTROL_PLANE_HOST, SELECTOR, WEB_HOST, create_nodes, lan_address, lan_spec, ready_service, start_lan_node,
+    write_foreign_status,
 };
 use crate::wait::{self, TIMEOUT};
 
@@ -113,7 +112,6 @@ pub(super) fn networks(cluster: &mut Cluster) -> Result<()> {
     expect_placed_by_subnet(cluster, &api)?;
     expect_placed_by_annotations(cluster, &api)?;
     expect_control_plane_vip_shared(&api, control_plane_vip)?;
-    expect_guide_finds_shared_service(cluster, control_plane_vip)?;
     expect_inherited_address(cluster, &api, &other_speaker)?;
 
     // The unmatched Service has its address in the status, but was never served.
@@ -161,16 +159,6 @@ fn expect_control_plane_vip_shared(api: &Api, vip: IpAddr) -> Result<()> {
     let ports = json!({"ports": [{"name": "api", "protocol": "TCP", "port": apiserver::PORT}]});
     let clashing_service = Service::create(api, "clash", &[(ADDRESSES, &vip.to_string())], &ports)?;
     wait_warning(|| clashing_service.events(), &format!("port {}/TCP", apiserver::PORT))
-}
-
-/// The migration guide's command lists the Service on the control-plane VIP, and no other.
-fn expect_guide_finds_shared_service(cluster: &Cluster, vip: IpAddr) -> Result<()> {
-    let command = blocks("docs/install/from-kube-vip.md", "Services on the control-plane VIP", "sh")?.concat();
-    let command = command.replace("192.168.0.75", &vip.to_string());
-    let output = run_as_admin(cluster, &command)?;
-    let expected = ["default", "shared", "Cluster", &vip.to_string()];
-    ensure!(output.split_whitespace().eq(expected), "the command printed {output}");
-    Ok(())
 }
 
 /// Another load balancer wrote a Service's status. vipcast takes the address once that speaker stops answering.

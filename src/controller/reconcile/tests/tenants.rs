@@ -137,7 +137,7 @@ fn what_any_node_reserves_is_refused() {
     for (last, reason, is_kept) in [
         (1, "belongs to a node", true),
         (2, "belongs to a router", false),
-        (3, "is a control-plane VIP", false),
+        (3, "is a control-plane VIP", true),
         (17, "is in the pod network 10.0.0.16/28", true),
         (33, "is in the Service network 10.0.0.32/28", true),
     ] {

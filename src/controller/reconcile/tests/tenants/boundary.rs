@@ -204,7 +204,7 @@ fn a_shared_control_plane_vip_needs_no_further_consent() {
     for objects in [[web(1), newcomer("b")], [assigned(web(1)), assigned(newcomer("b"))]] {
         let mut cache = cache(&objects, &[("range-global", "10.0.0.20")]);
         cache.config.reserved = vec![ip(1)];
-        cache.admission.control_plane_ports = Some([6443].into());
+        cache.admission.shares_control_plane_vip = true;
         let all = cache.reconcile(&host());
         for verdict in all.desired.verdicts.values() {
             assert_eq!((&verdict.addresses, refusals_of(verdict)), (&vec![ip(1)], vec![]));
