@@ -73,9 +73,9 @@ fn no_annotation_gets_an_unprobed_address_into_the_status() {
 }
 
 #[test]
-fn an_edit_to_an_unprobed_address_does_not_keep_the_former_one() {
+fn an_edit_to_an_unprobed_address_leaves_the_status_alone() {
     let edited = ServiceObject { status: assigned(web(2)).status, ..with(&web(1), VIP_HOST, "n1") };
-    assert_eq!(verdict(idle(&[edited]), &host()).new_ingress(), Some(Vec::new()));
+    assert_eq!(verdict(idle(&[edited]), &host()).new_ingress(), None);
 }
 
 #[test]
@@ -271,7 +271,9 @@ fn a_dual_stack_service_shares_each_address_whatever_their_leases() {
 fn asking_for_another_address_for_a_moment_removes_no_mark() {
     for mark in [Mark::Joined(ip(1)), Mark::Unannounced(ip(1))] {
         let edited = with(&marked(newcomer("b"), mark), ADDRESSES, "10.0.0.2");
-        assert_eq!(verdict(running(&[edited]), &host()).marks(&[ip(1)]), [mark].into());
+        // The Service stays at the address, where it remains a guest only while there is a holder.
+        let holder = marked(web(1), Mark::Unannounced(ip(1)));
+        assert_eq!(verdict(running(&[edited, holder]), &host()).marks(&[ip(1)]), [mark].into());
     }
 }
 
