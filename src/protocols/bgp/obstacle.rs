@@ -117,7 +117,9 @@ impl Obstacle {
             Self::OutOfReach => "set --bgpPeerOptions '*;multihop', or ebgpMultiHop in the peer's BGPPeer",
             Self::Refused => "configure this node as a neighbour on the router, or correct the port",
             // A router silently drops a SYN whose TCP-MD5 signature is wrong or missing.
-            Self::TimedOut if has_password => "check the TCP-MD5 password on the router and any firewall in between",
+            Self::TimedOut if has_password => {
+                "check the TCP-MD5 password on the router and any firewall in between; a password cannot work through NAT"
+            }
             Self::TimedOut => "check that the router is up, is not filtered, and does not require a TCP-MD5 password",
             Self::Closed => {
                 "configure this node as a neighbour on the router; if it is one, check whether the router holds the \
@@ -222,6 +224,14 @@ mod tests {
         ] {
             assert_eq!(Obstacle::of(from, reason, dial_failure, || is_far), Some(expected));
         }
+    }
+
+    #[test]
+    fn a_timeout_with_a_password_names_nat() {
+        assert_eq!(
+            [true, false].map(|has_password| Obstacle::TimedOut.remedy(has_password).contains("NAT")),
+            [true, false]
+        );
     }
 
     #[test]

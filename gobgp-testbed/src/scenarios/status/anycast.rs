@@ -109,7 +109,7 @@ fn expected_status(frr_state: &str) -> Value {
         "code": "peer_unreachable",
         "cause": format!("no session: {MD5_TIMEOUT}"),
         "remedy": "ignore this if the router serves another rack; otherwise check the TCP-MD5 password on the router \
-                   and any firewall in between",
+                   and any firewall in between; a password cannot work through NAT",
     });
     with(anycast("n1"), json!({"findings": [finding], "vips": vips, "peers": peers, "sent_attributes": sent}))
 }
