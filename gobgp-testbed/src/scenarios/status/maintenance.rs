@@ -38,7 +38,7 @@ pub(super) fn run(site: &mut Site) -> Result<()> {
     bird.wait_best(PREFIX, address, TIMEOUT * 3)?;
     bird.kill();
     wait_turned_away(site, &[RouterKind::Bird])?;
-    wait_view(site, &["no session: connection refused", &cause("CHG-2")], &cause("CHG-1"))
+    wait_view(site, &["no session: connect: Connection refused", &cause("CHG-2")], &cause("CHG-1"))
 }
 
 /// Waits until these routers have turned a connection attempt away.
