@@ -21,6 +21,7 @@ mod restarts;
 mod rotation;
 mod self_test;
 mod sessions;
+mod shared_session;
 mod slow_peer;
 mod ttl;
 mod unnumbered;
@@ -654,5 +655,23 @@ pub(super) const SCENARIOS: &[Scenario] = &[
              routes after End-of-RIB, a drain or the restart time",
         tags: Tags::full().one_per_cpu(),
         run: Run::Cluster(graceful_restart::graceful_restart),
+    },
+    Scenario {
+        name: "80-services-no-workers",
+        description: "without workers, BGP Services are served beside an ARP or BGP VIP, whichever process starts first",
+        tags: Tags::full(),
+        run: Run::Cluster(shared_session::without_workers),
+    },
+    Scenario {
+        name: "80-services-idle-pod",
+        description: "a control-plane node's pod for BGP Services is ready and idle while other processes serve them",
+        tags: Tags::full(),
+        run: Run::Cluster(shared_session::idle),
+    },
+    Scenario {
+        name: "80-services-reserved-session",
+        description: "that pod leaves the session to the latest release and to kube-vip, also after a reboot",
+        tags: Tags::full().needs_release(),
+        run: Run::Cluster(shared_session::beside_others),
     },
 ];

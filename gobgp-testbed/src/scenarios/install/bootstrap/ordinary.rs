@@ -36,10 +36,9 @@ const OBSERVATION: Duration = Duration::from_secs(12);
 const SERVICES_STATUS_PORT: u16 = 2113;
 /// The web Service's address in BGP mode, outside the LAN.
 const ROUTED_SERVICE: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 88, 0, FIRST_POOL_HOST));
-/// The vipcast pods that run: the static pod, and those of the DaemonSet. With BGP it runs only on the worker.
+/// The vipcast pods that run: the static pod, and those of the DaemonSet.
 const PODS_AT_BOOTSTRAP: usize = 1;
-const PODS_WITH_ARP: usize = 3;
-const PODS_WITH_BGP: usize = 2;
+const PODS_WITH_SERVICES: usize = 3;
 
 /// Bootstraps a cluster with the static pod in ARP mode, and runs one step for each guide on it.
 pub(crate) fn run(site: &mut Site) -> Result<()> {
@@ -58,7 +57,7 @@ pub(crate) fn run(site: &mut Site) -> Result<()> {
     step("ARP", || {
         expose_web_pod(&cluster, &["services"], lan_service)?;
         egress::run(site, &cluster)?;
-        expect_stable_service(site, &cluster, lan_service, PODS_WITH_ARP, &bootstrap_warnings)
+        expect_stable_service(site, &cluster, lan_service, &bootstrap_warnings)
     })?;
     step("rollouts", || rollouts::run(site, &cluster))?;
     step("Helm", || move_to_helm(site, &cluster, lan_service))?;
@@ -78,7 +77,7 @@ fn move_to_bgp(site: &Site, cluster: &Kubeadm, router: &Router) -> Result<()> {
     expose_web_pod(cluster, &["services", "--bgp"], ROUTED_SERVICE)?;
     router.wait_best(&format!("{ROUTED_SERVICE}/32"), node_address(WORKER), TIMEOUT)?;
     // These pods have started after the API server, so no warning is tolerated.
-    expect_stable_service(site, cluster, ROUTED_SERVICE, PODS_WITH_BGP, &BTreeSet::new())
+    expect_stable_service(site, cluster, ROUTED_SERVICE, &BTreeSet::new())
 }
 
 /// Removes the DaemonSet, upgrades the static pod, and removes that too. Nothing may remain on the nodes.
@@ -171,7 +170,6 @@ fn expect_stable_service(
     site: &Site,
     cluster: &Kubeadm,
     service: IpAddr,
-    pod_count: usize,
     tolerated_warnings: &BTreeSet<String>,
 ) -> Result<()> {
     let client = &site.lab.client;
@@ -180,7 +178,7 @@ fn expect_stable_service(
     wait::until("both VIPs to answer", TIMEOUT, || expect_both_answer(client, &ca, service))?;
     wait::holds("both VIPs answering", OBSERVATION, || expect_both_answer(client, &ca, service))?;
     cluster.expect_own_node_addresses()?;
-    let mut warnings = &cluster.vipcast_warnings(pod_count)? - tolerated_warnings;
+    let mut warnings = &cluster.vipcast_warnings(PODS_WITH_SERVICES)? - tolerated_warnings;
     // The cluster keeps its VIP on the LAN when it moves to BGP, which vipcast rightly reports.
     if service == ROUTED_SERVICE {
         warnings.retain(|line| !line.contains("code=\"vip_on_link\""));
