@@ -78,7 +78,7 @@ pub(super) fn roll_back(node: &Node, section: &str, workload: &str, image: &str)
     wait_for_image(node, workload, image)
 }
 
-pub(super) fn wait_for_image(node: &Node, workload: &str, image: &str) -> Result<()> {
+fn wait_for_image(node: &Node, workload: &str, image: &str) -> Result<()> {
     // One line for each pod, with its name, image and readiness.
     let format = concat!(
         "{range .items[*]}",

@@ -13,7 +13,7 @@ use anyhow::{Result, ensure};
 use serde_json::json;
 
 use super::guides::{self, HELM, SERVICES_ROLLOUT, UNINSTALL};
-use super::{egress, rollouts};
+use super::{egress, procedures, rollouts};
 use crate::expect::STATUS_PORT;
 use crate::host::Host;
 use crate::lab::{Net, node_address};
@@ -69,7 +69,7 @@ pub(crate) fn run(site: &mut Site) -> Result<()> {
 fn move_to_bgp(site: &Site, cluster: &Kubeadm, router: &Router) -> Result<()> {
     let vip = lan::vip();
     cluster.wait("delete service web")?;
-    cluster.control_plane.run(&manifest_command(&["pod", "--bgp"], vip)?)?;
+    cluster.control_plane.run(&(manifest_command(&["pod", "--bgp"], vip)? + " --arp=false --yes"))?;
     router.wait_best(&format!("{vip}/32"), node_address(CONTROL_PLANE), POD_TIMEOUT)?;
     // The pod in ARP mode has not left the VIP on the uplink.
     site.node(CONTROL_PLANE)?.expect_unbound(Net::Data.device(), vip)?;
@@ -85,9 +85,9 @@ fn upgrade_and_uninstall(site: &Site, cluster: &Kubeadm, router: &Router) -> Res
     let vip = lan::vip();
     let prefix = format!("{vip}/32");
     guides::follow(&cluster.control_plane, UNINSTALL, "Generated Services")?;
-    guides::upgrade(&cluster.control_plane, "Static pods", guides::CONTROL_PLANE_PODS)?;
-    // A second run would replace the copy that the rollback needs.
-    guides::expect_stop(&cluster.control_plane, guides::UPGRADE, "Static pods", "image: ")?;
+    let upgrade = procedures::command(guides::UPGRADE, "Static pods")?;
+    cluster.control_plane.run(&format!("{upgrade} --yes"))?;
+    procedures::expect_exit(&cluster.control_plane, &upgrade, 0, "nothing changes")?;
     router.wait_best(&prefix, node_address(CONTROL_PLANE), TIMEOUT)?;
 
     // The kubeconfigs still name the VIP.
