@@ -45,11 +45,12 @@ pub(crate) fn validate(cluster: &mut Cluster) -> Result<()> {
     // A DaemonSet's selector is immutable, and vipcast keeps that of current kube-vip versions.
     expect_replacement(&api, "1.2.3-daemonset", OK)?;
     expect_replacement(&api, "0.3.7-daemonset", UNPROCESSABLE_CONTENT)?;
-    apply_secrets(cluster)
+    apply_secrets(cluster, "apply")?;
+    apply_secrets(cluster, "apply --server-side")
 }
 
 /// Each generated Secret adds its key, and keeps those of the operator and of earlier manifests.
-fn apply_secrets(cluster: &Cluster) -> Result<()> {
+fn apply_secrets(cluster: &Cluster, apply: &str) -> Result<()> {
     let node = cluster.site.node(1)?;
     let kubeconfig = cluster.admin_kubeconfig(1)?.display().to_string();
     let kubectl = |line: &str| {
@@ -59,12 +60,7 @@ fn apply_secrets(cluster: &Cluster) -> Result<()> {
     kubectl("create secret generic vipcast --from-literal own=kept")?;
 
     let file = node.file("secret.yaml");
-    for (peer, apply) in [
-        ("10.0.0.1:1:old", "apply"),
-        ("10.0.0.1:1:first", "apply"),
-        ("10.0.0.2:1:1234", "apply"),
-        ("10.0.0.3:1:$(third)", "apply --server-side"),
-    ] {
+    for peer in ["10.0.0.1:1:old", "10.0.0.1:1:first", "10.0.0.2:1:1234", "10.0.0.3:1:$(third)"] {
         let (yaml, _) = run(node, &["manifest", "services", "--bgp", "--bgppeers", peer])?;
         let secret = yaml.split("---\n").find(|text| text.contains("kind: Secret\n")).context("there is no Secret")?;
         fs::write(&file, secret)?;
@@ -72,7 +68,7 @@ fn apply_secrets(cluster: &Cluster) -> Result<()> {
     }
     let keys = kubectl("get secret vipcast -o go-template={{range(.data)}}{{.|base64decode}},{{end}}")?;
     kubectl("delete secret vipcast")?;
-    ensure!(keys.trim() == "first,1234,$(third),kept,", "the Secret has {keys}");
+    ensure!(keys.trim() == "first,1234,$(third),kept,", "after {apply}, the Secret has {keys}");
     Ok(())
 }
 
