@@ -81,6 +81,7 @@ pub(super) fn routed(cluster: &mut Cluster) -> Result<()> {
     const UNIQUE: &str = "10.90.1.1";
     const POOLED: &str = "10.90.1.2";
     let api = cluster.api(1)?;
+    api.grant_events()?;
     make_pool(&api)?;
     let running = service_with_status(&api, "running", WEB_IP.parse()?)?;
     service_with_status(&api, "named", OTHER_IP.parse()?)?;
