@@ -50,12 +50,13 @@ pub(in crate::scenarios::services) fn run(cluster: &mut Cluster) -> Result<()> {
         let spec = lan_spec(cluster, number)?.flag("servicesPool", POOL_NAME);
         vipcasts.push(cluster.site.vipcast(number, &spec)?);
     }
-    let steps: [(&str, Step); 5] = [
+    let steps: [(&str, Step); 6] = [
         ("a return", expect_returns_served),
         ("a copy", expect_copy_beside_original),
         ("a misspelled key", expect_misspelled_request_awaited),
         ("an occupied address", expect_address_kept_until_probe),
         ("a silent webhook", expect_silent_webhook_harmless),
+        ("a large Service", expect_large_service_harmless),
     ];
     let mut failures = Vec::new();
     for (name, step) in steps {
@@ -198,6 +199,16 @@ fn expect_silent_webhook_harmless(cluster: &mut Cluster, api: &Api, _: &[Rc<Proc
     let address = wait_address(api, &silent)?;
     ensure!(!taken.contains(&address), "{address} was given out twice");
     fixed.wait_status(&[&requested], TIMEOUT)
+}
+
+/// The API server needs seconds for each write to such a Service.
+fn expect_large_service_harmless(_: &mut Cluster, api: &Api, _: &[Rc<Process>]) -> Result<()> {
+    let ranges: Vec<String> =
+        (0..60_000_u32).map(|number| format!("11.{}.{}.0/24", number / 256, number % 256)).collect();
+    let large = Service::create(api, "large", &[], &json!({"loadBalancerSourceRanges": ranges}))?;
+    let result = create(api, "small", &[]).and_then(|small| wait_address(api, &small));
+    large.delete()?;
+    result.map(drop)
 }
 
 /// Waits until the API server calls the webhook, which it learns of by a watch.
