@@ -19,6 +19,8 @@ use vipcast_runtime::clock::now;
 use vipcast_settings::options::CONTROL_SOCKET;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// A process is ready before it has read the lease, and before the leader knows it as a candidate.
+const MIN_UPTIME: Duration = Duration::from_secs(3);
 /// Twice the time in which the daemon notices an edited or replaced file.
 const RELOAD_TIME: Duration = Duration::from_secs(4);
 
@@ -93,6 +95,9 @@ impl Program {
             Self::Vipcast(_) => {
                 let process = self.process().ok_or(NOT_RUNNING)?;
                 expectation.check(&process.status)?;
+                if process.status.started.seconds_ago < MIN_UPTIME.as_secs_f64() {
+                    return Err("it has only just started".to_owned());
+                }
                 Ok(Some(process))
             }
             Self::Unobservable => Ok(None),
