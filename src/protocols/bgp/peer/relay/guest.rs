@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 
 use ipnetwork::IpNetwork;
@@ -11,7 +12,7 @@ use tokio::time::{sleep, timeout};
 use super::messages::{Admission, Join, Prefix, Reader, Report, Route, Session, Update, Writer};
 use super::{OFFER_TIMEOUT, SILENCE_LIMIT, connect, password_digest};
 use crate::bfd;
-use crate::bgp::adj_out::{DeadlineCounts, Unsendable, configured_attributes};
+use crate::bgp::adj_out::{DeadlineCounts, Path, Unsendable, configured_attributes};
 use crate::bgp::fsm::StateName;
 use crate::bgp::peer::stop::DEFAULT_STOP_TIMEOUT;
 use crate::bgp::peer::{PeerContext, PeerStatus, StatusMessage};
@@ -214,6 +215,7 @@ fn end_session(status: &mut PeerStatus) {
     status.families.clear();
     status.outstanding = Set::new();
     status.announced.clear();
+    status.paths.clear();
     status.unsendable.clear();
 }
 
@@ -316,7 +318,7 @@ impl Ledger {
         update
     }
 
-    fn accept(&mut self, Report { serial, session, routes }: Report, status: &mut PeerStatus) {
+    fn accept(&mut self, Report { serial, session, routes, paths }: Report, status: &mut PeerStatus) {
         let mut affected = Vec::new();
         let is_new_state =
             self.session.as_ref().is_none_or(|last| (last.state, last.since) != (session.state, session.since));
@@ -327,9 +329,11 @@ impl Ledger {
         copy_session(status, &session);
         self.session = Some(session);
 
+        let paths: Vec<Arc<Path>> = paths.into_iter().map(|path| Arc::new(path.into())).collect();
         for (Prefix(prefix), state) in routes {
             self.outstanding.put(prefix, state.is_outstanding);
             status.announced.put(prefix, state.announced);
+            status.paths.put(prefix, state.path.and_then(|index| paths.get(index)).cloned());
             self.unsendable.put(prefix, state.unsendable);
             affected.push(prefix);
         }

@@ -3,7 +3,7 @@
 //! The guest's routes end with its connection or its silence. The host withdraws one that is about to expire by itself,
 //! because an expired route would reset the session.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashMap};
 use std::convert::Infallible;
 use std::io;
 use std::sync::Arc;
@@ -16,7 +16,9 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::merge::{Delivery, GuestRoutes};
-use super::messages::{Admission, Join, Offer, Prefix, Reader, Report, Route, RouteState, Session, Update, Writer};
+use super::messages::{
+    Admission, Join, Offer, Prefix, Reader, Report, Route, RouteState, SentPath, Session, Update, Writer,
+};
 use super::{OFFER_TIMEOUT, SILENCE_LIMIT, open, password_digest, socket_name, source_address};
 use crate::bgp::peer::{DesiredPeer, Peer, PeerStatus, Statuses};
 use crate::bgp::settings::{Passwords, PeerKey, SpeakerConfig};
@@ -121,8 +123,8 @@ impl Host {
             let delivery = deliveries.get_and_update();
             let session = statuses.get_and_update().get(&self.key).map(describe_session);
             let session = session.ok_or_else(|| io::Error::other("the peer was removed"))?;
-            let routes = changed_routes(&reported, &delivery);
-            writer.send(&Report { serial: current_serial, session, routes }).await?;
+            let (routes, paths) = changed_routes(&reported, &delivery);
+            writer.send(&Report { serial: current_serial, session, routes, paths }).await?;
             reported = delivery;
 
             tokio::select! {
@@ -227,14 +229,30 @@ fn describe_session(status: &PeerStatus) -> Session {
     }
 }
 
-fn changed_routes(old: &Delivery, new: &Delivery) -> Vec<(Prefix, RouteState)> {
+/// The routes and the paths of a [`Report`].
+fn changed_routes(old: &Delivery, new: &Delivery) -> (Vec<(Prefix, RouteState)>, Vec<SentPath>) {
     let mut prefixes: BTreeSet<&IpNetwork> = new.outstanding.changed_keys(&old.outstanding).collect();
     prefixes.extend(new.announced.changed_keys(&old.announced));
     prefixes.extend(new.unsendable.changed_keys(&old.unsendable));
-    let state = |prefix: &IpNetwork| RouteState {
-        is_outstanding: new.outstanding.contains(prefix),
-        announced: new.announced.get(prefix).copied(),
-        unsendable: new.unsendable.get(prefix).copied(),
-    };
-    prefixes.into_iter().map(|prefix| (Prefix(*prefix), state(prefix))).collect()
+    prefixes.extend(new.paths.changed_keys(&old.paths));
+
+    let mut routes = Vec::new();
+    let mut paths = Vec::new();
+    let mut indexes = HashMap::new();
+    for prefix in prefixes {
+        let path = new.paths.get(prefix).map(|path| {
+            *indexes.entry(path).or_insert_with(|| {
+                paths.push(SentPath::from(&**path));
+                paths.len() - 1
+            })
+        });
+        let state = RouteState {
+            is_outstanding: new.outstanding.contains(prefix),
+            announced: new.announced.get(prefix).copied(),
+            unsendable: new.unsendable.get(prefix).copied(),
+            path,
+        };
+        routes.push((Prefix(*prefix), state));
+    }
+    (routes, paths)
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use ipnetwork::IpNetwork;
 
-use crate::bgp::adj_out::{Advertised, Unsendable};
+use crate::bgp::adj_out::{Advertised, Path, Unsendable};
 use crate::bgp::{PeerStatus, RouteSet};
 use vipcast_base::keyed::{Map, Set};
 use vipcast_base::time::Until;
@@ -24,6 +24,7 @@ pub(in crate::bgp::peer) struct GuestRoutes {
 pub(in crate::bgp::peer) struct Delivery {
     pub(super) outstanding: Set<IpNetwork>,
     pub(super) announced: Map<IpNetwork, Advertised>,
+    pub(super) paths: Map<IpNetwork, Arc<Path>>,
     pub(super) unsendable: Map<IpNetwork, Unsendable>,
 }
 
@@ -76,9 +77,9 @@ impl Merger {
         let mut delivery = Delivery {
             outstanding: std::mem::take(&mut status.outstanding),
             announced: std::mem::take(&mut status.announced),
+            paths: std::mem::take(&mut status.paths),
             unsendable: std::mem::take(&mut status.unsendable),
         };
-        let paths = std::mem::take(&mut status.paths);
 
         let being_withdrawn = was_outstanding.iter().filter(|prefix| !guest.contains_key(*prefix));
         let own_prefixes: Set<IpNetwork> = own.keys().chain(being_withdrawn).copied().collect();
@@ -86,10 +87,11 @@ impl Merger {
             status.outstanding.put(*prefix, delivery.outstanding.contains(prefix));
             status.announced.put(*prefix, delivery.announced.get(prefix).copied());
             status.unsendable.put(*prefix, delivery.unsendable.get(prefix).copied());
-            status.paths.put(*prefix, paths.get(prefix).cloned());
+            status.paths.put(*prefix, delivery.paths.get(prefix).cloned());
             if !guest.contains_key(prefix) {
                 delivery.outstanding.remove(prefix);
                 delivery.announced.put(*prefix, None);
+                delivery.paths.put(*prefix, None);
                 delivery.unsendable.put(*prefix, None);
             }
         }

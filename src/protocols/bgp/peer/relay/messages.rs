@@ -20,11 +20,11 @@ use tokio::time::timeout;
 use tokio_util::codec::{FramedRead, LinesCodec};
 
 use super::SILENCE_LIMIT;
-use crate::bgp::adj_out::{Advertised, Unsendable};
+use crate::bgp::adj_out::{Advertised, Path, Unsendable};
 use crate::bgp::fsm::{Negotiated, StateName};
 use vipcast_base::time::{Instant, Until};
 use vipcast_base::vip::Preference;
-use vipcast_wire::bgp::Family;
+use vipcast_wire::bgp::{Community, Family, Origin};
 
 /// Enough for over 100,000 routes in one message.
 const MAX_MESSAGE_BYTES: usize = 32 << 20;
@@ -78,6 +78,8 @@ pub(super) struct Report {
     pub(super) serial: u64,
     pub(super) session: Session,
     pub(super) routes: Vec<(Prefix, RouteState)>,
+    /// The distinct attributes of these routes.
+    pub(super) paths: Vec<SentPath>,
 }
 
 /// The fields of the host's `PeerStatus` that concern the guest too.
@@ -102,6 +104,52 @@ pub(super) struct RouteState {
     pub(super) is_outstanding: bool,
     pub(super) announced: Option<Advertised>,
     pub(super) unsendable: Option<Unsendable>,
+    /// An index of [`Report::paths`].
+    pub(super) path: Option<usize>,
+}
+
+/// The attributes that the host has sent to the router, for the guest's status.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct SentPath {
+    origin: Origin,
+    next_hop: IpAddr,
+    as_path: Vec<u32>,
+    med: Option<u32>,
+    local_pref: Option<u32>,
+    communities: Vec<SentCommunity>,
+}
+
+impl From<&Path> for SentPath {
+    fn from(path: &Path) -> Self {
+        let Path { origin, next_hop, med, local_pref, .. } = *path;
+        let communities = path.communities.iter().map(SentCommunity).collect();
+        Self { origin, next_hop: next_hop.address(), as_path: path.as_path.clone(), med, local_pref, communities }
+    }
+}
+
+impl From<SentPath> for Path {
+    fn from(SentPath { origin, next_hop, as_path, med, local_pref, communities }: SentPath) -> Self {
+        let communities = communities.into_iter().map(|community| community.0).collect();
+        Self { origin, next_hop: next_hop.into(), as_path, med, local_pref, communities }
+    }
+}
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[serde(into = "String", try_from = "String")]
+struct SentCommunity(Community);
+
+impl From<SentCommunity> for String {
+    fn from(community: SentCommunity) -> Self {
+        community.0.to_string()
+    }
+}
+
+impl TryFrom<String> for SentCommunity {
+    type Error = <Community as std::str::FromStr>::Err;
+
+    fn try_from(text: String) -> Result<Self, Self::Error> {
+        text.parse().map(Self)
+    }
 }
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]

@@ -42,6 +42,7 @@ fn a_guest_s_route_has_its_own_attributes_and_status_and_is_withdrawn_before_it_
     let status = guest.wait(&peer, |status| status.announced.get(&vip()).is_some_and(|sent| sent.term == Some(7)));
     assert!(status.established() && status.outstanding.contains(&vip()));
     assert_eq!(status.remote_as(), Some(65000));
+    assert_eq!(status.paths.get(&vip()).map(|path| path.med), Some(None));
     // The host's drain must not wait for the guest's routes.
     let of_host = host.wait(&peer, PeerStatus::established);
     assert!(of_host.outstanding.is_empty() && of_host.announced.is_empty());
