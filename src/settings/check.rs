@@ -56,7 +56,7 @@ use super::finding::bounded;
 use super::options::{
     ANSWER_PING, ARP_BURST_RATE, DRAIN_ON_CORDON, EXCLUDE_LABEL, HEARTBEAT_PORT, INTERFACE, KUBECONFIG,
     KUBERNETES_ADDRESS, NODE_LABELING, PORT, PREFER_WORKERS, PRESERVE_VIP, PUBLIC_STATUS, RETURN_PATH,
-    SERVICES_HOLDOVER, SHARE_CONTROL_PLANE_VIP,
+    SERVICES_HOLDOVER, SHARE_CONTROL_PLANE_VIP, SetOptions,
 };
 use super::{Config, ConfigErrors, Diagnostic, MetalConfig, ProviderConfig, RawConfig};
 use reader::{Reader, Validated};
@@ -249,6 +249,7 @@ fn assemble(reader: &mut Reader<'_>, command: Command) -> Validated<Config> {
         priority: priority?,
         hooks: hooks?,
         egress: egress?,
+        options: SetOptions::new(reader.raw),
     })
 }
 

@@ -12,6 +12,7 @@ use ipnetwork::IpNetwork;
 
 use super::scalar::{has_only_url_characters, is_host_name, is_port};
 
+pub(crate) const METHODS: [&str; 5] = ["GET", "POST", "PUT", "PATCH", "DELETE"];
 const ARRAY_EXAMPLE: &str = r#"["/opt/hook", "an argument"]"#;
 /// A hook's command line is not passed to a shell, so these characters would not do what the operator expects.
 const SHELL_CHARACTERS: &str = "'\"\\|&;<>$`";

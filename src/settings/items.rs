@@ -116,7 +116,7 @@ fn expected_syntax(scope: Scope) -> &'static str {
 
 /// Whether a selector is safe to quote: `*`, an address with an optional port or prefix length, or
 /// `unnumbered:INTERFACE`. A bare interface name is indistinguishable from a password.
-fn is_safe_to_quote(selector: &str) -> bool {
+pub(super) fn is_safe_to_quote(selector: &str) -> bool {
     selector == WILDCARD
         || parse_address(selector).is_some()
         || is_cidr(selector)

@@ -18,6 +18,7 @@ mod metal;
 mod node;
 mod reload;
 mod services;
+mod set;
 mod support;
 
 pub use announce::*;
@@ -34,6 +35,7 @@ pub use logging::*;
 pub use metal::*;
 pub use node::*;
 pub use services::*;
+pub use set::{HIDDEN, SetOption, SetOptions, without_secrets, without_url_secrets};
 pub use support::Support;
 pub(crate) use support::{KubeVipVersions, Mode};
 
@@ -170,6 +172,14 @@ impl Spec {
     pub(super) fn rules(&self) -> &'static Rules {
         let row = rows().find(|row| row.spec.flag == self.flag);
         row.map_or(&Rules::NONE, |row| &row.rules)
+    }
+
+    /// The values of an enumerated option, for shell completion. Empty for any other.
+    pub fn choices(&self) -> &'static [&'static str] {
+        match self.rules() {
+            Rules { file_type: Some(crate::file::ValueType::Keyword(keywords)), .. } => keywords,
+            rules => rules.choices,
+        }
     }
 
     /// Whether vipcast implements the option.

@@ -250,7 +250,7 @@ fn is_same_value(kind: Kind, a: &str, b: &str) -> bool {
 
 /// Whether `text` may contain a password: a secret option, a URL with user information, or `address:AS:password` in a
 /// BGP option.
-fn may_hold_password(spec: &Spec, text: &str) -> bool {
+pub(super) fn may_hold_password(spec: &Spec, text: &str) -> bool {
     let has_fields = text.split(',').any(|part| {
         let is_address = part.trim().parse::<IpAddr>().is_ok();
         part.contains(':') && !is_address

@@ -1,13 +1,13 @@
 //! Splits a configuration change into settings that can be reloaded and settings that need a restart.
 
-use super::options::rows;
+use super::options::{SetOptions, rows};
 use super::{Config, Origin};
 
 impl Config {
     /// Applies the reloadable settings of `new`, as the option table declares them. Returns the result and the names of
     /// the changed settings that require a restart.
     pub fn apply_reload(&self, new: Self) -> (Self, Vec<String>) {
-        let mut reloaded = self.clone();
+        let mut reloaded = Self { options: SetOptions::after_reload(self, &new), ..self.clone() };
         for apply in rows().filter_map(|row| row.rules.reload) {
             apply(&mut reloaded, &new);
         }

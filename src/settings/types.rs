@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use super::hooks::Hooks;
+use super::options::SetOptions;
 use super::scalar::host_port;
 use super::{
     EgressConfig, FenceMode, HealthConfig, KeepConnectionsConfig, MetalConfig, OriginSetting, ProviderConfig,
@@ -123,6 +124,8 @@ pub struct Config {
     pub hooks: Option<Hooks>,
     /// The settings for Services that use their VIP as the source of outgoing connections.
     pub egress: EgressConfig,
+    /// The options that these settings come from, for display only.
+    pub options: SetOptions,
 }
 
 impl Config {

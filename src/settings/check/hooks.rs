@@ -7,14 +7,12 @@ use ipnetwork::IpNetwork;
 
 use super::reader::{Reader, Validated};
 use crate::Config;
-use crate::hooks::{Hook, HookError, Hooks, HttpCall, Program, Template, Url};
+use crate::hooks::{Hook, HookError, Hooks, HttpCall, METHODS, Program, Template, Url};
 use crate::options::{
     GAIN_BODY, GAIN_COMMAND, GAIN_METHOD, GAIN_URL, HOOK_ADDRESSES, HOOK_CA, HOOK_HEADERS, HOOK_RETRIES, HOOK_TIMEOUT,
     LOSS_BODY, LOSS_COMMAND, LOSS_METHOD, LOSS_URL, Spec,
 };
 use crate::scalar::{listed, shortened};
-
-const METHODS: [&str; 5] = ["GET", "POST", "PUT", "PATCH", "DELETE"];
 
 /// The options that define the hook for one event.
 struct HookOptions {

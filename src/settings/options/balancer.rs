@@ -42,6 +42,7 @@ options! { BALANCER_ROWS:
 
         LB_TYPE = value("lbType", &["lb_type"], "NAME", "type of the backend health check: tcp or http")
             .default("tcp")
+            .choices(&["tcp", "http"])
             .kube_vip_between("v0.1.5", "v0.3.9")
             .restart_with(reload::BALANCERS);
 

@@ -121,6 +121,7 @@ options! { BGP_ROWS:
             "MODE",
             "next hop mode: fixed, auto_sourceip or auto_sourceif; defaults to the node's addresses",
         )
+        .choices(&["fixed", "auto_sourceip", "auto_sourceif"])
         .kube_vip_since("v0.8.10")
         .differs("also available as a flag; not needed for VIPs of the other address family")
         .kube_vip_keys(&["mpbgpNexthop", "bgpConfig.mpbgpNexthop"])

@@ -27,6 +27,7 @@ options! { CONTROL_PLANE_ROWS:
             "which addresses of a DNS name to use: first, ipv4, ipv6 or dual",
         )
         .default("first")
+        .choices(&["first", "ipv4", "ipv6", "dual"])
         .kube_vip_since("v0.7.0")
         .differs("first selects the lowest address, IPv4 before IPv6, so that all nodes agree")
         .kube_vip_keys(&["dnsMode", "dnsDualStackMode"])
@@ -49,6 +50,7 @@ options! { CONTROL_PLANE_ROWS:
             "MODE",
             "address families that --ddns requests: ipv4, ipv6 or dual; defaults to --dnsMode, with first meaning ipv4",
         )
+        .choices(&["ipv4", "ipv6", "dual"])
         .kube_vip_since("v1.0.3")
         .kube_vip_keys(&["dhcpMode", "dhcpDualStackMode"])
         .tolerates(Tolerated::AnyValue)

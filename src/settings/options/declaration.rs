@@ -22,6 +22,8 @@ pub(crate) struct Row {
 pub(crate) struct Rules {
     /// The valid values of a numeric option.
     pub(crate) range: Option<NumberRange>,
+    /// The values of an enumerated option whose `file_type` does not list them.
+    pub(crate) choices: Texts,
     /// The key path in vipcast's file format, such as `bgp.localAS`.
     pub(crate) file_key: Option<Text>,
     /// The type of that key, if it does not follow from the option's kind and range.
@@ -59,6 +61,7 @@ impl Rules {
     /// The rules of a row without setters.
     pub(super) const NONE: Self = Self {
         range: None,
+        choices: &[],
         file_key: None,
         file_type: None,
         kube_vip_keys: &[],
@@ -226,6 +229,12 @@ impl Declaration {
     /// Declares a numeric option. `noun` names a valid value in errors, such as "a port".
     pub(super) const fn number(mut self, range: RangeInclusive<u64>, noun: Text) -> Self {
         self.rules.range = Some(NumberRange { min: *range.start(), max: *range.end(), noun });
+        self
+    }
+
+    /// Declares the values that shell completion offers.
+    pub(super) const fn choices(mut self, values: Texts) -> Self {
+        self.rules.choices = values;
         self
     }
 

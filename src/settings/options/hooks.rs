@@ -4,7 +4,7 @@ use super::declaration::Restart;
 use super::options;
 use crate::Config;
 use crate::file::ValueType;
-use crate::hooks::{Hook, Hooks};
+use crate::hooks::{Hook, Hooks, METHODS};
 
 // The URL, method and body make up one HTTP call, so a change of any of them is reported under the URL option.
 const GAIN_CALL: Restart = Restart::named("--gainHookURL (gain_hook_url)", |old, new| {
@@ -40,6 +40,7 @@ options! { HOOK_ROWS:
             "HTTP method for --gainHookURL: GET, POST, PUT, PATCH or DELETE",
         )
         .default("POST")
+        .choices(&METHODS)
         .extension()
         .file_key("hooks.gain.method")
         .restart_with(GAIN_CALL);
@@ -72,6 +73,7 @@ options! { HOOK_ROWS:
 
         LOSS_METHOD = value("lossHookMethod", &["loss_hook_method"], "METHOD", "HTTP method for --lossHookURL")
             .default("POST")
+            .choices(&METHODS)
             .extension()
             .file_key("hooks.loss.method")
             .restart_with(LOSS_CALL);

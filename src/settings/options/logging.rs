@@ -13,6 +13,7 @@ options! { LOG_ROWS:
     Log {
         LOG = value("log", &["vip_loglevel"], "LEVEL", "log level: -4 debug, 0 info, 4 warn, 8 error")
             .default("0")
+            .choices(&["-4", "0", "4", "8"])
             .differs("until v0.8.10 kube-vip's numbers meant other levels (4 was info); 5 and 6 still mean debug")
             .kube_vip_keys(&["logging"])
             .reloads(|running, new| running.log.level = new.log.level);

@@ -57,10 +57,14 @@ pub(super) fn vips(running: &mut Config, new: &Config) {
     running.kube_vip_masks.clone_from(&new.kube_vip_masks);
 }
 
+/// Either change needs a restart (`MODES`, `ELECTED_AS`), so all other BGP settings wait with it.
+pub(super) fn defers_bgp(running: &Config, new: &Config) -> bool {
+    running.bgp.is_on != new.bgp.is_on || changes_elected_as(running, new)
+}
+
 /// The peers and the local BGP settings were validated together, so they change together.
 pub(super) fn bgp(running: &mut Config, new: &Config) {
-    // Either change needs a restart (`MODES`, `ELECTED_AS`), so all other BGP settings wait with it.
-    if running.bgp.is_on != new.bgp.is_on || changes_elected_as(running, new) {
+    if defers_bgp(running, new) {
         return;
     }
     // These two settings change only with a restart.
