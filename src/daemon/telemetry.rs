@@ -5,6 +5,7 @@
 //! A [`queue`] keeps a stalled reader from blocking the threads that log.
 
 mod queue;
+mod recent;
 
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::io::{self, Write};
@@ -12,6 +13,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use serde_json::Value;
+use tracing::Level;
 use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::reload::{self, Handle};
@@ -19,6 +21,7 @@ use tracing_subscriber::util::SubscriberInitExt as _;
 use tracing_subscriber::{Layer as _, Registry, fmt, registry};
 
 use self::queue::Queue;
+pub(crate) use self::recent::recent_lines;
 use vipcast_base::text::{MAX_MESSAGE, elide, escape, escape_json};
 use vipcast_settings::{LogConfig, LogFormat, LogLevel};
 
@@ -98,8 +101,9 @@ impl Write for LineWriter {
         let line = render(self.0, String::from_utf8_lossy(event).trim_end());
         match QUEUE.get() {
             Some(queue) => queue.push(&line),
-            None => io::stderr().write_all((line + "\n").as_bytes())?,
+            None => io::stderr().write_all(format!("{line}\n").as_bytes())?,
         }
+        recent::record(line);
         Ok(event.len())
     }
 
@@ -133,6 +137,14 @@ pub(crate) fn set_level(level: LogLevel) {
         // This fails only if the subscriber has been dropped.
         let _ = handle.modify(|filter| *filter = filter_for(level));
     }
+}
+
+/// The name of the current log level.
+pub(crate) fn level_name() -> Option<String> {
+    let levels = [Level::DEBUG, Level::INFO, Level::WARN, Level::ERROR];
+    let lowest = |filter: &Targets| levels.into_iter().find(|level| filter.would_enable(module_path!(), level));
+    let level = FILTER_HANDLE.get()?.with_current(lowest).ok()??;
+    Some(level.as_str().to_lowercase())
 }
 
 /// A name that is not a log level. The text follows "failed to ".
@@ -174,8 +186,6 @@ fn filter_for(level: LogLevel) -> Targets {
 #[cfg(test)]
 mod tests {
     use std::any::type_name;
-
-    use tracing::Level;
 
     use super::*;
 

@@ -18,6 +18,8 @@ pub(crate) fn peer(kind: RouterKind, routes: &[&str]) -> Value {
     json!({
         "peer": peer_name(kind.address()),
         "description": null,
+        "peer_as": kind.asn(),
+        "local_as": NODE_AS,
         "router": null,
         "state": "Established",
         "since": MASKED,

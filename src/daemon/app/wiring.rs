@@ -33,7 +33,6 @@ use vipcast_ownership::election::groups::ElectionsHandle;
 use vipcast_ownership::election::store;
 use vipcast_ownership::health::monitor;
 use vipcast_ownership::{claims, stale_routes};
-use vipcast_protocols::bgp::SpeakerHandle;
 use vipcast_runtime::clock::now;
 use vipcast_runtime::publish;
 use vipcast_runtime::tasks::Tasks;
@@ -101,7 +100,7 @@ pub(super) async fn start_components(
     let sources = channels.for_status(controller, &elections, conditions, others);
     let checks = channels.for_checks(targets.current.subscribe(), interface, sources.clone());
     let restart = start_checks(tasks, checks, api, mounted, sharing);
-    let node = record_history(tasks, &config, sources, kubernetes, speaker.clone(), drain_control, netlink_failures);
+    let node = record_history(tasks, &targets, sources, kubernetes, drain_control, netlink_failures);
     tasks.spawn("status endpoints", serve_endpoints(&config, channels.for_endpoints(&config), node));
 
     let graceful_restart = GracefulRestart::of(&config);
@@ -167,13 +166,13 @@ fn start_checks(
 /// Starts the event history. Returns what the status endpoints serve.
 fn record_history(
     tasks: &mut Tasks,
-    config: &Config,
+    targets: &ReloadTargets,
     sources: Sources,
     kubernetes: Option<Kubernetes>,
-    speaker: SpeakerHandle,
     drain_control: DrainControl,
     netlink_failures: FailureCount,
 ) -> Arc<RunningNode> {
+    let config = Config::clone(&targets.current.get());
     let notices = kubernetes.map(|kubernetes| kubernetes.notices);
     tasks.spawn("findings log", findings::report(sources.findings.clone(), config.node_name.clone(), notices.clone()));
     let recorder = notices.map(|notices| EventRecorder::new(config.node_name.clone(), notices));
@@ -184,9 +183,10 @@ fn record_history(
         started: now(),
         sources,
         log,
-        speaker,
+        speaker: targets.speaker.clone(),
         drain_control,
         netlink_failures,
-        config: config.clone(),
+        config,
+        current: targets.current.subscribe(),
     })
 }

@@ -12,6 +12,7 @@ use socket2::{Domain, SockAddr, Socket, Type};
 use super::location;
 use super::protocol::{Command, MAX_RESPONSE_BYTES, Request, Response};
 use crate::daemon::status::document::{DrainCheck, NodeStatus, Role, VERSION};
+use crate::daemon::status::settings::RunningSettings;
 use vipcast_runtime::clock::now;
 
 /// The timeout of a request.
@@ -54,6 +55,9 @@ pub(crate) enum Error {
         env!("CARGO_PKG_VERSION")
     )]
     InvalidResponse(PathBuf, String),
+    /// The daemon does not know the request for this part of its state.
+    #[error("the vipcast at {} is an earlier build, which cannot show its {}; upgrade it", .0.display(), .1)]
+    Unsupported(PathBuf, &'static str),
     /// The daemon rejected the request.
     #[error("failed to {0}")]
     Refused(String),
@@ -72,9 +76,8 @@ impl Error {
 /// Sends a request and reads the response.
 pub(crate) fn send(path: &Path, request: &Request) -> Result<NodeStatus, Error> {
     let status = match call(path, request)? {
-        Response::Readiness { .. } => return Err(invalid_response(path, "no status".to_owned())),
         Response::Status(status) => *status,
-        Response::Error(reason) => return Err(Error::Refused(reason)),
+        other => return Err(unexpected_response(path, other, "status")),
     };
     if status.version != VERSION {
         return Err(invalid_response(path, format!("protocol version {}, expected {VERSION}", status.version)));
@@ -86,8 +89,32 @@ pub(crate) fn send(path: &Path, request: &Request) -> Result<NodeStatus, Error> 
 pub(crate) fn unready_reason(path: &Path) -> Result<Option<String>, Error> {
     match call(path, &Request::new(Command::Readiness))? {
         Response::Readiness { unready_reason } => Ok(unready_reason),
-        Response::Status(_) => Err(invalid_response(path, "no readiness".to_owned())),
-        Response::Error(reason) => Err(Error::Refused(reason)),
+        other => Err(unexpected_response(path, other, "readiness")),
+    }
+}
+
+/// The settings that the process runs with.
+pub(crate) fn settings(path: &Path) -> Result<RunningSettings, Error> {
+    match call(path, &Request::new(Command::Settings))? {
+        Response::Settings(settings) => Ok(*settings),
+        other => Err(unexpected_response(path, other, "settings")),
+    }
+}
+
+/// The last lines that the process has logged.
+pub(crate) fn recent_log(path: &Path) -> Result<Vec<String>, Error> {
+    match call(path, &Request::new(Command::RecentLog))? {
+        Response::RecentLog(lines) => Ok(lines),
+        other => Err(unexpected_response(path, other, "log")),
+    }
+}
+
+/// The error for a response that is not the `expected` one.
+fn unexpected_response(path: &Path, response: Response, expected: &'static str) -> Error {
+    match response {
+        Response::Error(reason) if reason.contains("unknown variant") => Error::Unsupported(path.to_owned(), expected),
+        Response::Error(reason) => Error::Refused(reason),
+        _ => invalid_response(path, format!("no {expected}")),
     }
 }
 

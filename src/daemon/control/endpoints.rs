@@ -210,6 +210,7 @@ mod tests {
 
     use super::*;
     use crate::daemon::control::CommandError;
+    use crate::daemon::status::settings::RunningSettings;
 
     const KEY: &str = "0123456789abcdef0123456789abcdef";
 
@@ -233,6 +234,10 @@ mod tests {
             let mut status = NodeStatus::default();
             status.health.reason = Some("cannot renew tenant/kubevip-web".to_owned());
             status
+        }
+
+        fn settings(&self) -> RunningSettings {
+            RunningSettings::default()
         }
 
         fn metrics(&self) -> String {

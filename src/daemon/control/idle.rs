@@ -7,6 +7,7 @@ use crate::daemon::status::document::{
     Configuration, Drain, HealthReport, Mode, NodeStatus, Since, VERSION, health_state, known_build,
 };
 use crate::daemon::status::report::moment;
+use crate::daemon::status::settings::RunningSettings;
 use crate::daemon::status::timestamps::Utc;
 use vipcast_base::time::Instant;
 use vipcast_ownership::drain::DrainControl;
@@ -40,13 +41,20 @@ pub(crate) struct IdleNode {
     started: Instant,
     drain_control: DrainControl,
     idleness: publish::Sender<Idleness>,
+    settings: RunningSettings,
 }
 
 impl IdleNode {
     pub(crate) fn new(config: &Config) -> Self {
         let drain_control = DrainControl::new(config.control_socket.as_deref());
         let idleness = publish::Sender::new(Idleness::Undecided);
-        Self { node: config.node_name.clone(), started: now(), drain_control, idleness }
+        Self {
+            node: config.node_name.clone(),
+            started: now(),
+            drain_control,
+            idleness,
+            settings: RunningSettings::new(config),
+        }
     }
 
     pub(crate) fn set_idleness(&self, idleness: Idleness) {
@@ -88,6 +96,10 @@ impl Controllable for IdleNode {
             drain: Drain::new(&drains, drains.is_wanted(), &moment),
             ..NodeStatus::default()
         }
+    }
+
+    fn settings(&self) -> RunningSettings {
+        self.settings.clone()
     }
 
     fn drain(&self, persistent: bool) -> Result<(), CommandError> {

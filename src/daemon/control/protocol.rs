@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::daemon::status::document::{NodeStatus, VERSION};
+use crate::daemon::status::settings::RunningSettings;
 
 /// The maximum request size in bytes, including the newline.
 pub(crate) const MAX_REQUEST_BYTES: usize = 1024;
@@ -39,6 +40,10 @@ pub(crate) enum Command {
     Log,
     /// Return only why the node is not ready, which visits no VIP or Service.
     Readiness,
+    /// Return the running settings.
+    Settings,
+    /// Return the last lines of the log.
+    RecentLog,
 }
 
 impl Request {
@@ -57,6 +62,10 @@ pub(crate) enum Response {
     Status(Box<NodeStatus>),
     /// The response to [`Command::Readiness`].
     Readiness { unready_reason: Option<String> },
+    /// The response to [`Command::Settings`].
+    Settings(Box<RunningSettings>),
+    /// The response to [`Command::RecentLog`].
+    RecentLog(Vec<String>),
     /// Why the request failed. The text completes "failed to ".
     Error(String),
 }

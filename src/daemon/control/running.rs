@@ -1,7 +1,5 @@
 //! Serves control requests for a running node.
 
-use std::collections::BTreeMap;
-
 use super::{CommandError, Controllable};
 use crate::daemon::checks::agreement::drain_losses;
 use crate::daemon::status::document::{DrainCheck, NodeStatus, Pool, known_build};
@@ -11,6 +9,7 @@ use crate::daemon::status::history::EventLog;
 use crate::daemon::status::metrics;
 use crate::daemon::status::report::{Report, moment};
 use crate::daemon::status::service_features::ServiceFeatures;
+use crate::daemon::status::settings::RunningSettings;
 use crate::daemon::status::snapshot::{Snapshot, Sources};
 use crate::daemon::status::timestamps::Moment;
 use vipcast_base::findings::Finding;
@@ -19,7 +18,7 @@ use vipcast_base::vip::Nodes;
 use vipcast_controller::report::DrainSurvey;
 use vipcast_host::net::FailureCount;
 use vipcast_ownership::drain::DrainControl;
-use vipcast_protocols::bgp::{PeerKey, SpeakerConfig, SpeakerHandle};
+use vipcast_protocols::bgp::SpeakerHandle;
 use vipcast_runtime::publish;
 use vipcast_settings::{Config, has_unelected_services};
 
@@ -38,12 +37,23 @@ pub(crate) struct RunningNode {
     pub(crate) netlink_failures: FailureCount,
     /// The configuration at startup.
     pub(crate) config: Config,
+    /// The configuration with the reloads since.
+    pub(crate) current: publish::Receiver<Config>,
 }
 
 impl Controllable for RunningNode {
     fn status(&self) -> NodeStatus {
         let snapshot = self.sources.snapshot();
         self.report(&snapshot, moment(), |report| self.with_features(report, report.document()))
+    }
+
+    fn settings(&self) -> RunningSettings {
+        let reload = self.sources.reload.get();
+        RunningSettings {
+            needs_restart: reload.needs_restart.clone(),
+            reload_failed: reload.rejected.is_some(),
+            ..RunningSettings::new(&self.current.get()).with_peers(&self.speaker.config().get())
+        }
     }
 
     /// This builds one VIP at a time, so that a scrape needs little more memory than its answer.
@@ -83,7 +93,7 @@ impl RunningNode {
             started: self.started,
             snapshot,
             log: &self.log.get(),
-            descriptions: &peer_descriptions(&self.speaker.config().get()),
+            speaker: &self.speaker.config().get(),
             netlink_failures: self.netlink_failures.get(),
             has_only_routed_peers: self.config.metallb_namespace.is_some() && !self.config.bgp.is_on,
             moment,
@@ -179,9 +189,4 @@ fn standby_vips(snapshot: &Snapshot) -> Vec<String> {
         }
     }
     addresses
-}
-
-/// The configured peer descriptions.
-fn peer_descriptions(config: &SpeakerConfig) -> BTreeMap<PeerKey, String> {
-    config.peers.iter().filter_map(|peer| Some((peer.key(), peer.description.clone()?))).collect()
 }

@@ -14,6 +14,7 @@ use super::protocol::{Command, MAX_REQUEST_BYTES, Request, Response};
 use super::socket::{BoundSocket, Error};
 use crate::daemon::status::document::{NodeStatus, VERSION};
 use crate::daemon::status::metrics;
+use crate::daemon::status::settings::RunningSettings;
 use crate::daemon::telemetry::{self, UnknownLevel};
 
 /// The delay after a failed `accept`.
@@ -34,6 +35,9 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 pub(crate) trait Controllable: Send + Sync + 'static {
     /// The node's current status.
     fn status(&self) -> NodeStatus;
+
+    /// The settings that are in effect. Only the control socket serves them.
+    fn settings(&self) -> RunningSettings;
 
     /// The status as Prometheus metrics.
     fn metrics(&self) -> String {
@@ -210,6 +214,11 @@ async fn execute<N: Controllable>(line: &[u8], node: Arc<N>, change_lock: Change
         // A status request must not queue behind a change that blocks.
         Command::Status => {}
         Command::Readiness => return Ok(encode(&Response::Readiness { unready_reason: node.unready_reason() })),
+        Command::Settings => {
+            let settings = move || RunningSettings { log_level: telemetry::level_name(), ..node.settings() };
+            return Ok(tokio::task::spawn_blocking(move || encode(&Response::Settings(Box::new(settings())))).await?);
+        }
+        Command::RecentLog => return Ok(encode(&Response::RecentLog(telemetry::recent_lines()))),
         Command::Drain | Command::Undrain | Command::Log => apply_change(request, node.clone(), change_lock).await?,
     }
     // With thousands of addresses, two requests would otherwise occupy both workers and delay renewals.
@@ -228,7 +237,7 @@ async fn apply_change<N: Controllable>(
     let task = tokio::task::spawn_blocking(move || {
         let _guard = guard;
         match request.command {
-            Command::Status | Command::Readiness => Ok(()),
+            Command::Status | Command::Settings | Command::RecentLog | Command::Readiness => Ok(()),
             Command::Drain => node.drain(request.persistent),
             Command::Undrain => node.undrain(),
             Command::Log => node.set_log_level(request.level.as_deref().unwrap_or_default()),

@@ -7,6 +7,7 @@ use crate::daemon::status::document::{
     Configuration, HealthReport, Mode, NodeStatus, Since, VERSION, Vip, health_state,
 };
 use crate::daemon::status::report::moment;
+use crate::daemon::status::settings::RunningSettings;
 use crate::daemon::status::timestamps::Utc;
 use vipcast_base::time::Instant;
 use vipcast_runtime::clock::now;
@@ -20,6 +21,8 @@ pub(crate) struct WaitingNode {
     started: Instant,
     mode: Mode,
     vips: Vec<String>,
+    /// The settings without those that a provider has yet to supply.
+    settings: RunningSettings,
     /// Why the configuration is not complete, such as a missing Node annotation.
     wait_reason: publish::Receiver<WaitReason>,
 }
@@ -31,6 +34,7 @@ impl WaitingNode {
             started: now(),
             mode: if config.election.is_some() { Mode::Lease } else { Mode::Anycast },
             vips: config.vips.iter().map(|vip| vip.address().to_string()).collect(),
+            settings: RunningSettings::new(config),
             wait_reason,
         }
     }
@@ -63,6 +67,10 @@ impl Controllable for WaitingNode {
             health: HealthReport { state: health_state::WAITING.to_owned(), since, reason, last_error: None },
             ..NodeStatus::default()
         }
+    }
+
+    fn settings(&self) -> RunningSettings {
+        self.settings.clone()
     }
 
     fn drain(&self, _persistent: bool) -> Result<(), CommandError> {

@@ -500,6 +500,12 @@ pub(crate) struct Peer {
     pub(crate) peer: String,
     /// The configured description.
     pub(crate) description: Option<String>,
+    /// The peer's AS: as configured, or else as in its last session. Omitted if unknown.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) peer_as: Option<u32>,
+    /// This node's AS in the session. Omitted for a peer that is being removed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) local_as: Option<u32>,
     /// The discovered router address of an unnumbered peer.
     pub(crate) router: Option<String>,
     /// The session state (RFC 4271 §8.2.2).

@@ -154,7 +154,7 @@ fn write_footer(f: &mut Formatter<'_>, status: &NodeStatus) -> fmt::Result {
 }
 
 /// A count with its noun in the singular or plural.
-fn pluralize(count: usize, noun: &str) -> String {
+pub(crate) fn pluralize(count: usize, noun: &str) -> String {
     if count == 1 { format!("1 {noun}") } else { format!("{count} {noun}s") }
 }
 
@@ -204,7 +204,8 @@ fn peer_row(peer: &Peer, findings: &[Finding]) -> [Cell; 4] {
     if let Some(down) = &peer.last_down {
         details.push(format!("last down {} ago: {}", age(&down.at), down.text));
     }
-    let name = Cell::lines([&peer.peer].into_iter().chain(&peer.description));
+    let asn = peer.peer_as.map(|asn| format!("AS {asn}"));
+    let name = Cell::lines([&peer.peer].into_iter().chain(&peer.description).chain(&asn));
     [name, Cell::state(tone, &peer.state), Cell::lines(session), Cell::lines(details)]
 }
 

@@ -7,8 +7,6 @@ mod reasons;
 mod services;
 mod vips;
 
-use std::collections::BTreeMap;
-
 use self::leases::report_other_node;
 use self::peers::sent_attributes;
 use super::document::{self, Mode, NodeStatus, Since, VERSION};
@@ -19,7 +17,7 @@ use crate::daemon::balance::Backend;
 use crate::daemon::balance::setup::Balancer;
 use crate::daemon::reload::ReloadStatus;
 use vipcast_base::time::Instant;
-use vipcast_protocols::bgp::PeerKey;
+use vipcast_protocols::bgp::SpeakerConfig;
 use vipcast_runtime::clock::{now, wall};
 
 /// The inputs of the status document, apart from failover and the optional features.
@@ -28,8 +26,8 @@ pub(crate) struct Report<'a> {
     pub(crate) started: Instant,
     pub(crate) snapshot: &'a Snapshot,
     pub(crate) log: &'a EventLog,
-    /// The configured peer descriptions.
-    pub(crate) descriptions: &'a BTreeMap<PeerKey, String>,
+    /// The settings of the peers.
+    pub(crate) speaker: &'a SpeakerConfig,
     pub(crate) netlink_failures: u64,
     /// Whether all peers come from MetalLB's BGPPeers. They receive only the routes of its BGPAdvertisements.
     pub(crate) has_only_routed_peers: bool,

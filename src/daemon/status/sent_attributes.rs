@@ -27,12 +27,7 @@ impl SentAttributes {
             [route] => route.clone(),
             routes => format!("{} routes", routes.len()),
         };
-        let as_path = match self.as_path.as_slice() {
-            [] => "empty".to_owned(),
-            [asn] => asn.to_string(),
-            // The path repeats the local AS.
-            [asn, ..] => format!("{asn} x {}", self.as_path.len()),
-        };
+        let as_path = describe_as_path(&self.as_path);
 
         let mut attributes = vec![format!("ORIGIN {}", self.origin), format!("AS path {as_path}")];
         attributes.extend(self.med.map(|med| format!("MED {med}")));
@@ -42,6 +37,15 @@ impl SentAttributes {
             attributes.push(format!("communities {}", self.communities.join(" ")));
         }
         format!("{routes} sent with {}", attributes.join(", "))
+    }
+}
+
+pub(crate) fn describe_as_path(as_path: &[u32]) -> String {
+    match as_path {
+        [] => "empty".to_owned(),
+        [asn] => asn.to_string(),
+        // The path repeats the local AS.
+        [asn, ..] => format!("{asn} x {}", as_path.len()),
     }
 }
 

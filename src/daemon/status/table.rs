@@ -361,7 +361,7 @@ fn add_configuration(text: &mut Text, configuration: &Configuration) {
 
 /// Adds one row for each peer, followed by the remarks on all of them.
 fn add_peers(text: &mut Text, NodeStatus { peers, sent_attributes, .. }: &NodeStatus, explained: &Explained<'_>) {
-    text.rows(&["PEER", "STATE", "SINCE", "HOLD", "BFD", "ROUTES", "NAME"], peers.iter().map(peer_row));
+    text.rows(&["PEER", "STATE", "SINCE", "HOLD", "BFD", "ROUTES", "AS", "NAME"], peers.iter().map(peer_row));
     for peer in peers {
         add_sent_attributes(text, peer, sent_attributes);
         add_peer_remarks(text, peer, explained.covers_peer(&peer.peer));
@@ -375,7 +375,7 @@ fn add_sent_attributes(text: &mut Text, peer: &Peer, sent: &[SentAttributes]) {
     }
     let hidden: usize = sets.map(|set| set.routes.len()).sum();
     if hidden > 0 {
-        text.line("  ", &format!("{}: {hidden} more sent with other attributes; use --json for all", peer.peer));
+        text.line("  ", &format!("{}: {hidden} more sent with other attributes; see `vipcast routes`", peer.peer));
     }
 }
 
@@ -393,7 +393,8 @@ fn peer_row(peer: &Peer) -> Vec<String> {
     };
     let name = peer.description.clone().unwrap_or_default();
     let since = age(&peer.since);
-    vec![peer.peer.clone(), peer.state.clone(), since, hold, bfd, peer.announced.len().to_string(), name]
+    let asn = peer.peer_as.map_or_else(|| "-".to_owned(), |asn| asn.to_string());
+    vec![peer.peer.clone(), peer.state.clone(), since, hold, bfd, peer.announced.len().to_string(), asn, name]
 }
 
 /// Adds the peer details that are not in its table row.

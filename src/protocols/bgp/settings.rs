@@ -32,7 +32,7 @@ pub struct SpeakerConfig {
 
 impl SpeakerConfig {
     /// The settings as they apply to the session with `peer`, without peers.
-    pub(super) fn for_peer(&self, peer: &PeerSettings) -> Self {
+    pub fn for_peer(&self, peer: &PeerSettings) -> Self {
         let from_flags = Self { peers: Vec::new(), ..*self };
         let Some(SpeakerOverrides { local_as, router_id, hold_time, keepalive, patience, .. }) = peer.overrides else {
             return from_flags;

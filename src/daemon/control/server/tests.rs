@@ -22,6 +22,10 @@ impl Controllable for FakeNode {
         example()
     }
 
+    fn settings(&self) -> RunningSettings {
+        RunningSettings::default()
+    }
+
     fn unready_reason(&self) -> Option<String> {
         Some("no session".to_owned())
     }

@@ -23,10 +23,13 @@ impl Report<'_> {
     pub(super) fn session(&self, key: &PeerKey, peer: &PeerStatus) -> document::Peer {
         let negotiated = peer.session();
         let traffic = peer.traffic.counts();
+        let settings = self.speaker.peers.iter().find(|settings| settings.key() == *key);
 
         document::Peer {
             peer: key.to_string(),
-            description: self.descriptions.get(key).cloned(),
+            description: settings.and_then(|settings| settings.description.clone()),
+            peer_as: settings.and_then(|settings| settings.asn).or_else(|| peer.remote_as()),
+            local_as: settings.map(|settings| self.speaker.for_peer(settings).local_as),
             router: peer.found.map(|address| address.to_string()),
             state: peer.state.to_string(),
             since: Since::new(peer.since, &self.moment),

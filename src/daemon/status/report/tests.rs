@@ -23,7 +23,7 @@ use vipcast_ownership_core::election::history::{History, ObservedHolder};
 use vipcast_ownership_core::election::{Candidate, Leadership};
 use vipcast_protocols::bgp::adj_out::Unsendable as Why;
 use vipcast_protocols::bgp::fsm::StateName;
-use vipcast_protocols::bgp::{Advertised, PeerStatus};
+use vipcast_protocols::bgp::{Advertised, PeerKey, PeerStatus};
 
 const MOMENT: Moment = Moment { now: at(500), wall: Duration::from_secs(1_795_277_454) };
 
@@ -75,6 +75,11 @@ fn node(grant: Grant, leadership: Option<Leadership>) -> Snapshot {
     }
 }
 
+fn speaker() -> SpeakerConfig {
+    let flags = [("bgppeers", "10.77.0.1:65001"), ("bgpPeerOptions", "*;description=leaf 1")];
+    vipcast_announcer::bgp::speaker::settings(&vipcast_settings::testing::config(&flags, &[]), [10, 77, 0, 11].into())
+}
+
 impl Snapshot {
     fn report(&self) -> NodeStatus {
         let mut events = Events::default();
@@ -86,7 +91,7 @@ impl Snapshot {
             started: at(100),
             snapshot: self,
             log: &EventLog { events, leadership_since, health_since: at(470) },
-            descriptions: &[(key(1), "leaf 1".to_owned())].into(),
+            speaker: &speaker(),
             netlink_failures: 0,
             moment: MOMENT,
         };
@@ -124,6 +129,8 @@ fn expected_peer() -> document::Peer {
     document::Peer {
         peer: "10.77.0.1:179".to_owned(),
         description: Some("leaf 1".to_owned()),
+        peer_as: Some(65001),
+        local_as: Some(65000),
         router: None,
         state: "Established".to_owned(),
         since: since(400),

@@ -1,5 +1,6 @@
 //! Passes the largest allowed state through the renderers and the Events.
 
+use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr};
 
 use rand::rngs::StdRng;
