@@ -322,7 +322,7 @@ build_deb() {
     root=$(mktemp -d)
     share=$root/usr/share
     chmod 755 "$root"
-    mkdir -p "$root"/{DEBIAN,usr/bin,lib/systemd/system,etc/default} "$share"/{man/man8,doc/vipcast} \
+    mkdir -p "$root"/{DEBIAN,usr/bin,lib/systemd/system,etc/default} "$share"/{man/man5,man/man8,doc/vipcast} \
         "$share"/{bash-completion/completions,zsh/vendor-completions,fish/vendor_completions.d}
     install gobgp-testbed/debian/* "$root/DEBIAN"
     install "$2" "$root/usr/bin/vipcast"
@@ -331,7 +331,9 @@ build_deb() {
     # The configuration may contain passwords.
     install -m 600 docs/examples/vipcast.default "$root/etc/default/vipcast"
     echo /etc/default/vipcast >"$root/DEBIAN/conffiles"
-    man_page | gzip -9n >"$share/man/man8/vipcast.8.gz"
+    "$VIPCAST_BIN" man-pages "$share/man/man8"
+    configuration_page >"$share/man/man5/vipcast-config.5"
+    gzip -9nr "$share/man"
     gzip -9nc docs/reference/CHANGELOG.md >"$share/doc/vipcast/changelog.gz"
     cp LICENSE "$share/doc/vipcast/copyright"
     "$VIPCAST_BIN" completion bash >"$share/bash-completion/completions/vipcast"
@@ -400,17 +402,13 @@ check_ignores_nss() {
         "$(dirname "$(find "$module" -name libnss_myhostname.so.2)")"
 }
 
-# Generates the man page from the command help and the option table.
-man_page() {
+# Generates the man page with the keys of the configuration file and the variables.
+configuration_page() {
     echo "'\\\" t"
     {
-        printf '# NAME\n\nvipcast - virtual IPs for bare-metal Kubernetes, by ARP and BGP\n\n'
-        printf '# SYNOPSIS\n\n**vipcast** COMMAND [OPTION]...\n\n# COMMANDS\n\n'
-        # Indented to preserve formatting.
-        "$VIPCAST_BIN" --help | sed -n '/^Commands:/,/^$/s/^  /      /p'
-        printf '\n**vipcast** COMMAND **--help** has the options of each.\n\n'
+        printf '# NAME\n\nvipcast-config - options, variables and configuration file of vipcast\n\n'
         cat docs/configuration.md
-    } | lowdown -s -tman --out-no-smarty -M title=VIPCAST -M section=8
+    } | lowdown -s -tman --out-no-smarty -M title=VIPCAST-CONFIG -M section=5
 }
 
 # extract_image ARCHIVE DIRECTORY: extracts an image's files.

@@ -8,8 +8,10 @@ mod completion;
 pub(crate) mod control;
 mod facts;
 mod file;
+mod inspect;
 mod install;
 mod invocation;
+mod man;
 pub(crate) mod manifest;
 mod processes;
 
@@ -52,6 +54,11 @@ pub fn main() -> ExitCode {
         Action::Cluster(request) => cluster::run(request),
         Action::Control(request, flags) => run_control(&request, flags),
         Action::Probe(request) => run_probe(&request),
+        Action::Inspect(request) => inspect::run(request),
+        Action::ManPages(directory) => match man::write_pages(args::command(), &directory) {
+            Ok(()) => ExitCode::SUCCESS,
+            Err(error) => fail(format_args!("failed to write into {}: {error}", directory.display())),
+        },
     }
 }
 

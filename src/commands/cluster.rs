@@ -16,6 +16,8 @@ mod nodes;
 mod overview;
 mod pod;
 mod pools;
+mod report;
+mod statuses;
 mod table;
 #[cfg(test)]
 mod tests;
@@ -112,6 +114,14 @@ enum Target {
     Nodes(Vec<Address>),
 }
 
+/// What is read from the API.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Scope {
+    Processes,
+    /// Also the Services and the pools.
+    Everything,
+}
+
 impl ClusterReader {
     pub(crate) async fn connect(Query { source, timeout }: Query, account: Account) -> Result<Self, Error> {
         let target = match source {
@@ -127,8 +137,12 @@ impl ClusterReader {
 
     /// Anything that cannot be read becomes a warning in the result, unless no node can be found.
     pub(crate) async fn read(&self) -> Result<Overview, Error> {
+        Ok(Overview::new(&self.collect(Scope::Everything).await?, wall()))
+    }
+
+    async fn collect(&self, scope: Scope) -> Result<ClusterData, Error> {
         let cluster = match &self.target {
-            Target::Api { api, namespace } => read_through_api(api, namespace, self.account).await?,
+            Target::Api { api, namespace } => read_through_api(api, namespace, self.account, scope).await?,
             Target::Nodes(addresses) => {
                 let instances = addresses.iter().cloned().map(Instance::at).collect();
                 let responses = query_all(instances, &Keys::default(), None, self.timeout).await;
@@ -137,19 +151,16 @@ impl ClusterReader {
                 ClusterData { responses, warnings, ..ClusterData::default() }
             }
         };
-        Ok(Overview::new(&cluster, wall()))
+        Ok(cluster)
     }
 }
 
 /// Discovers the processes in `namespace`, queries them, and reads the pools that they use.
-async fn read_through_api(api: &Api, namespace: &str, account: Account) -> Result<ClusterData, Error> {
+async fn read_through_api(api: &Api, namespace: &str, account: Account, scope: Scope) -> Result<ClusterData, Error> {
     let leases_path = leases_path(namespace);
     let pods_path = format!("/api/v1/namespaces/{namespace}/pods");
-    let (leases, pods, services) = tokio::join!(
-        api.list::<Lease>(&leases_path),
-        api.list::<Pod>(&pods_path),
-        api.list::<Service>("/api/v1/services")
-    );
+    let (leases, pods, services) =
+        tokio::join!(api.list::<Lease>(&leases_path), api.list::<Pod>(&pods_path), list_services(api, scope));
     // Either the Leases or the pods are enough to find the nodes, so only the failure of both is fatal.
     let leases = match leases {
         Err(source) if pods.is_err() => {
@@ -172,8 +183,9 @@ async fn read_through_api(api: &Api, namespace: &str, account: Account) -> Resul
     let services = services.map(|services| services.into_iter().filter(Service::is_load_balancer).collect::<Vec<_>>());
 
     // The nodes' statuses name the pools that are in use.
+    let pool_users = if scope == Scope::Everything { responses.as_slice() } else { &[] };
     let metallb_namespaces: BTreeSet<&str> =
-        statuses(&responses).filter_map(|status| status.metallb_namespace.as_deref()).collect();
+        statuses(pool_users).filter_map(|status| status.metallb_namespace.as_deref()).collect();
     let pool_objects = list_pool_objects(api, &metallb_namespaces, &mut failures).await;
 
     let pools = match &services {
@@ -181,7 +193,7 @@ async fn read_through_api(api: &Api, namespace: &str, account: Account) -> Resul
             // Services that MetalLB's objects do not serve may get their addresses from the cloud provider.
             let may_use_cloud_provider = !services.is_empty() && metallb_namespaces.is_empty();
             let default_pool = if may_use_cloud_provider { Some(DEFAULT_POOL) } else { None };
-            read_pools(api, &responses, default_pool, &mut failures).await
+            read_pools(api, pool_users, default_pool, &mut failures).await
         }
         // Usage is counted from the Services, so without them every pool would appear unused.
         None => BTreeMap::new(),
@@ -196,6 +208,13 @@ async fn read_through_api(api: &Api, namespace: &str, account: Account) -> Resul
     let is_limited = failures.iter().any(is_expected);
     let services = services.unwrap_or_default();
     Ok(ClusterData { responses, leases, services, pools, pool_objects, warnings, is_limited })
+}
+
+async fn list_services(api: &Api, scope: Scope) -> Result<Vec<Service>, api::Error> {
+    match scope {
+        Scope::Processes => Ok(Vec::new()),
+        Scope::Everything => api.list("/api/v1/services").await,
+    }
 }
 
 fn leases_path(namespace: &str) -> String {

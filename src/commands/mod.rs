@@ -3,3 +3,5 @@
 pub(crate) mod cli;
 pub(crate) mod cluster;
 pub(crate) mod preflight;
+mod report;
+mod routes;

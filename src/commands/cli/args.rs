@@ -6,6 +6,7 @@
 mod examples;
 
 use std::ffi::OsString;
+use std::path::PathBuf;
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Arg, ArgAction, ArgMatches, Command as Clap};
@@ -13,7 +14,9 @@ use clap::{Arg, ArgAction, ArgMatches, Command as Clap};
 use super::cluster::{self, ClusterRequest};
 use super::completion::{self, Shell};
 use super::control::{self, ControlRequest};
+use super::inspect::{self, InspectRequest};
 use super::install::{self, InstallRequest};
+use super::man;
 use super::manifest::{self, ManifestRequest, crds, viewer};
 use crate::daemon::checks::catalog;
 use vipcast_base::text::escape;
@@ -70,6 +73,10 @@ pub(crate) enum Action {
     Probe(ControlRequest),
     /// Query all nodes.
     Cluster(ClusterRequest),
+    /// Show the routes or the settings, or write a report.
+    Inspect(InspectRequest),
+    /// Write the manual pages into this directory.
+    ManPages(PathBuf),
     Manifest(ManifestRequest, Flags),
 }
 
@@ -159,6 +166,9 @@ fn select_action(matches: &ArgMatches) -> Action {
     if let Some(request) = cluster::request(matches) {
         return Action::Cluster(request);
     }
+    if let Some(request) = inspect::request(matches) {
+        return Action::Inspect(request);
+    }
     if let Some(request) = control::request(matches) {
         if control::is_probe(matches) {
             return Action::Probe(request);
@@ -180,6 +190,7 @@ fn select_action(matches: &ArgMatches) -> Action {
         Some((name @ ("manifest" | "kubeadm" | "sample"), sub_matches)) => manifest_action(name, matches, sub_matches),
         Some(("version", _)) => Action::Version,
         Some(("schema", _)) => Action::Schema,
+        Some((man::NAME, sub_matches)) => Action::ManPages(man::directory(sub_matches)),
         Some(("reference", sub_matches)) => Action::Print(reference_page(sub_matches)),
         Some(("completion", sub_matches)) => match sub_matches.get_one(SHELL) {
             Some(&shell) => Action::Print(completion::script(shell, &command())),
@@ -241,7 +252,7 @@ fn daemon_command(name: &'static str, about: &'static str) -> Clap {
 }
 
 /// The whole program. As in kube-vip, the flags of the daemon may also precede the subcommand.
-fn command() -> Clap {
+pub(super) fn command() -> Clap {
     let page = Arg::new(PAGE)
         .value_parser(["configuration", "compatibility", "troubleshooting"])
         .default_value("configuration");
@@ -254,12 +265,14 @@ fn command() -> Clap {
         .subcommand(daemon_command("manager", "Run the daemon"))
         .subcommand(with_check_flags(daemon_command("check", "Validate the configuration and run preflight checks")))
         .subcommands(control::commands())
+        .subcommands(inspect::commands())
         .subcommands(manifest::commands())
         .subcommand(Clap::new("version").about("Print version and commit").args(hidden_options()))
         .subcommand(Clap::new("schema").about("Print the JSON schema of the configuration file"))
         .subcommand(Clap::new("completion").about("Generate a shell completion script").arg(shell))
         .subcommand(daemon_command("start", "Run the daemon (legacy name; implies --controlplane)"))
         .subcommand(daemon_command("service", "Run the daemon (legacy name)"))
+        .subcommand(man::command())
         .subcommand(Clap::new("reference").about("Print a reference page").hide(true).arg(page));
     examples::add(program)
 }

@@ -1,4 +1,4 @@
-//! `status --cluster`, and the same command as the kubectl plugin `kubectl vipcast`.
+//! `status --cluster`, the flags by which other commands select a cluster, and the kubectl plugin `kubectl vipcast`.
 
 use std::ffi::{OsStr, OsString};
 use std::io::{IsTerminal as _, stdout};
@@ -9,6 +9,7 @@ use std::time::Duration;
 use clap::{Arg, ArgAction, ArgMatches};
 
 use super::control::{READY, status_command, wants_json};
+use super::inspect::{REPORT, ROUTES};
 use super::{fail, is_in_image, print, processes, report};
 use crate::commands::cluster::{self, Account, Address, ClusterReader, Overview, Query, Source};
 use vipcast_base::text::escape_json;
@@ -27,6 +28,8 @@ const TIMEOUT: &str = "timeout";
 
 /// The program name under which kubectl finds the plugin.
 const PLUGIN: &str = "kubectl-vipcast";
+/// The commands for which the plugin implies `--cluster`.
+const PLUGIN_COMMANDS: [&str; 3] = ["status", ROUTES, REPORT];
 const DEFAULT_TIMEOUT_SECONDS: u64 = 5;
 const MAX_TIMEOUT_SECONDS: u64 = 3600;
 /// The pause between the reads of `--watch`.
@@ -52,11 +55,16 @@ enum Mode {
 
 /// The additional flags of `status`.
 pub(super) fn args() -> impl Iterator<Item = Arg> {
-    let cluster = Arg::new(CLUSTER).long(CLUSTER).action(ArgAction::SetTrue).overrides_with(CLUSTER);
     let watch = Arg::new(WATCH).long(WATCH).short('w').action(ArgAction::SetTrue).requires(CLUSTER);
+    let watch = watch.conflicts_with(READY).help("print the status again every 2 s, until interrupted");
+    source_args("show every VIP, node and address pool of the cluster").chain([watch.help_heading("Cluster")])
+}
+
+/// `--cluster` with this help, and the other flags that [`query`] reads.
+pub(super) fn source_args(help: &'static str) -> impl Iterator<Item = Arg> {
+    let cluster = Arg::new(CLUSTER).long(CLUSTER).action(ArgAction::SetTrue).overrides_with(CLUSTER);
     let args = [
-        cluster.conflicts_with(CONTROL_SOCKET.flag).help("show every VIP, node and address pool of the cluster"),
-        watch.conflicts_with(READY).help("print the status again every 2 s, until interrupted"),
+        cluster.conflicts_with(CONTROL_SOCKET.flag).help(help),
         value_arg(KUBECONFIG, "PATH", "kubeconfig to use [default: $KUBECONFIG, then ~/.kube/config]"),
         value_arg(CONTEXT, "NAME", "kubeconfig context to use"),
         value_arg(SERVER, "URL", "API server to use instead of the kubeconfig's, for example if the VIP is down")
@@ -91,31 +99,29 @@ fn parse_namespace(text: &str) -> Result<String, &'static str> {
     Ok(text.to_owned())
 }
 
-/// As a kubectl plugin, the default command is `status`, and it implies `--cluster`.
+/// As a kubectl plugin, the default command is `status`, and `--cluster` is implied.
 pub(super) fn adapt_plugin(args: &mut Vec<OsString>) {
     let program = args.first().and_then(|path| Path::new(path).file_name());
     if program.is_none_or(|name| name != PLUGIN) {
         return;
     }
 
-    let status_index = find_status_command(args);
-    let runs_status = status_index == Some(1) || args.get(1).is_none_or(|arg| is_status_flag(arg));
-    if !runs_status {
+    let command_index = find_plugin_command(args);
+    let reads_cluster = command_index == Some(1) || args.get(1).is_none_or(|arg| is_status_flag(arg));
+    if !reads_cluster {
         return;
     }
 
-    // Flags may precede `status`, as in `kubectl vipcast -n NAME status`, so it moves to the front.
-    if let Some(index) = status_index {
-        args.remove(index);
-    }
-    args.splice(1..1, ["status".into(), format!("--{CLUSTER}").into()]);
+    // Flags may precede the command, as in `kubectl vipcast -n NAME status`, so it moves to the front.
+    let command = command_index.map_or_else(|| "status".into(), |index| args.remove(index));
+    args.splice(1..1, [command, format!("--{CLUSTER}").into()]);
 }
 
-/// The index of the subcommand `status`. A flag's value may be the same word, as in `-n status`.
-fn find_status_command(args: &[OsString]) -> Option<usize> {
+/// The index of one of [`PLUGIN_COMMANDS`]. A flag's value may be the same word, as in `-n status`.
+fn find_plugin_command(args: &[OsString]) -> Option<usize> {
     let mut is_value = false;
     for (index, arg) in args.iter().enumerate() {
-        if arg == "status" && !is_value {
+        if PLUGIN_COMMANDS.iter().any(|command| arg == command) && !is_value {
             return Some(index);
         }
         is_value = takes_next_argument(&arg.to_string_lossy());
@@ -145,16 +151,7 @@ fn is_status_flag(arg: &OsStr) -> bool {
 /// Interprets a `status --cluster` command line. `None` for any other.
 pub(super) fn request(global: &ArgMatches) -> Option<ClusterRequest> {
     let matches = global.subcommand_matches("status")?;
-    if !matches.get_flag(CLUSTER) {
-        return None;
-    }
-
-    let source = match matches.get_many::<Address>(NODE) {
-        Some(nodes) => Source::Nodes(nodes.cloned().collect()),
-        None => api_source(global, matches),
-    };
-
-    let timeout = Duration::from_secs(matches.get_one(TIMEOUT).copied().unwrap_or(DEFAULT_TIMEOUT_SECONDS));
+    let query = query(global, matches)?;
     let mode = if matches.get_flag(WATCH) {
         Mode::Watch
     } else if matches.get_flag(READY) {
@@ -162,7 +159,20 @@ pub(super) fn request(global: &ArgMatches) -> Option<ClusterRequest> {
     } else {
         Mode::Once
     };
-    Some(ClusterRequest { query: Query { source, timeout }, json: wants_json(matches), mode })
+    Some(ClusterRequest { query, json: wants_json(matches), mode })
+}
+
+/// The cluster that a subcommand's flags select. `None` without `--cluster`.
+pub(super) fn query(global: &ArgMatches, matches: &ArgMatches) -> Option<Query> {
+    if !matches.get_flag(CLUSTER) {
+        return None;
+    }
+    let source = match matches.get_many::<Address>(NODE) {
+        Some(nodes) => Source::Nodes(nodes.cloned().collect()),
+        None => api_source(global, matches),
+    };
+    let timeout = Duration::from_secs(matches.get_one(TIMEOUT).copied().unwrap_or(DEFAULT_TIMEOUT_SECONDS));
+    Some(Query { source, timeout })
 }
 
 /// The cluster and the namespace that the flags select.
@@ -178,9 +188,17 @@ fn api_source(global: &ArgMatches, matches: &ArgMatches) -> Source {
     Source::Api { selection, namespace: namespace.map_or(NAMESPACE.default, String::as_str).to_owned() }
 }
 
-pub(super) fn run(mut request: ClusterRequest) -> ExitCode {
+pub(super) fn run(ClusterRequest { query, json, mode }: ClusterRequest) -> ExitCode {
+    with_reader(query, async |reader| show(reader, json, mode).await)
+}
+
+/// Connects to the cluster, and runs a command that reads it.
+pub(super) fn with_reader(
+    mut query: Query,
+    command: impl AsyncFnOnce(ClusterReader) -> Result<ExitCode, cluster::Error>,
+) -> ExitCode {
     // As in kubectl, the variable applies only without the flag.
-    if let Source::Api { selection: Selection { files, .. }, .. } = &mut request.query.source
+    if let Source::Api { selection: Selection { files, .. }, .. } = &mut query.source
         && files.is_empty()
     {
         #[expect(clippy::disallowed_methods, reason = "this is where the environment is read, once")]
@@ -192,7 +210,8 @@ pub(super) fn run(mut request: ClusterRequest) -> ExitCode {
         Ok(runtime) => runtime,
         Err(error) => return fail(format_args!("failed to start: {error}")),
     };
-    let result = runtime.block_on(show(request));
+    let account = account(&query.source);
+    let result = runtime.block_on(async { command(ClusterReader::connect(query, account).await?).await });
     // A hung DNS query must not block exit.
     runtime.shutdown_background();
     result.unwrap_or_else(fail)
@@ -208,9 +227,7 @@ fn account(source: &Source) -> Account {
     }
 }
 
-async fn show(ClusterRequest { query, json, mode }: ClusterRequest) -> Result<ExitCode, cluster::Error> {
-    let account = account(&query.source);
-    let reader = ClusterReader::connect(query, account).await?;
+async fn show(reader: ClusterReader, json: bool, mode: Mode) -> Result<ExitCode, cluster::Error> {
     let overview = reader.read().await?;
     if mode == Mode::Watch {
         return Ok(watch(&reader, overview, json).await);

@@ -9,11 +9,13 @@ use std::time::Duration;
 
 use clap::{Arg, ArgAction, ArgMatches, Command as Clap};
 
+pub(super) use self::run::reading::{Reading, read_node};
 pub(super) use self::run::{Caller, Outcome, check_drain, probe, send, wait_for_connections};
+use super::inspect::{CONFIG, REPORT, ROUTES};
 use vipcast_settings::options::{CONTROL_SOCKET, LOG, SLOG_ERROR};
 
-/// The names of the subcommands.
-pub(super) const NAMES: [&str; 4] = ["status", "drain", "undrain", "log"];
+/// The names of all subcommands that use the control socket.
+pub(super) const NAMES: [&str; 7] = ["status", "drain", "undrain", "log", ROUTES, CONFIG, REPORT];
 /// The argument of `log`.
 const LEVEL: &str = "level";
 /// The flags of `status`.
@@ -26,7 +28,8 @@ const TIMEOUT: &str = "timeout";
 const WAIT: &str = "wait";
 const FORCE: &str = "force";
 /// The footer of each help text.
-const EXIT_STATUS_HELP: &str = "Exit status: 0 on success, 1 if the daemon is unreachable or the request fails.";
+pub(super) const EXIT_STATUS_HELP: &str =
+    "Exit status: 0 on success, 1 if the daemon is unreachable or the request fails.";
 
 /// A request to the running daemon.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -66,8 +69,9 @@ pub(super) fn commands() -> [Clap; 4] {
     [status_command(), drain_command(), undrain, log_command()].map(|command| command.after_help(EXIT_STATUS_HELP))
 }
 
-pub(super) fn status_command() -> Clap {
-    let json = Arg::new(JSON).long(JSON).action(ArgAction::SetTrue).help("print the full status as JSON");
+/// The flags that [`wants_json`] reads.
+pub(super) fn format_args(json_help: &'static str) -> [Arg; 2] {
+    let json = Arg::new(JSON).long(JSON).action(ArgAction::SetTrue).help(json_help);
     let output = Arg::new(OUTPUT)
         .short('o')
         .long(OUTPUT)
@@ -75,6 +79,11 @@ pub(super) fn status_command() -> Clap {
         .value_parser(["table", "json"])
         .default_value("table")
         .help("output format");
+    [json, output]
+}
+
+pub(super) fn status_command() -> Clap {
+    let [json, output] = format_args("print the full status as JSON");
     let ready = Arg::new(READY)
         .long(READY)
         .action(ArgAction::SetTrue)
@@ -117,7 +126,7 @@ fn log_command() -> Clap {
     Clap::new("log").about("Change the log level of the running daemon").args([socket_arg(), level])
 }
 
-fn socket_arg() -> Arg {
+pub(super) fn socket_arg() -> Arg {
     Arg::new(CONTROL_SOCKET.flag)
         .long(CONTROL_SOCKET.flag)
         .value_name("PATH")
@@ -137,9 +146,13 @@ pub(super) fn request(global: &ArgMatches) -> Option<ControlRequest> {
         "log" => Operation::Log(matches.get_one::<String>(LEVEL).cloned().unwrap_or_default()),
         _ => return None,
     };
-    // As for the daemon, the flag may also precede the subcommand.
+    Some(ControlRequest { socket: socket(global, matches), what: operation })
+}
+
+/// The value of `--controlSocket`. As for the daemon, the flag may also precede the subcommand.
+pub(super) fn socket(global: &ArgMatches, matches: &ArgMatches) -> Option<PathBuf> {
     let socket = [matches, global].into_iter().find_map(|level| level.get_one::<String>(CONTROL_SOCKET.flag));
-    Some(ControlRequest { socket: socket.map(PathBuf::from), what: operation })
+    socket.map(PathBuf::from)
 }
 
 /// Whether this is `vipcast --log=8 status`, which prints only errors.
@@ -177,7 +190,7 @@ fn connection_wait(global: &ArgMatches) -> Option<ConnectionWait> {
     Some(ConnectionWait { timeout: seconds.map(|seconds| Duration::from_secs((*seconds).into())) })
 }
 
-/// Whether `status` is to print JSON.
+/// Whether the command is to print JSON.
 pub(super) fn wants_json(matches: &ArgMatches) -> bool {
     matches.get_flag(JSON) || matches.get_one::<String>(OUTPUT).is_some_and(|form| form == "json")
 }

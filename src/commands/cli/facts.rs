@@ -4,6 +4,7 @@
 use std::path::Path;
 
 use crate::daemon::reload::passwords;
+use crate::daemon::status::table::Text;
 use vipcast_host::net::link_names;
 use vipcast_host::sockopt::local_addresses;
 use vipcast_runtime::files;
@@ -34,6 +35,17 @@ pub(super) fn read(raw: &RawConfig, inputs: &RuntimeInputs) -> HostFacts {
 /// The host's name, which is also the node name of uname(2).
 pub(super) fn host_name() -> Option<String> {
     read_trimmed("/proc/sys/kernel/hostname")
+}
+
+/// The kernel and the distribution, for a bug report. In the image, the distribution is unknown.
+pub(super) fn describe_host() -> String {
+    let os_release = read_trimmed("/etc/os-release").unwrap_or_default();
+    let name = os_release.lines().find_map(|line| line.strip_prefix("PRETTY_NAME="));
+    let mut text = Text::default();
+    text.field("kernel", read_trimmed("/proc/sys/kernel/osrelease").as_deref().unwrap_or("unknown"));
+    text.field("system", name.unwrap_or("unknown").trim_matches('"'));
+    text.field("arch", std::env::consts::ARCH);
+    text.0
 }
 
 /// `None` if the file is unreadable or empty.

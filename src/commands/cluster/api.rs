@@ -93,13 +93,19 @@ impl Api {
         get(&self.client, path, None, self.timeout).await
     }
 
-    /// All pages of a list.
+    pub(super) async fn get_text(&self, path: &str) -> Result<String, Error> {
+        let body = get_body(&self.client, path, None, self.timeout).await?;
+        Ok(String::from_utf8_lossy(&body).into_owned())
+    }
+
+    /// All pages of a list. The path may have a query.
     pub(super) async fn list<T: DeserializeOwned>(&self, path: &str) -> Result<Vec<T>, Error> {
         let mut items = Vec::new();
         let mut token = String::new();
+        let separator = if path.contains('?') { '&' } else { '?' };
         loop {
             let page: Page<T> =
-                self.get(&format!("{path}?limit={PAGE_SIZE}&continue={}", percent_encode(&token))).await?;
+                self.get(&format!("{path}{separator}limit={PAGE_SIZE}&continue={}", percent_encode(&token))).await?;
             items.extend(page.items.unwrap_or_default());
             // A server that repeats its token must not cause an endless loop.
             match page.metadata.token.filter(|next| !next.is_empty() && *next != token) {
@@ -117,6 +123,11 @@ pub(super) async fn get<T: DeserializeOwned>(
     key: Option<StatusKey>,
     timeout: Duration,
 ) -> Result<T, Error> {
+    let body = get_body(client, path, key, timeout).await?;
+    serde_json::from_slice(&body).map_err(|error| Error::InvalidJson { line: error.line(), column: error.column() })
+}
+
+async fn get_body(client: &Client, path: &str, key: Option<StatusKey>, timeout: Duration) -> Result<Vec<u8>, Error> {
     let mut request = Request::get(path);
     if let Some(key) = key {
         request = request.header(StatusKey::HEADER, key.expose());
@@ -127,8 +138,7 @@ pub(super) async fn get<T: DeserializeOwned>(
 
     match reply.status {
         StatusCode::OK if reply.is_truncated => Err(Error::TooLarge),
-        StatusCode::OK => serde_json::from_slice(&reply.body)
-            .map_err(|error| Error::InvalidJson { line: error.line(), column: error.column() }),
+        StatusCode::OK => Ok(reply.body),
         StatusCode::FORBIDDEN => Err(Error::Forbidden),
         StatusCode::NOT_FOUND => Err(Error::NotFound),
         status => Err(Error::Status { status, detail: error_detail(&reply.body) }),

@@ -62,6 +62,10 @@ pub(super) fn statuses(responses: &[NodeResponse]) -> impl Iterator<Item = &Node
 pub(super) struct Service(Value);
 
 impl Service {
+    pub(super) const fn json(&self) -> &Value {
+        &self.0
+    }
+
     /// The string at a JSON pointer, in which `~1` stands for a slash within a key.
     fn text(&self, pointer: &str) -> Option<&str> {
         self.0.pointer(pointer)?.as_str()

@@ -13,6 +13,10 @@ const DAEMON_NAMES: [&str; 2] = ["kube-vip", "vipcast"];
 pub(super) struct Pod(Value);
 
 impl Pod {
+    pub(super) const fn json(&self) -> &Value {
+        &self.0
+    }
+
     fn text(&self, pointer: &str) -> Option<&str> {
         self.0.pointer(pointer)?.as_str()
     }
@@ -40,6 +44,12 @@ impl Pod {
         items(self.0.pointer("/spec/containers")).map(Container).find(|container| container.is_daemon())
     }
 
+    /// Whether a container has a predecessor, whose log the kubelet keeps.
+    pub(super) fn has_restarted(&self) -> bool {
+        let mut statuses = items(self.0.pointer("/status/containerStatuses"));
+        statuses.any(|status| status.pointer("/lastState/terminated").is_some())
+    }
+
     /// Why a container is not running, such as `CrashLoopBackOff`.
     pub(super) fn waiting_reason(&self) -> Option<&str> {
         let mut statuses = items(self.0.pointer("/status/containerStatuses"));
@@ -52,6 +62,14 @@ impl Pod {
 pub(super) struct Container<'a>(&'a Value);
 
 impl<'a> Container<'a> {
+    pub(super) const fn json(self) -> &'a Value {
+        self.0
+    }
+
+    pub(super) fn name(self) -> &'a str {
+        self.text("name")
+    }
+
     fn text(self, key: &str) -> &'a str {
         self.0.get(key).and_then(Value::as_str).unwrap_or_default()
     }
@@ -90,6 +108,6 @@ impl<'a> Container<'a> {
 }
 
 /// The items of a JSON array; none if it is absent.
-fn items(list: Option<&Value>) -> impl Iterator<Item = &Value> {
+pub(super) fn items(list: Option<&Value>) -> impl Iterator<Item = &Value> {
     list.and_then(Value::as_array).into_iter().flatten()
 }

@@ -32,7 +32,8 @@ fn arguments(path: &str) -> &'static [&'static str] {
         "kubeadm" => &["init --arp --leaderElection --address 192.168.0.75"],
         "sample" => &["config", "manifest"],
         "sample config" => &["--interface ens192 --vip 192.168.0.75"],
-        "status" => &["", "--cluster"],
+        "status" | "routes" | "report" => &["", "--cluster"],
+        "man-pages" => &["/usr/share/man/man8"],
         "drain" => &["", "--persistent"],
         "log" => &["debug"],
         "completion" => &["bash"],
@@ -114,6 +115,8 @@ mod tests {
                     | Action::Schema
                     | Action::Control(..)
                     | Action::Probe(_)
+                    | Action::Inspect(_)
+                    | Action::ManPages(_)
                     | Action::Cluster(_) => {}
                 }
             }

@@ -4,6 +4,8 @@
 //! socket that the flag, the variable or the default selects, and `others` are the sockets beside it. A command acts on
 //! all of them unless it names one.
 
+pub(super) mod reading;
+
 use std::path::{Path, PathBuf};
 use std::thread::{self, JoinHandle};
 
