@@ -32,7 +32,7 @@ const WELL_KNOWN: &[(u16, &[&str])] = &[
 ];
 
 /// Normalizes a standard community from FRR or `OpenBGPD`, which print well-known ones by name.
-fn normalize_standard(community: &str) -> String {
+pub(crate) fn normalize_standard(community: &str) -> String {
     let name = community.to_ascii_lowercase().replace('_', "-");
     let well_known = WELL_KNOWN.iter().find(|(_, names)| names.contains(&name.as_str()));
     match well_known {

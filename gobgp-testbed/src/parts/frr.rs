@@ -160,6 +160,17 @@ pub(crate) fn count_flaps(host: &Host, prefix: &str) -> Result<u64> {
     Ok(paths.iter().filter_map(|path| path.get("dampeningFlapCount")?.as_u64()).sum())
 }
 
+/// The prefixes of both families that have a path.
+pub(crate) fn prefixes(host: &Host) -> Result<Vec<String>> {
+    let mut prefixes = Vec::new();
+    for family in Family::BOTH {
+        let output = vty::query(host, "bgpd", &format!("show bgp {} unicast json", family.keyword()))?;
+        let routes = output.get("routes").and_then(Value::as_object).into_iter().flatten();
+        prefixes.extend(routes.map(|(prefix, _)| prefix.clone()));
+    }
+    Ok(prefixes)
+}
+
 pub(super) fn paths(host: &Host, prefix: &str) -> Result<Vec<BgpPath>> {
     let family = Family::of_prefix(prefix).keyword();
     let output = vty::query(host, "bgpd", &format!("show bgp {family} unicast {prefix} json"))?;

@@ -6,7 +6,7 @@ use anyhow::{Result, ensure};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use crate::clock;
+use super::report::with_pod;
 use crate::cluster::Cluster;
 use crate::expect::print_timing;
 use crate::outcome::timing;
@@ -14,9 +14,10 @@ use crate::parts::api::Api;
 use crate::parts::arp;
 use crate::parts::router::{RouterConfig, RouterKind};
 use crate::parts::service::{ADDRESSES, Service};
-use crate::support::control::{Control, NODE};
+use crate::support::control::{CommandOutput, Control, NODE};
 use crate::support::services;
 use crate::wait::{self, TIMEOUT};
+use crate::{clock, paths};
 
 const ADDRESS_COUNT: u32 = 10_000;
 const ADDRESSES_PER_SERVICE: usize = 16;
@@ -50,7 +51,32 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
 
     vipcast.signal(Signal::USR1)?;
     vipcast.log().wait_line(vipcast.start_offset(), &[&summary], TIMEOUT)?;
+    let container = json!({"name": "kube-vip", "image": "vipcast", "args": ["manager"]});
+    with_pod(&cluster.api(NODE)?, &container, || run_inspections(cluster, &control))?;
     vipcast.alive()
+}
+
+/// Checks that the outputs are complete. The times are printed, and have no bound.
+fn run_inspections(cluster: &Cluster, control: &Control) -> Result<()> {
+    let on_node = ["--controlSocket".to_owned(), control.socket.display().to_string()];
+    let on_cluster = ["--kubeconfig".to_owned(), cluster.admin_kubeconfig(NODE)?.display().to_string()];
+    let all_routes = format!("{ADDRESS_COUNT} routes sent");
+    let last_route = format!("{}/32", arp::address(ADDRESS_COUNT - 1));
+    for (command, selection, expected) in [
+        ("routes", &on_node, all_routes.as_str()),
+        ("routes --json", &on_node, &last_route),
+        ("routes --cluster", &on_cluster, &all_routes),
+        ("config", &on_node, "--disableServiceUpdates"),
+        ("report -o -", &on_node, &all_routes),
+        ("report -o - --cluster", &on_cluster, &all_routes),
+    ] {
+        let mut program = cluster.site.node(NODE)?.command(paths::vipcast()?);
+        let start = clock::now();
+        let output = CommandOutput::parse(program.args(command.split(' ')).args(selection).output()?)?;
+        print_timing(&format!("{command} prints {} bytes in", output.out.len()), clock::since(start));
+        ensure!(output.code == 0 && output.out.contains(expected), "{command} lacks {expected:?}: {}", output.err);
+    }
+    Ok(())
 }
 
 fn create_services(api: &Api) -> Result<()> {

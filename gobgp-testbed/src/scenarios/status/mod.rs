@@ -9,6 +9,8 @@ mod monitoring;
 mod outage_estimates;
 mod overview;
 mod preflight;
+mod report;
+mod routes;
 mod socket;
 
 use super::{Run, Scenario, Tags};
@@ -35,9 +37,23 @@ pub(super) const SCENARIOS: &[Scenario] = &[
     },
     Scenario {
         name: "44-status-large",
-        description: "the probes and SIGUSR1 work with 10,000 addresses, one of which has 1,000 Services",
+        description: "the probes, SIGUSR1, `routes`, `config` and `report` work with 10,000 addresses, one of which has \
+             1,000 Services",
         tags: Tags::full().exclusive(),
         run: Run::Cluster(large::run),
+    },
+    Scenario {
+        name: "44-routes",
+        description: "`routes` equals FRR's table for both families, beside the latest release and after a reload; \
+             `config` has the running settings",
+        tags: Tags::full().needs_release(),
+        run: Run::Site(routes::run),
+    },
+    Scenario {
+        name: "44-report",
+        description: "`report` on a node and on a cluster with MetalLB's objects has their state, and no secret",
+        tags: Tags::full().needs_release(),
+        run: Run::Cluster(report::run),
     },
     Scenario {
         name: "44-socket",
