@@ -8,6 +8,7 @@
 //! ```
 
 mod driver;
+mod link_probe;
 mod local;
 mod log;
 pub(crate) mod output;
@@ -15,6 +16,7 @@ pub(super) mod owners;
 pub mod placer;
 pub(crate) mod profile;
 pub mod proxy;
+mod service_links;
 pub mod settings;
 mod setup;
 mod yielding;

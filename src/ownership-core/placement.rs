@@ -32,6 +32,7 @@ pub mod eligibility;
 pub(crate) mod fencing;
 pub(crate) mod grace;
 pub mod hints;
+pub mod link_monitor;
 pub mod membership;
 pub mod plan;
 pub mod planner;

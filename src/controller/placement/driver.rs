@@ -13,6 +13,7 @@ use futures::future::{BoxFuture, OptionFuture};
 use futures::stream::BoxStream;
 use k8s_openapi::api::coordination::v1::Lease;
 
+use super::link_probe::LinkProber;
 use super::log::{self, StateLogger};
 use super::placer::{Inputs, NodeState, Outputs, Placer, ServicesLease};
 use super::setup::{Channels, PlacementSetup};
@@ -56,6 +57,7 @@ impl PlacementSetup {
             placer: Placer::new(settings),
             member: Slot::Idle(MemberSession { store: store.session(RENEWALS), last: None }),
             coordinator: Slot::Idle(store.session("placement")),
+            link_prober: LinkProber::default(),
             watch: None,
             idle_timeout: Sender::new(GONE_AFTER),
             condition,
@@ -102,6 +104,7 @@ struct Driver {
     is_synced: Receiver<bool>,
     placer: Placer,
     heartbeats: Heartbeats,
+    link_prober: LinkProber,
     /// Renews this node's member Lease.
     member: Slot<MemberSession, Response>,
     /// Performs the coordinator's writes.
@@ -153,6 +156,7 @@ impl Driver {
                     events.push(Event::Watch(event));
                 }
                 () = connections.wait() => {}
+                () = self.link_prober.wait() => {}
                 // The placer finds out what has changed in these.
                 Ok(()) = self.heartbeats.evidence.changed(), if uses_plan => {}
                 Ok(()) = reconciled.changed() => {}
@@ -184,7 +188,10 @@ impl Driver {
     /// Runs the placer and carries out its outputs. Returns its deadline.
     fn step(&mut self, events: Vec<Event>) -> Option<Instant> {
         let stage = *self.stage.get();
-        let Outputs { actions, is_rendered } = self.step_placer(events, stage);
+        let Outputs { actions, link_probe, is_rendered } = self.step_placer(events, stage);
+        if let Some(probe) = link_probe {
+            self.link_prober.start(probe);
+        }
         self.channels.connections.follow(self.placer.agent().plan(), self.placer.profile());
         match stage {
             ShutdownStage::Run => {}
@@ -225,6 +232,7 @@ impl Driver {
             announcer: &channels.announcer.get_and_update(),
             peers: &channels.peers.get_and_update(),
             evidence: &self.heartbeats.evidence.get_and_update(),
+            link_probe: self.link_prober.take_result(),
             is_synced: *self.is_synced.get_and_update(),
             node,
         };
@@ -346,7 +354,9 @@ impl Driver {
         let node = &self.placer.agent().settings().node;
         let reports = self.placer.agent().roster().alive(now()).map(|(_, member)| &member.report);
         let others = reports.filter(|report| report.node != *node).map(|report| &report.profile);
-        self.findings.set(yielding::check(node, profile, *self.channels.data_plane.get(), others));
+        let mut findings = yielding::check(node, profile, *self.channels.data_plane.get(), others);
+        findings.extend(yielding::check_links(node, self.placer.dead_links()));
+        self.findings.set(findings);
     }
 
     /// Publishes the leases whose elections this node takes part in.

@@ -11,6 +11,7 @@ use super::local::LocalStates;
 use super::output::{Output, Renderer};
 use super::profile::{NamedInterfaces, ProfileInputs};
 use super::proxy::DataPlane;
+use super::service_links::ServiceLinks;
 use super::settings::PlacementSettings;
 use crate::reconcile::Reconciled;
 use vipcast_base::inventory::Inventory;
@@ -29,6 +30,7 @@ use vipcast_ownership_core::liveness::{AnnounceMode, Evidence};
 use vipcast_ownership_core::placement::agent::{Actions, Agent, AgentInputs, AgentSettings, Event, WatchScope};
 use vipcast_ownership_core::placement::choice::Strategy;
 use vipcast_ownership_core::placement::demand::{Demand, Demands};
+use vipcast_ownership_core::placement::link_monitor::{LinkProbe, LinkProbeResult};
 use vipcast_ownership_core::placement::report::{MemberState, Profile};
 use vipcast_protocols::bgp::{PeerKey, PeerStatus};
 
@@ -63,6 +65,8 @@ pub struct Inputs<'a> {
     pub announcer: &'a AnnouncerState,
     pub peers: &'a BTreeMap<PeerKey, PeerStatus>,
     pub evidence: &'a Arc<Evidence>,
+    /// The result of [`Outputs::link_probe`], if it has arrived since the last step.
+    pub link_probe: Option<LinkProbeResult>,
     pub is_synced: bool,
     pub node: NodeState,
 }
@@ -87,6 +91,8 @@ pub struct NodeState {
 
 pub struct Outputs {
     pub actions: Actions,
+    /// A probe to start.
+    pub link_probe: Option<LinkProbe>,
     /// Whether [`Placer::output`] may have changed.
     pub is_rendered: bool,
 }
@@ -110,6 +116,8 @@ pub struct Placer {
     interfaces: NamedInterfaces,
     /// What this node has bound and advertised.
     local_states: LocalStates,
+    /// Finds the links for Services that drop all packets.
+    service_links: ServiceLinks,
     /// This node's health and networks. `None` until they are known.
     pub profile: Option<Profile>,
     pub output: Output,
@@ -129,7 +137,7 @@ struct Changes {
 
 impl Placer {
     pub fn new(settings: PlacementSettings) -> Self {
-        let PlacementSettings { agent, static_profile, honors_exclude_label, standby } = settings;
+        let PlacementSettings { agent, static_profile, honors_exclude_label, standby, heartbeat_interface } = settings;
         Self {
             agent: Agent::new(agent),
             static_profile,
@@ -140,6 +148,7 @@ impl Placer {
             placed_demands: Demands::new(),
             interfaces: NamedInterfaces::default(),
             local_states: LocalStates::default(),
+            service_links: ServiceLinks::new(heartbeat_interface),
             profile: None,
             output: Output::default(),
             stays_bound: None,
@@ -159,6 +168,11 @@ impl Placer {
         &self.output
     }
 
+    /// The names of the links for Services that drop all packets.
+    pub(super) fn dead_links(&self) -> impl Iterator<Item = &String> {
+        self.service_links.status().dead.iter()
+    }
+
     /// Whether the Services are not listed yet.
     pub(crate) fn is_loading(&self) -> bool {
         self.reconciled.desired.is_incomplete
@@ -171,6 +185,7 @@ impl Placer {
     /// Applies the inputs, runs the agent, and brings the output up to date.
     pub fn step(&mut self, at: Moment, inputs: Inputs<'_>) -> Outputs {
         let mut changes = inputs.services.map(|services| self.apply_services(services)).unwrap_or_default();
+        changes.profile |= self.service_links.take_news(at, inputs.link_probe.as_ref());
         let settings = self.agent.settings();
         if settings.strategy.is_some() {
             // An address that is placed for ARP alone can have routes too. Their failure is no reason to move it.
@@ -201,7 +216,8 @@ impl Placer {
             is_released: node.stage == ShutdownStage::Release,
             watch: inputs.watch,
         };
-        let actions = self.agent.step(at, inputs.events, &agent_inputs);
+        let mut actions = self.agent.step(at, inputs.events, &agent_inputs);
+        let link_probe = self.poll_links(at.now, &node.links, &mut actions);
 
         let is_rendered = actions.is_changed || is_node_changed || changes.services;
         if is_rendered {
@@ -211,7 +227,17 @@ impl Placer {
             self.stays_bound = Some(self.may_linger(at.now));
         }
         self.node = Some(node);
-        Outputs { actions, is_rendered }
+        Outputs { actions, link_probe, is_rendered }
+    }
+
+    /// Lets the link monitor follow the agent, and adds its deadline to `actions`. Returns the probe that is due.
+    fn poll_links(&mut self, now: Instant, links: &Links, actions: &mut Actions) -> Option<LinkProbe> {
+        if actions.is_changed {
+            self.service_links.update(now, &self.agent, &self.placed_demands, links);
+        }
+        let probe = self.service_links.poll(now);
+        actions.deadline = actions.deadline.into_iter().chain(self.service_links.deadline(now)).min();
+        probe
     }
 
     /// This node's profile. `None` until the Services, the Nodes and its health are known.
@@ -229,6 +255,7 @@ impl Placer {
             honors_exclude_label: self.honors_exclude_label,
             is_leaving: node.stage != ShutdownStage::Run,
             links: &node.links,
+            link_status: self.service_links.status(),
             named: &self.interfaces,
         };
         observed.profile(&self.static_profile)
@@ -386,7 +413,13 @@ mod tests {
             limits: StorageLimits::DEFAULT,
         };
         let static_profile = Profile::default();
-        Placer::new(PlacementSettings { agent, static_profile, honors_exclude_label: true, standby: None })
+        Placer::new(PlacementSettings {
+            agent,
+            static_profile,
+            honors_exclude_label: true,
+            standby: None,
+            heartbeat_interface: None,
+        })
     }
 
     fn healthy_node() -> NodeState {
@@ -418,6 +451,7 @@ mod tests {
             announcer: &AnnouncerState::default(),
             peers: &BTreeMap::new(),
             evidence: &Arc::default(),
+            link_probe: None,
             is_synced: false,
             node,
         };

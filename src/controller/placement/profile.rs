@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::proxy::Proxy;
+use super::service_links::LinkStatus;
 use crate::pools::model::EXCLUDE_LABEL;
 use vipcast_base::inventory::Inventory;
 use vipcast_base::vip::{NodeHealth, Peering};
@@ -63,6 +64,7 @@ pub(crate) struct ProfileInputs<'a> {
     /// Whether the process is shutting down.
     pub(crate) is_leaving: bool,
     pub(crate) links: &'a Links,
+    pub(crate) link_status: &'a LinkStatus,
     /// The interfaces that Services name.
     pub(crate) named: &'a NamedInterfaces,
 }
@@ -113,6 +115,7 @@ impl ProfileInputs<'_> {
             lacks_session: !uses_bgp && self.sessions == 0,
             peering: self.peering.clone(),
             links: self.attachments(&static_profile.interface),
+            link_reports: self.link_status.reports.clone(),
             ..static_profile.clone()
         })
     }
@@ -133,7 +136,8 @@ impl ProfileInputs<'_> {
                 continue;
             }
 
-            let has_carrier = without_carrier(self.links, *index).is_none();
+            let is_dead = self.link_status.dead.contains(&link.name);
+            let has_carrier = !is_dead && without_carrier(self.links, *index).is_none();
             let attachment = Attachment { names: link.names().cloned().collect(), has_carrier, subnets };
             if is_named {
                 attachments.push(attachment);

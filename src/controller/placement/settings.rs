@@ -1,5 +1,7 @@
 //! Derives the settings of placement from the configuration. Performs no I/O.
 
+use std::sync::Arc;
+
 use vipcast_base::peer::longest_hold_time;
 use vipcast_base::vip::Interface;
 use vipcast_ownership::stale_routes::stale_bound;
@@ -19,6 +21,8 @@ pub struct PlacementSettings {
     pub(crate) honors_exclude_label: bool,
     /// The prepend count of standby routes, if they are enabled.
     pub(crate) standby: Option<u8>,
+    /// The interface of the heartbeats, if the other links for Services are probed.
+    pub(crate) heartbeat_interface: Option<Arc<str>>,
 }
 
 impl PlacementSettings {
@@ -26,6 +30,7 @@ impl PlacementSettings {
     pub fn of(config: &Config, services: &ServicesConfig, lease: &LeaseConfig, interface: &str) -> Self {
         let announce_mode = announce_mode(config);
         let bgp = placed_bgp(config);
+        let probes_links = announce_mode.uses_arp() && config.heartbeat_interval.is_some();
         Self {
             agent: AgentSettings {
                 lease: lease.clone(),
@@ -39,6 +44,7 @@ impl PlacementSettings {
             },
             static_profile: static_profile(services, announce_mode, bgp, config.origin_fence(), interface),
             honors_exclude_label: config.honors_exclude_label,
+            heartbeat_interface: if probes_links { Some(interface.into()) } else { None },
             standby: match bgp {
                 Some(bgp) if bgp.standby => Some(configured_standby_prepend(bgp.as_path_fence)),
                 Some(_) | None => None,

@@ -3,11 +3,12 @@
 //! An impairment that all nodes share moves nothing, so a cluster without kube-proxy has no finding.
 
 use super::proxy::DataPlane;
-use vipcast_base::findings::{Code, Finding, Findings, Kind};
+use vipcast_base::findings::{Code, Finding, Findings, Kind, summarize};
 use vipcast_ownership_core::placement::report::{Impairment, Profile};
 
 const PROXY_DOWN: Code = Code::new("proxy_down");
 const NODE_NOT_READY: Code = Code::new("node_not_ready");
+const LINK_SILENT: Code = Code::new("link_silent");
 
 /// A finding for each impairment of `own` that one of the `others` lacks.
 pub(super) fn check<'a>(
@@ -28,6 +29,18 @@ pub(super) fn check<'a>(
         }
     }
     findings
+}
+
+/// A finding for the links that drop all packets, if there are any.
+pub(super) fn check_links<'a>(node: &str, dead_links: impl Iterator<Item = &'a String>) -> Option<Finding> {
+    let names: Vec<&String> = dead_links.collect();
+    if names.is_empty() {
+        return None;
+    }
+    let names = summarize(names);
+    let cause = format!("yields its Services on {names}, because the neighbors there answer only other nodes");
+    let remedy = "check the cable, the switch port and its VLANs";
+    Some(Finding::warning(LINK_SILENT, Kind::Node.named(node), cause, remedy))
 }
 
 fn explain(node: &str, impairment: Impairment, data_plane: DataPlane) -> Option<Finding> {

@@ -6,7 +6,7 @@ use std::io;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use rtnetlink::packet_core::NLM_F_CREATE;
+use rtnetlink::packet_core::{NLM_F_CREATE, Parseable as _};
 use rtnetlink::packet_route::neighbour::{
     NeighbourAddress, NeighbourAttribute, NeighbourFlags, NeighbourMessage, NeighbourState,
 };
@@ -113,6 +113,26 @@ impl NextHop {
         message.header.flags = NeighbourFlags::empty();
         socket.execute(RouteNetlinkMessage::NewNeighbour(message))
     }
+}
+
+/// The neighbors that the kernel has resolved on a link. Those in use come first, and routers among equals.
+pub fn known(link: u32) -> io::Result<Vec<IpAddr>> {
+    let mut filter = NeighbourMessage::default();
+    filter.attributes.push(NeighbourAttribute::IfIndex(link));
+    let select = |payload: &[u8]| NeighbourMessage::parse(payload).ok().filter(|entry| entry.header.ifindex == link);
+    let mut entries = Socket::open(NETLINK_ROUTE)?.dump(RouteNetlinkMessage::GetNeighbour(filter), select)?;
+
+    let resolved = [NeighbourState::Reachable, NeighbourState::Delay, NeighbourState::Probe, NeighbourState::Stale];
+    entries.retain(|entry| resolved.contains(&entry.header.state));
+    entries.sort_by_key(|entry| {
+        (entry.header.state == NeighbourState::Stale, !entry.header.flags.contains(NeighbourFlags::Router))
+    });
+    let addresses = entries.iter().flat_map(|entry| &entry.attributes).filter_map(|attribute| match attribute {
+        NeighbourAttribute::Destination(NeighbourAddress::Inet(v4)) => Some(IpAddr::V4(*v4)),
+        NeighbourAttribute::Destination(NeighbourAddress::Inet6(v6)) => Some(IpAddr::V6(*v6)),
+        _ => None,
+    });
+    Ok(addresses.collect())
 }
 
 /// Sends one probe to each neighbor, and returns whether it answered in time. Those that cannot be probed are left out.

@@ -16,7 +16,7 @@ use vipcast_base::backoff;
 use vipcast_base::time::Instant;
 
 /// How long an owner gets after another node has recovered: the longest BGP reconnection delay, and time to report.
-const RECOVERY_TIME: Duration = backoff::LONGEST.saturating_add(Duration::from_secs(2));
+pub(super) const RECOVERY_TIME: Duration = backoff::LONGEST.saturating_add(Duration::from_secs(2));
 
 /// A process that is still disconnected this long after its start has tried to connect, and failed.
 const CONNECT_TIME: Duration = Duration::from_secs(2);

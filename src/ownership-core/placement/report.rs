@@ -96,6 +96,9 @@ pub struct Profile {
     /// The interfaces that have a subnet or that a Service names.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub links: Vec<Attachment>,
+    /// What the node's probes show on the links for Services, by interface name.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub link_reports: BTreeMap<String, LinkReport>,
     /// The local AS, with BGP.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub asn: Option<u32>,
@@ -222,6 +225,7 @@ pub(crate) type Subnet = (IpAddr, u8);
 pub struct Attachment {
     /// The name and the altnames.
     pub names: Vec<String>,
+    /// Also unset while probes show that the link drops all packets.
     pub has_carrier: bool,
     pub subnets: BTreeSet<Subnet>,
 }
@@ -237,6 +241,31 @@ impl Attachment {
         subnets.find(|(ip, length)| IpNetwork::new(*ip, *length).is_ok_and(|subnet| subnet.contains(address)))
     }
 }
+
+/// What the members on one LAN tell each other, so that a node can tell its own dead link from its neighbors' failure.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct LinkReport {
+    /// Where the other nodes can probe this one, in order of preference.
+    pub(crate) addresses: Vec<IpAddr>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) silence: Option<Silence>,
+    /// The silences whose neighbors answer this node, by the name of the node that reports each.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) confirms: BTreeMap<String, SilenceId>,
+}
+
+/// No neighbor answers on a link, although one used to.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Silence {
+    pub(crate) id: SilenceId,
+    /// The neighbors that the node has tried.
+    pub(crate) neighbors: Vec<IpAddr>,
+}
+
+/// The start of a silence on its node's wall clock, in microseconds. It keeps a confirmation from covering a later one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct SilenceId(pub(crate) i64);
 
 /// How far a node has carried out the plan.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

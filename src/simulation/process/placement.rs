@@ -14,7 +14,9 @@ use super::settings::{
 };
 use super::{Caller, Context, Identity, Output};
 use crate::api::{ApiError, Content, Lease, LeaseName, Purpose, Request, Response, Selector, WatchEvent};
+use crate::network::Network;
 use crate::trace::Level;
+use crate::world::earliest;
 use vipcast_base::inventory::Inventory;
 use vipcast_base::keyed::Map;
 use vipcast_base::observed::AnnouncerState;
@@ -29,6 +31,7 @@ use vipcast_ownership::placement::records::classify_error;
 use vipcast_ownership::placement::shutdown::ShutdownStage;
 use vipcast_ownership_core::election::record::MicroTime;
 use vipcast_ownership_core::placement::agent::{self, Command, Event, WatchScope};
+use vipcast_ownership_core::placement::link_monitor::{LinkProbe, LinkProbeResult, PROBE_TIMEOUT};
 use vipcast_ownership_core::placement::membership::{self, OwnLease, RequestFailure};
 use vipcast_ownership_core::placement::report::{Report, Stored};
 use vipcast_ownership_core::placement::roster::ObservedLease;
@@ -74,6 +77,8 @@ pub(super) struct Placement {
     inventory: Arc<Inventory>,
     /// The host's links, without and with carrier on the first one.
     links: [Arc<Links>; 2],
+    /// The running probe of the second link, with its end. Its result is decided at its start.
+    link_probe: Option<(Instant, LinkProbeResult)>,
     /// Whether the request in flight for this node's member Lease is a read.
     is_reading_member: bool,
     command: Option<CommandStep>,
@@ -94,6 +99,7 @@ impl Placement {
             peering: Arc::new(settings.peering(identity.node)),
             inventory: Arc::default(),
             links: [false, true].map(|has_carrier| Arc::new(links(identity.node, settings, has_carrier))),
+            link_probe: None,
             is_reading_member: false,
             command: None,
             roles: None,
@@ -168,11 +174,15 @@ impl Placement {
             announcer: node.served,
             peers: &BTreeMap::new(),
             evidence: &heartbeats.evidence,
+            link_probe: self.link_probe.take_if(|(end, _)| now >= *end).map(|(_, result)| result),
             is_synced: node.is_synced,
             node: self.node_state(context, node),
         };
-        let Outputs { actions, is_rendered } = self.placer.step(context.moment(), inputs);
-        self.deadline = actions.deadline;
+        let Outputs { actions, link_probe, is_rendered } = self.placer.step(context.moment(), inputs);
+        if let Some(probe) = link_probe {
+            self.link_probe = Some((now + PROBE_TIMEOUT, probe_second_link(context.network, context.node, &probe)));
+        }
+        self.deadline = earliest(actions.deadline, self.link_probe.as_ref().map(|(end, _)| *end));
 
         if let Some(request) = actions.request {
             self.send_request(context, request);
@@ -272,6 +282,16 @@ fn links(node: usize, settings: &Settings, has_carrier: bool) -> Links {
         links.insert(2, Link::new(SECOND_INTERFACE, true, &[link_local]));
     }
     links
+}
+
+/// The only neighbors are the other nodes.
+fn probe_second_link(network: &Network, from: usize, probe: &LinkProbe) -> LinkProbeResult {
+    let mut result = LinkProbeResult::default();
+    for address in &probe.neighbors {
+        let to = (0..).find(|node| second_link_address(*node) == *address).unwrap();
+        result.answers.insert(*address, network.connects(from, to) && !network.is_second_link_cut(from, to));
+    }
+    result
 }
 
 fn member_lease(context: &Context<'_>, report: Report) -> Rc<Content> {
