@@ -8,7 +8,6 @@ pub(crate) mod catalog;
 pub(crate) mod cilium;
 mod detection;
 mod health;
-pub(crate) mod heartbeat_link;
 pub(crate) mod host;
 mod lasting;
 pub(crate) mod mounts;
@@ -106,9 +105,6 @@ impl Checks {
             findings.extend(agreement.check(now(), &self.config.get().node_name, &sources.candidate_settings.get()));
             let evidence = sources.evidence.get();
             findings.extend(detection.check(now(), &snapshot, &evidence));
-            let claims = &snapshot.facts.services;
-            findings.extend(heartbeat_link::check(&self.config.get(), &self.links.get(), &self.interface, claims));
-            heartbeat_link::explain(&mut findings, &evidence);
             let api_servers = api.iter().flat_map(Endpoints::list).filter(|endpoint| endpoint.is_on_other_node).count();
             findings.extend(redundancy.check(now(), &self.config.get(), &snapshot, api_servers));
             drop(snapshot);

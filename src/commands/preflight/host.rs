@@ -6,7 +6,6 @@ use std::os::unix::net::UnixStream;
 use std::path::Path;
 
 use super::{Check, Verdict};
-use crate::daemon::checks::heartbeat_link::HEARTBEATS_ELSEWHERE;
 use crate::daemon::checks::{host, network};
 use crate::daemon::control::protocol::{Command, Request};
 use crate::daemon::control::{client, location};
@@ -79,12 +78,7 @@ pub(super) fn check_daemon(path: &Path, running: Option<&NodeStatus>, checks: &[
         Some(first) => format!("{}: {} (and {} more)", first.object, first.cause, causes.len() - 1),
         None => format!("{}, as this check does", summarize(causes.iter().map(|finding| &finding.object))),
     };
-    let check = Check::warning(name, format!("vipcast is running ({shown}), and reports {report}"));
-    // The daemon may have chosen another interface at its start than this command does now.
-    match causes.iter().find(|finding| finding.code == HEARTBEATS_ELSEWHERE && !is_listed(finding)) {
-        Some(misplaced) => check.remedy(format!("for the heartbeats, {}; {SEE_STATUS}", misplaced.remedy)),
-        None => check.remedy(SEE_STATUS),
-    }
+    Check::warning(name, format!("vipcast is running ({shown}), and reports {report}")).remedy(SEE_STATUS)
 }
 
 /// Whether the effective user is root.

@@ -7,7 +7,6 @@ use http::StatusCode;
 
 use super::host::is_root;
 use super::{Check, Verdict, metallb, pool};
-use crate::daemon::checks::heartbeat_link;
 use vipcast_announcer::backends;
 use vipcast_controller::pools::Pools;
 use vipcast_controller::report::usage::Inspection;
@@ -63,7 +62,6 @@ async fn check_services(
         let verdict = if finding.is_advice() { Verdict::Pass } else { Verdict::Warning };
         checks.push(Check { verdict, ..Check::from_finding(finding) });
     }
-    checks.extend(heartbeat_link::check(config, &links, interface, &usage.claims).map(Check::from_finding));
     if usage.has_egress {
         let tunnel = if usage.forwards { "; forwarding also needs the vxlan module and its UDP port" } else { "" };
         let finding = format!("nftables NAT and conntrack work{tunnel}");

@@ -22,7 +22,6 @@ use crate::request::watched::{EndpointObject, WatchedService};
 use crate::writer::view::View;
 use vipcast_base::findings::{Finding, Severity};
 use vipcast_base::keyed::Set;
-use vipcast_base::vip::ServiceClaims;
 use vipcast_host::net::{Link, Links};
 use vipcast_integrations::kube::nodes::Node;
 use vipcast_ownership::placement::records::Records;
@@ -41,8 +40,6 @@ pub struct Usage {
     pub vlans: Vec<(String, String)>,
     /// The DNS names that Services request in place of addresses.
     pub names: Vec<String>,
-    /// What the Services' addresses would be announced on.
-    pub claims: ServiceClaims,
     pub findings: Vec<Finding>,
 }
 
@@ -90,7 +87,6 @@ impl Inspection<'_> {
             has_flush: !needs.flushes.is_empty(),
             vlans: needs.vlans.iter().map(|need| (need.vlan.name().to_string(), need.vlan.parent.clone())).collect(),
             names: cache.names.all(),
-            claims: view.desired.claims.clone(),
             findings: if can_diagnose { diagnose(&view, &observed, &members) } else { Vec::new() },
         })
     }

@@ -13,8 +13,8 @@ use vipcast_ownership_core::liveness::Evidence;
 use vipcast_protocols::bgp::PeerKey;
 use vipcast_wire::bfd::State;
 
-pub(super) const HEARTBEATS_BLOCKED: Code = Code::new("heartbeats_blocked");
-pub(super) const HEARTBEATS_UNAVAILABLE: Code = Code::new("heartbeats_unavailable");
+const HEARTBEATS_BLOCKED: Code = Code::new("heartbeats_blocked");
+const HEARTBEATS_UNAVAILABLE: Code = Code::new("heartbeats_unavailable");
 const HEARTBEATS_PAUSED: Code = Code::new("heartbeats_paused");
 const BFD_DOWN: Code = Code::new("bfd_down");
 

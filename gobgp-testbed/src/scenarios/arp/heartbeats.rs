@@ -3,27 +3,22 @@
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail, ensure};
-use serde_json::{Value, json};
+use anyhow::{Result, ensure};
 
 use super::late_link::wait_start_on_lan;
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::heartbeats::{self, MAX_SUCCESSORS, Role};
+use crate::host::Host;
 use crate::json::Lookup as _;
 use crate::lab::{Net, OPS_HOST, node_address6, node_numbers};
 use crate::lan;
 use crate::nodes::Nodes;
-use crate::parts::metallb::{Crds, Installation, object};
-use crate::parts::vipcast::{self, VipcastSpec};
-use crate::paths;
-use crate::support::services::observe::{status_document, wait_owner};
+use crate::support::services::observe::status_document;
 use crate::support::services::{WEB_HOST, lan_address, lan_spec, ready_service};
 use crate::wait::{self, TIMEOUT};
 
-const ELSEWHERE: &str = "heartbeats_elsewhere";
-const REMEDY: &str = "set --interface (vip_interface) to data0";
-/// Longer than the interval of the checks, and than two of those in which a node considers another family.
+/// Longer than two of the intervals in which a node considers another family.
 const QUIET_TIME: Duration = Duration::from_secs(5);
 
 /// Runs a scenario that changes the nodes' addresses or routes, and restores them even if it fails.
@@ -37,101 +32,21 @@ pub(super) fn restoring(cluster: &mut Cluster, scenario: fn(&mut Cluster) -> Res
     result
 }
 
-fn finding(cluster: &Cluster, number: u8, code: &str) -> Result<Option<Value>> {
-    let status = status_document(cluster.site.node(number)?)?;
-    Ok(status.items_at("/findings").iter().find(|finding| finding.text_at("/code") == code).cloned())
+/// Replaces the node's IPv4 default route by a worse one through the management network.
+pub(super) fn prefer_management(node: &Host) -> Result<()> {
+    node.ip("route del default")?;
+    node.ip(&format!("route add default via {} metric 100", Net::Management.v4(OPS_HOST))).map(drop)
 }
 
-/// Waits until the status and `check` both name the Services' interface.
-fn wait_advice(cluster: &Cluster, number: u8, spec: &VipcastSpec, interface: &str) -> Result<()> {
-    let found = wait::until(&format!("{ELSEWHERE} on n{number}"), TIMEOUT, || {
-        finding(cluster, number, ELSEWHERE)?.context("it is absent")
-    })?;
-    let remedy = found.text_at("/remedy");
-    let names_interface = found.text_at("/cause").starts_with(&format!("use {interface},"));
-    ensure!(names_interface && remedy.starts_with(REMEDY), "the finding is {found}");
-
-    let node = cluster.site.node(number)?;
-    let socket = vipcast::socket("vipcast", node);
-    expect_check_advises(cluster, number, &spec.clone().flag("controlSocket", socket.display()))
-}
-
-fn expect_check_advises(cluster: &Cluster, number: u8, spec: &VipcastSpec) -> Result<()> {
-    let mut command = cluster.site.node(number)?.command(paths::vipcast()?);
-    let text = String::from_utf8(command.args(spec.clone().check().args()).output()?.stdout)?;
-    ensure!(text.split_whitespace().collect::<Vec<_>>().join(" ").contains(REMEDY), "`check` prints {text}");
-    Ok(())
-}
-
-fn expect_no_advice(cluster: &Cluster, nodes: &[u8]) -> Result<()> {
-    let is_absent = || {
-        for number in nodes {
-            let found = finding(cluster, *number, ELSEWHERE)?;
-            ensure!(found.is_none(), "n{number} has {found:?}");
-        }
-        Ok(())
-    };
-    wait::until("no advice on the interface", TIMEOUT, is_absent)?;
-    wait::holds("no advice on the interface", QUIET_TIME, is_absent)
-}
-
-/// The default route of n1 uses the management network, n2 starts without its better route, and n3 is ordinary.
-pub(super) fn two_networks(cluster: &mut Cluster) -> Result<()> {
-    let mut nodes = Nodes::default();
-    let mut specs = Vec::new();
-    for number in node_numbers() {
-        if number < 3 {
-            let node = cluster.site.node(number)?;
-            node.ip("route del default")?;
-            node.ip(&format!("route add default via {} metric 100", Net::Management.v4(OPS_HOST)))?;
-        }
-        // These are the options of `manifest services`.
-        let spec = lan_spec(cluster, number)?.without("interface").flag("serviceInterface", "auto");
-        nodes.start(&mut cluster.site, number, spec.clone())?;
-        specs.push(spec);
-    }
-    let [first, _, _] = &specs[..] else { bail!("expected three nodes") };
-    expect_no_advice(cluster, &[1, 2, 3])?;
-    cluster.site.node(2)?.ip(&format!("route add default via {}", Net::Data.v4(2)))?;
-
-    let api = cluster.api(1)?;
-    ready_service(&api, "web", lan_address(WEB_HOST), &[])?;
-    wait_advice(cluster, 1, first, Net::Management.device())?;
-    wait_start_on_lan(nodes.vipcast(2)?)?;
-    // `check` needs no running process for that.
-    expect_check_advises(cluster, 1, first)?;
-
-    let internal = ready_service(&api, "internal", Net::Management.v4(WEB_HOST).into(), &[])?;
-    expect_no_advice(cluster, &[1, 2, 3])?;
-    internal.delete()?;
-
-    // n1 follows the remedy.
-    nodes.vipcast(1)?.terminate(TIMEOUT)?;
-    nodes.start(&mut cluster.site, 1, first.clone().flag("interface", Net::Data.device()))?;
-    expect_no_advice(cluster, &[1, 2, 3])?;
-    let owner = wait_owner(cluster, lan_address(WEB_HOST))?;
-    heartbeats::wait_ready(nodes.vipcast(owner)?, Role::ServiceOwner, MAX_SUCCESSORS, TIMEOUT).map(drop)
-}
-
-/// With MetalLB's objects and no default route, a process chooses `lo`.
-pub(super) fn no_default_route(cluster: &mut Cluster) -> Result<()> {
-    let mut installation = Installation::new(cluster, Crds::Vipcast)?;
-    let api = cluster.api(1)?;
-    let address = lan_address(WEB_HOST);
-    api.apply(&object("IPAddressPool", "lan", json!({"addresses": [format!("{address}/32")]})))?;
-    api.apply(&object("L2Advertisement", "all", json!({})))?;
-    for family in ["-4", "-6"] {
-        cluster.site.node(1)?.ip(&format!("{family} route del default"))?;
-    }
-    let spec = installation.spec(cluster, 1)?;
-    let ordinary = installation.spec(cluster, 2)?;
-    let vipcasts = [cluster.site.vipcast(1, &spec)?, cluster.site.vipcast(2, &ordinary)?];
-
-    let web = ready_service(&api, "web", address, &[])?;
-    wait_advice(cluster, 1, &spec, "lo")?;
-    expect_no_advice(cluster, &[2])?;
-    vipcasts.iter().try_for_each(|vipcast| vipcast.terminate(TIMEOUT))?;
-    web.delete()
+/// A node with the options of `manifest services` starts without its better default route.
+pub(super) fn late_route(cluster: &mut Cluster) -> Result<()> {
+    prefer_management(cluster.site.node(1)?)?;
+    let spec = lan_spec(cluster, 1)?.without("interface").flag("serviceInterface", "auto");
+    let vipcast = cluster.site.vipcast(1, &spec)?;
+    vipcast.wait_log(&event("starting").field("interface", Net::Management.device()), TIMEOUT)?;
+    cluster.site.node(1)?.ip(&format!("route add default via {}", Net::Data.v4(2)))?;
+    ready_service(&cluster.api(1)?, "web", lan_address(WEB_HOST), &[])?;
+    wait_start_on_lan(&vipcast)
 }
 
 /// On `lo`, the status advises neither an address nor, once there is one, a firewall rule.

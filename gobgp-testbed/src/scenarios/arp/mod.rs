@@ -10,6 +10,7 @@ mod heartbeats;
 mod late_link;
 mod links;
 mod renewal;
+mod second_link;
 mod with_bgp;
 
 use super::{Run, Scenario, Tags};
@@ -161,15 +162,27 @@ pub(super) const SCENARIOS: &[Scenario] = &[
     },
     Scenario {
         name: "71-lan-two-networks",
-        description: "`status` and `check` name the Services' interface if heartbeats use another one",
-        tags: Tags::full(),
-        run: Run::Cluster(|cluster| heartbeats::restoring(cluster, heartbeats::two_networks)),
+        description: "Services leave a link without heartbeats that drops all frames, and stay if others fail",
+        tags: Tags::full().one_per_cpu(),
+        run: Run::Cluster(|cluster| heartbeats::restoring(cluster, second_link::two_networks)),
+    },
+    Scenario {
+        name: "71-lan-two-networks-upgrade",
+        description: "Services leave such a link beside the latest release, which coordinates and takes them",
+        tags: Tags::full().one_per_cpu().needs_release(),
+        run: Run::Cluster(|cluster| heartbeats::restoring(cluster, second_link::beside_release)),
     },
     Scenario {
         name: "71-lan-no-default-route",
-        description: "the same with MetalLB's objects on a node that has started without a default route",
+        description: "an unbound address leaves such a link on a node that has started without a default route",
+        tags: Tags::full().one_per_cpu(),
+        run: Run::Cluster(|cluster| heartbeats::restoring(cluster, second_link::no_default_route)),
+    },
+    Scenario {
+        name: "71-lan-late-route",
+        description: "without --interface, a node that starts before its better default route changes to that link",
         tags: Tags::full(),
-        run: Run::Cluster(|cluster| heartbeats::restoring(cluster, heartbeats::no_default_route)),
+        run: Run::Cluster(|cluster| heartbeats::restoring(cluster, heartbeats::late_route)),
     },
     Scenario {
         name: "71-lan-loopback",
