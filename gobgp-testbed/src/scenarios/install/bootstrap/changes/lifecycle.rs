@@ -8,6 +8,7 @@ use anyhow::{Context, Result, ensure};
 
 use super::{Changes, MANIFEST, PASSWORD, SECOND_ROUTER, peer, without_loss};
 use crate::clock;
+use crate::host::Host;
 use crate::lab::{FAR_HOST, NODE_AS, Net, VIP, VIP6, node_address};
 use crate::parts::kubeadm::POD_TIMEOUT;
 use crate::parts::node::{self, KUBE_VIP_RELEASE, Node};
@@ -34,7 +35,8 @@ struct Lifecycle {
 }
 
 pub(crate) fn run(site: &mut Site) -> Result<()> {
-    let routers = start_routers(site)?;
+    let (_middle, far_host) = site.lab.far_host()?;
+    let routers = start_routers(site, &far_host)?;
     let changes = step("an installation before kubeadm", || Changes::start(site))?;
     node::import(site.lab.run.dir(), &[node::kube_vip_release_image], &[&changes.second])?;
     let cluster = Lifecycle { probe: changes.probe(VIP)?, changes };
@@ -50,7 +52,7 @@ pub(crate) fn run(site: &mut Site) -> Result<()> {
 }
 
 /// The client's gateway, a router with a password, both with BFD, and a multihop router with another password.
-fn start_routers(site: &mut Site) -> Result<[Rc<Router>; 3]> {
+fn start_routers(site: &mut Site, far_host: &Host) -> Result<[Rc<Router>; 3]> {
     let neighbors = |password: &str, multihop| {
         let addresses = [FIRST_NODE, SECOND_NODE].map(node_address);
         addresses.map(|node| Neighbor { password: Some(password.to_owned()), multihop, ..Neighbor::new(node) }).to_vec()
@@ -59,9 +61,8 @@ fn start_routers(site: &mut Site) -> Result<[Rc<Router>; 3]> {
     let conf = RouterConfig { neighbors: neighbors(PASSWORD, None), ..RouterConfig::new(SECOND_ROUTER) };
     let second = site.router(SECOND_ROUTER, conf.with_bfd())?;
 
-    let (_middle, host) = site.lab.far_host()?;
     let conf = RouterConfig { asn: FAR_AS, neighbors: neighbors(FAR_PASSWORD, Some(5)), ..RouterConfig::new(ROUTER) };
-    Ok([first, second, site.router_on(&host, ROUTER, conf)?])
+    Ok([first, second, site.router_on(far_host, ROUTER, conf)?])
 }
 
 fn far_address() -> IpAddr {
@@ -85,7 +86,9 @@ impl Lifecycle {
             let has_candidate = format!("vipcast status | grep 'healthy candidates: n{number}'");
             wait::until("the leader to know the new pod", TIMEOUT, || other.run(&has_candidate))?;
             other.run("vipcast drain && vipcast undrain")?;
-            wait::until("the drained node to be healthy", TIMEOUT, || other.run("vipcast status | grep 'is healthy'"))?;
+            wait::until("the drained node to be healthy", TIMEOUT, || {
+                other.run("vipcast status | grep '^n. is healthy'")
+            })?;
         }
         self.probe.wait_reply(number, clock::now(), TIMEOUT).map(drop)
     }
