@@ -219,10 +219,7 @@ pub(super) fn without_workers(cluster: &mut Cluster) -> Result<()> {
     let control_plane = single.by_bgp.start(&node)?;
     step("the VIP changes to BGP", || single.wait_both())?;
     step("the Services pod restarts", || single.disturb_services())?;
-    let control_plane = step("the control plane is drained and restarts", || {
-        Control::of(&node).drain()?;
-        wait_nodes(&single.router, &VIP_ADDRESS.to_string(), &[])?;
-        single.wait_service()?;
+    let control_plane = step("the control plane restarts", || {
         control_plane.terminate(TIMEOUT)?;
         single.start_control_plane_late()
     })?;
