@@ -92,16 +92,16 @@ fn create_objects(api: &Api) -> Result<()> {
         .set_endpoints(MAIN_SLICE, &[ready_on("n1")])
 }
 
-/// Waits until both processes have published their status keys. Returns those and [`SECRET`].
+/// Waits until n1 has published its status key. Returns the keys and [`SECRET`]. The latest release has no key.
 fn wait_secrets(api: &Api) -> Result<Vec<String>> {
-    wait::until("both status keys", TIMEOUT, || {
+    wait::until("a status key", TIMEOUT, || {
         let key_of = |lease: &Value| {
             let record = lease.pointer("/metadata/annotations/vipcast.io~1reserved")?.as_str()?;
             let record: Value = serde_json::from_str(record).ok()?;
             Some(record.pointer("/statusKey/key")?.as_str()?.to_owned())
         };
         let mut secrets: Vec<String> = api.list(LEASES)?.iter().filter_map(key_of).collect();
-        ensure!(secrets.len() == 2, "there are {} keys", secrets.len());
+        ensure!(!secrets.is_empty(), "no Lease has a key");
         secrets.push(SECRET.to_owned());
         Ok(secrets)
     })
