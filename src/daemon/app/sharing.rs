@@ -106,7 +106,7 @@ impl Sharing {
             match self.review(&config, Stage::Unconfigured).await {
                 Some(Idleness::Undecided) if !needs_api && now() >= gives_up_at => return config,
                 Some(idleness) => node.set_idleness(idleness),
-                None if node.has_temporary_drain() => {}
+                None if node.has_temporary_drain() => node.set_idleness(Idleness::Drained),
                 None => return config,
             }
             if self.inventory.get().is_some() {

@@ -22,6 +22,8 @@ pub(crate) enum Idleness {
     Undecided,
     Workers,
     Superseded,
+    /// It would serve, but the start of the components would forget its drain.
+    Drained,
 }
 
 impl fmt::Display for Idleness {
@@ -30,6 +32,7 @@ impl fmt::Display for Idleness {
             Self::Undecided => "waiting for the API server to list the Nodes",
             Self::Workers => "idle, because the cluster has workers and --servicesPreferWorkers is set",
             Self::Superseded => "idle, because the control-plane process on this node serves the Services",
+            Self::Drained => "idle until the drain is cancelled",
         })
     }
 }
