@@ -120,10 +120,13 @@ fn prepare(cluster: &Cluster) -> Result<Service> {
 }
 
 fn expect_session_stays_free(router: &Router) -> Result<()> {
-    let has_session = || router.wait_established(node_address(1), Duration::ZERO).is_ok();
+    let expect_none = || -> Result<()> {
+        ensure!(router.wait_established(node_address(1), Duration::ZERO).is_err(), "n1 has a session");
+        Ok(())
+    };
     wait_nodes(router, &VIP_ADDRESS.to_string(), &[])?;
-    wait::until("the session to end", TIMEOUT, || Ok(ensure!(!has_session(), "it is established")))?;
-    wait::holds("n1 to have no session", OBSERVATION, || Ok(ensure!(!has_session(), "the Services pod has taken it")))
+    wait::until("the session to end", TIMEOUT, expect_none)?;
+    wait::holds("n1 to have no session", OBSERVATION, expect_none)
 }
 
 /// A cluster whose only Node is n1, so that no other route hides a missing one.
