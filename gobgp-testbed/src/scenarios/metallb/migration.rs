@@ -48,18 +48,18 @@ const POOLS: [Pool; 2] = [
 
 /// Text by which [`Guide::run`] finds each command block of the guide.
 mod step {
-    pub(super) const STOP_CONTROLLER: &str = "--replicas 0";
-    pub(super) const INSTALL_VIPCAST: &str = "manifest daemonset";
-    pub(super) const L2_TO_VIPCAST: &str = "l2advertisements vipcast";
-    pub(super) const BGP_TO_VIPCAST: &str = "\"$NODE\" vipcast";
-    pub(super) const UNINSTALL_METALLB: &str = "uninstall";
-    pub(super) const RESTORE_SELECTORS: &str = "nodes --all vipcast.io/handover-";
+    pub(super) const STOP_CONTROLLER: &str = "stop-controller";
+    pub(super) const INSTALL_VIPCAST: &str = "install-vipcast";
+    pub(super) const L2_TO_VIPCAST: &str = "l2-to-vipcast";
+    pub(super) const BGP_TO_VIPCAST: &str = "bgp-to-vipcast";
+    pub(super) const UNINSTALL_METALLB: &str = "remove-metallb";
+    pub(super) const RESTORE_SELECTORS: &str = "restore-selectors";
 
-    pub(super) const REINSTALL_METALLB: &str = "-f metallb-values.yaml";
-    pub(super) const L2_TO_METALLB: &str = "l2advertisements back";
-    pub(super) const BGP_TO_METALLB: &str = "\"$NODE\" back";
-    pub(super) const UNINSTALL_VIPCAST: &str = "delete daemonset";
-    pub(super) const RESTORE_CONTROLLER: &str = "--replicas 1";
+    pub(super) const REINSTALL_METALLB: &str = "install-metallb";
+    pub(super) const L2_TO_METALLB: &str = "l2-to-metallb";
+    pub(super) const BGP_TO_METALLB: &str = "bgp-to-metallb";
+    pub(super) const UNINSTALL_VIPCAST: &str = "remove-vipcast";
+    pub(super) const RESTORE_CONTROLLER: &str = "restore-controller";
 }
 
 /// Runs the migration and its rollback, and cleans up even if they fail.

@@ -9,10 +9,11 @@ use anyhow::{Context, Result, ensure};
 
 use crate::cluster::Cluster;
 use crate::host::{Host, capture};
+use crate::parts::readme::repository_file;
 use crate::paths;
 
 const TEXT: &str = include_str!("../../../../../docs/install/from-metallb.md");
-const SCRIPT: &str = include_str!("../../../../../docs/examples/metallb-handover.sh");
+const SCRIPTS: [&str; 2] = ["metallb-migration.sh", "metallb-handover.sh"];
 
 /// The guide, and which of its blocks have run.
 pub(super) struct Guide {
@@ -32,7 +33,7 @@ fn shell_blocks() -> impl Iterator<Item = &'static str> {
 }
 
 impl Guide {
-    /// Prepares a home directory with the programs, the script and the chart that the guide uses.
+    /// Prepares a home directory with the programs, the scripts and the chart that the guide uses.
     pub(super) fn new(cluster: &Cluster) -> Result<Self> {
         let host = cluster.site.lab.ops.clone();
         let home = host.file("home");
@@ -40,7 +41,9 @@ impl Guide {
             fs::remove_dir_all(&home)?;
         }
         fs::create_dir_all(home.join("bin"))?;
-        fs::write(home.join("metallb-handover.sh"), SCRIPT)?;
+        for script in SCRIPTS {
+            fs::write(home.join(script), repository_file(&format!("docs/examples/{script}"))?)?;
+        }
         symlink(paths::vipcast()?, home.join("bin/vipcast"))?;
         for program in ["kubectl", "helm"] {
             symlink(paths::kubernetes(program)?, home.join("bin").join(program))?;
