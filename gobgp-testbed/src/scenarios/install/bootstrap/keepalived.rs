@@ -125,6 +125,8 @@ fn go_back(witness: &Node, hosts: [&Node; 2]) -> Result<()> {
 
 /// After each slip, the guide's `switch` commands must show the fault and fail before they call `systemctl`.
 fn expect_slips_to_stop(backup: &Node, witness: &Node, switch: &str) -> Result<()> {
+    const RECORD_SYSTEMCTL: &str = "mkdir -p stand-in; PATH=$PWD/stand-in:$PATH
+        printf '#!/bin/sh\\necho called systemctl\\n' >stand-in/systemctl; chmod +x stand-in/systemctl";
     let close_port =
         "nft 'table inet slip { chain input { type filter hook input priority 0; tcp dport 10000 drop; }; }'";
     let leave_subnet = format!("sed -i s/{}/10.66.0.5/ /etc/vipcast.yaml", lan::vip());
@@ -135,7 +137,7 @@ fn expect_slips_to_stop(backup: &Node, witness: &Node, switch: &str) -> Result<(
         (backup, leave_subnet.as_str(), restore_files, "outside the subnets"),
     ] {
         machine.run(slip)?;
-        let output = backup.run(&format!("systemctl() {{ echo called systemctl; }}\n! {{\n{switch}\n}}"))?;
+        let output = backup.run(&format!("{RECORD_SYSTEMCTL}\n! {{\n{switch}\n}}"))?;
         ensure!(!output.contains("called systemctl"), "keepalived was stopped after `{slip}`: {output}");
         let is_reported = output.lines().any(|line| !line.starts_with("ok") && line.contains(symptom));
         ensure!(is_reported, "nothing reports {symptom:?} after `{slip}`: {output}");

@@ -76,7 +76,7 @@ pub(super) fn start_members(site: &Site, machines: &[Node], probe: &Probe) -> Re
     let configs = blocks(PAGE, SECTION, "yaml")?;
     let commands = blocks(PAGE, SECTION, "sh")?;
     let [config] = &configs[..] else { bail!("expected one member configuration in {PAGE}") };
-    let [copy, install, start] = &commands[..] else { bail!("expected three blocks in {SECTION:?} of {PAGE}") };
+    let [create_key, install, start] = &commands[..] else { bail!("expected three blocks in {SECTION:?} of {PAGE}") };
 
     let examples = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/examples");
     let shared_directory = site.lab.run.dir().join("copied");
@@ -86,9 +86,10 @@ pub(super) fn start_members(site: &Site, machines: &[Node], probe: &Probe) -> Re
     let directory = shared_directory.display();
     let examples = examples.display();
     let [first, second, third] = machines else { bail!("expected three machines") };
-    // Instead of `scp`, the nodes exchange the files through a shared directory.
-    let fake_scp = format!("scp() {{ cp \"$1\" \"$2\" {directory}; }}");
-    first.run(&format!("cat >vipcast.yaml <<'EOF'\n{config}EOF\n{fake_scp}\n{copy}"))?;
+    // The nodes exchange the files through a shared directory.
+    first.run(&format!(
+        "cat >vipcast.yaml <<'EOF'\n{config}EOF\n{create_key}\ncp vipcast.yaml vipcast.key {directory}"
+    ))?;
 
     let fetch_files = format!("cp {examples}/* {directory}/* .");
     start_member(third, THIRD_NODE, &fetch_files, install, start)?;
