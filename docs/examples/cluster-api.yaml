@@ -1,4 +1,4 @@
-# The part of a Cluster API template that runs vipcast on the control-plane nodes. See docs/install/control-plane.md#cluster-api.
+# The part of a Cluster API template that runs vipcast on the control-plane nodes. See docs/install/other-platforms.md#cluster-api.
 # The pod is the output of `vipcast manifest pod --interface INTERFACE --vip ADDRESS --arp --leaderElection`.
 apiVersion: controlplane.cluster.x-k8s.io/v1beta2
 kind: KubeadmControlPlane

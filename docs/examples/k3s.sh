@@ -5,7 +5,7 @@
 #   vipAddress=192.168.0.75 vipInterface=ens192 sh k3s.sh
 #
 # The default lease does not outlast an election in their etcd. The pods therefore get the timers for slow disks, unless
-# you set a lease timer or turn heartbeats off. See docs/install/control-plane.md#failover-on-k3s-and-rke2.
+# you set a lease timer or turn heartbeats off. See docs/install/other-platforms.md#failover-on-k3s-and-rke2.
 set -eu
 : "${vipAddress:?set it to the VIP}" "${vipInterface:?set it to the LAN interface, or to lo for BGP}"
 mode=--arp

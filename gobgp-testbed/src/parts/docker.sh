@@ -137,6 +137,7 @@ expect_loaded_by "$GUIDE" "images import vipcast.tar"
 follow "$GUIDE" "docker push"
 curl --fail --silent "http://$REGISTRY/v2/vipcast/tags/list" | grep -F '"0.1.0"' || fail "the registry lacks the image"
 version=$(follow "$GUIDE" "docker run")
+follow "$GUIDE" "docker cp"
 follow "$GUIDE" "scp target/bin/vipcast"
 follow "$GUIDE" "vipcast /usr/local/bin/"
 for program in /usr/bin/vipcast /usr/local/bin/vipcast; do

@@ -60,11 +60,25 @@ pub fn manifest_command(arguments: &[&str], vip: IpAddr) -> Result<String> {
         .with_context(|| format!("the install pages have no `vipcast manifest` command with {arguments:?}"))
 }
 
-/// Finds the first `vipcast manifest` command in `text` that has all `arguments`, and adapts the values of its flags.
-fn find_and_adapt_command(text: &str, arguments: &[&str], vip: IpAddr) -> Option<String> {
-    // Join the lines of each command.
+/// The options of the README's static pod for BGP, as they are printed.
+///
+/// # Errors
+/// If the README has no such command.
+pub fn bgp_pod_options() -> Result<String> {
+    let command = find_command(&repository_file("README.md")?, &["pod", "--bgp"]);
+    let command = command.context("the README has no static pod for BGP")?;
+    Ok(command.trim_start_matches("sudo vipcast install ").to_owned())
+}
+
+/// The first `vipcast manifest` command in `text` that has all `arguments`, on one line.
+fn find_command(text: &str, arguments: &[&str]) -> Option<String> {
     let text = text.replace("\\\n", " ").replace("&&\n", "&& ").replace("|\n", "| ");
-    let command = without_bfd(text.lines().find(|line| is_manifest_command_with(line, arguments))?);
+    text.lines().find(|line| is_manifest_command_with(line, arguments)).map(str::to_owned)
+}
+
+/// Like [`find_command`], but adapts the values of the command's flags.
+fn find_and_adapt_command(text: &str, arguments: &[&str], vip: IpAddr) -> Option<String> {
+    let command = without_bfd(&find_command(text, arguments)?);
 
     let mut adapted_tokens = Vec::new();
     let mut previous = "";

@@ -68,7 +68,7 @@ const SECTIONS: &[(&str, &[Row])] = &[
             "Run `kubectl describe node`, and check `--nodeName`."],
         ["node_reports_vip",
             "A Node reports a Service's address or a control-plane VIP as its own.",
-            "Set `--node-ip` for its kubelet, k3s or RKE2, and restart that. On [Talos](install/control-plane.md#talos), set `validSubnets` and `advertisedSubnets`."],
+            "Set `--node-ip` for its kubelet, k3s or RKE2, and restart that. On [Talos](install/other-platforms.md#talos), set `validSubnets` and `advertisedSubnets`."],
         ["api_port_closed",
             "The API server is healthy, but does not listen at the VIP.",
             "Add `--enableLoadBalancer`, unless a proxy forwards the VIP."],

@@ -10,7 +10,7 @@ use crate::events::event;
 use crate::expect::{PREFIX6, peer_name};
 use crate::lab::{NODE_AS, Net, VIP, VIP6, node_address, node_address6, node_ipv4};
 use crate::parts::bfd;
-use crate::parts::readme::repository_file;
+use crate::parts::readme::{bgp_pod_options, repository_file};
 use crate::parts::router::{Neighbor, RouterConfig, RouterKind};
 use crate::site::{PREFIX, Site};
 use crate::support::manifests::{first_document, kubelet, run};
@@ -80,8 +80,7 @@ const SOURCE_ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 111);
 /// Follows the guide for a node whose own address already has a session: vipcast peers from a second address.
 pub(super) fn beside_calico(cluster: &mut Cluster) -> Result<()> {
     let add_address = blocks(PAGE, "Calico, Cilium", "sh")?.concat().replace("ens192", Net::Data.device());
-    let install = blocks("docs/configure/bgp.md", "Control-plane VIP", "sh")?.concat();
-    let manifest = install.strip_prefix("vipcast ").context("the section has no vipcast command")?;
+    let manifest = format!("manifest pod {}", bgp_pod_options()?);
     let node = cluster.site.node(1)?.clone();
 
     // The lab runs as root, so a shell function stands in for `sudo`.
@@ -106,7 +105,7 @@ pub(super) fn beside_calico(cluster: &mut Cluster) -> Result<()> {
     gobgpd.wait_established(node_address(1), TIMEOUT)?;
 
     // The documented pod advertises from the second address, and BIRD's session stays up.
-    let mut args = leading_arguments(manifest);
+    let mut args = leading_arguments(&manifest);
     args.extend(["--sourceIP".to_owned(), SOURCE_ADDRESS.to_string()]);
     let (yaml, _stderr) = run(&node, &args.iter().map(String::as_str).collect::<Vec<_>>())?;
     let pod = first_document(&yaml)?;

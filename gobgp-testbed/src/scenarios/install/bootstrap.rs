@@ -20,6 +20,7 @@ pub(super) mod packages;
 mod procedures;
 pub(super) mod rbac;
 mod rollouts;
+pub(super) mod routed;
 pub(super) mod script;
 pub(super) mod startup;
 pub(super) mod static_members;

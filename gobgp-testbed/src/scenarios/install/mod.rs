@@ -12,9 +12,15 @@ pub(super) const SCENARIOS: &[Scenario] = &[
     Scenario {
         name: "14-readme",
         description: "the API server accepts the README and k3s manifests, and the BGP example works with GoBGP, BIRD \
-             and FRR, and prints the README's samples",
+             and FRR, and prints the README's sample",
         tags: Tags::gate(),
         run: Run::Cluster(readme::static_pod),
+    },
+    Scenario {
+        name: "14-lan",
+        description: "the static pod of docs/install/lan.md prints that guide's sample on three nodes",
+        tags: Tags::full(),
+        run: Run::Cluster(readme::samples::one_lan),
     },
     Scenario {
         name: "55-posted",
@@ -90,7 +96,7 @@ pub(super) const SCENARIOS: &[Scenario] = &[
     },
     Scenario {
         name: "56-kubeadm",
-        description: "docs/install/control-plane.md on three kubeadm nodes, two of which join with the static pod of \
+        description: "docs/install/lan.md on three kubeadm nodes, two of which join with the static pod of \
              the Cluster API example, followed by a power loss, a drain and a fail-back",
         // `kubeadm join` does not retry every request that times out.
         tags: Tags::full().exclusive(),
@@ -175,9 +181,16 @@ pub(super) const SCENARIOS: &[Scenario] = &[
     },
     Scenario {
         name: "56-bgp-examples",
-        description: "the BGP guide's examples for a password with multihop and for Node annotations, with FRR and BIRD",
+        description: "the manual's examples for a password with multihop and for Node annotations, with FRR and BIRD",
         tags: Tags::full().exclusive(),
         run: Run::Site(bootstrap::bgp_examples::run),
+    },
+    Scenario {
+        name: "56-routed",
+        description: "docs/install/routed.md on a dual-stack kubeadm cluster: FRR, BIRD and a multihop router get both \
+             families with TCP-MD5 and BFD, a client reaches the VIPs, and `status` and `routes` print the samples",
+        tags: Tags::full().exclusive(),
+        run: Run::Site(bootstrap::routed::run),
     },
     Scenario {
         name: "56-packages",

@@ -1,6 +1,6 @@
 //! Runs the manifests and router configurations printed in the documentation.
 
-mod samples;
+pub(super) mod samples;
 
 use std::path::Path;
 
@@ -78,7 +78,7 @@ fn dry_run(api: &Api, yaml: &str) -> Result<Vec<Value>> {
     Ok(documents)
 }
 
-/// Runs docs/examples/k3s.sh with the variables from docs/install/control-plane.md and returns its output.
+/// Runs docs/examples/k3s.sh with the variables from docs/install/other-platforms.md and returns its output.
 fn k3s_manifest(host: &Host) -> Result<String> {
     let program = paths::vipcast()?;
     let directory = program.parent().context("the program has no parent directory")?.display();

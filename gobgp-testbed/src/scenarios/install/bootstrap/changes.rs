@@ -7,10 +7,9 @@ use std::net::Ipv4Addr;
 
 use anyhow::{Context, Result, bail, ensure};
 
-use super::guides::CONTROL_PLANE;
-use super::machines::{PING_INTERVAL, blocks, init_with, start_machines};
+use super::machines::{PING_INTERVAL, init_with, start_machines};
 use super::procedures::{self, install};
-use super::{FIRST_NODE, SECOND_NODE};
+use super::{FIRST_NODE, SECOND_NODE, certificate};
 use crate::clock;
 use crate::expect::print_timing;
 use crate::host::Host;
@@ -151,7 +150,7 @@ impl Changes {
 
     /// Each address answers without a gap while it is configured, and the cluster works without the old one.
     fn change_vip(&self, old_probe: &Probe) -> Result<()> {
-        self.add_to_certificates()?;
+        certificate::add_vip(&[&self.first, &self.second], NEW_VIP.into())?;
         self.wait_for_api(VIP)?;
         without_loss(old_probe, || self.change_all(&format!("--address {VIP},{NEW_VIP}")))?;
         let new_probe = self.probe(NEW_VIP)?;
@@ -177,17 +176,6 @@ impl Changes {
             wait::until(&format!("the API to have the new {pod}"), POD_TIMEOUT, || self.first.run(&check))?;
         }
         Ok(())
-    }
-
-    fn add_to_certificates(&self) -> Result<()> {
-        let [edit_names, reissue] = &blocks(CONTROL_PLANE, "API server certificate", "sh")?[..] else {
-            bail!("unexpected code blocks in {CONTROL_PLANE}")
-        };
-        // The guide opens an editor. This shell function makes the change in its place.
-        let edit = format!("sed -i 's/^apiServer:.*/apiServer: {{certSANs: [{NEW_VIP}]}}/' \"$1\"");
-        self.first.run(&format!("vi() {{ {edit}; }}\n{edit_names}"))?;
-        let reissue = reissue.replace(&crate::lan::vip().to_string(), &NEW_VIP.to_string());
-        [&self.first, &self.second].into_iter().try_for_each(|machine| machine.run(&reissue).map(drop))
     }
 
     /// Waits until an API server answers the client with a certificate for this address.

@@ -72,8 +72,7 @@ impl Examples {
     fn expose_first_service(&self) -> Result<()> {
         self.follow(SERVICES, "# ")?;
         self.cluster.wait(SERVICES_ROLLOUT)?;
-        let steps = blocks("README.md", "Quick start", "sh")?;
-        let expose = steps.last().context("the README has no commands")?;
+        let expose = blocks(guides::LAN, "A first Service", "sh")?.concat();
         // The nodes reach no registry, and nobody would interrupt the watch.
         let web_server = format!("{BUSYBOX} -- /busybox httpd -f -v -h /etc");
         self.shell(&expose.replace("nginx", &web_server).replace("--watch", ""))?;

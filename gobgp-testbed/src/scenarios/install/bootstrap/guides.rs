@@ -11,6 +11,7 @@ use crate::support::markdown;
 use crate::wait;
 
 pub(super) const CONTROL_PLANE: &str = "docs/install/control-plane.md";
+pub(super) const LAN: &str = "docs/install/lan.md";
 pub(super) const HELM: &str = "docs/install/helm.md";
 pub(super) const UPGRADE: &str = "docs/operate/upgrading.md#upgrading";
 pub(super) const UNINSTALL: &str = "docs/operate/upgrading.md#uninstalling";

@@ -5,6 +5,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;
 
+use super::guides::{CONTROL_PLANE, LAN};
 use super::{FIRST_NODE, SECOND_NODE, THIRD_NODE};
 use crate::expect::print_timing;
 use crate::lab::{Net, node_ipv4, node_numbers};
@@ -21,7 +22,6 @@ use crate::support::markdown;
 use crate::wait::{self, TIMEOUT};
 use crate::{clock, lan};
 
-const PAGE: &str = "docs/install/control-plane.md";
 const FAILOVER: &str = "docs/concepts/failover.md";
 /// How many control-plane nodes the guides set up.
 pub(super) const CONTROL_PLANE_SIZE: u8 = 3;
@@ -35,29 +35,28 @@ const FAILOVER_BOUND: Duration = Duration::from_millis(5500);
 /// The `--failbackDelay` of the failover page.
 const FAILBACK_DELAY: Duration = Duration::from_secs(60);
 
-/// Sets up three control-plane nodes with the commands of docs/install/control-plane.md, and powers the leader off.
+/// Sets up three control-plane nodes with the commands of docs/install/lan.md, and powers the leader off.
 pub(crate) fn as_documented(site: &mut Site) -> Result<()> {
     // BIRD's host is the default gateway of the nodes and the client. BIRD itself is not needed.
     site.router_host(RouterKind::Bird)?;
     let machines = start_machines(site, CONTROL_PLANE_SIZE)?;
     let [first, others @ ..] = &machines[..] else { bail!("there are no machines") };
-    let [init, create_account, status_command] = &blocks(PAGE, "kubeadm", "sh")?[..] else {
-        bail!("unexpected code blocks in {PAGE}")
-    };
-    // The first block writes the manifest and then runs `kubeadm init`.
-    let (manifest, init_args) = init.split_once("sudo kubeadm init").context("the page has no kubeadm init")?;
+    let [install, init] = &blocks(LAN, "Control-plane VIP", "sh")?[..] else { bail!("expected two steps in {LAN}") };
+    let (_, init_args) = init.split_once("sudo kubeadm init").context("the page has no kubeadm init")?;
+    let create_account = blocks(CONTROL_PLANE, "kubeadm", "sh")?.concat();
+    let status_command = blocks(LAN, "Status", "sh")?.concat();
 
     // Each node gets the static pod before `kubeadm init` or `kubeadm join`. A unit test shows that the Cluster API
     // example has the same pod as the guide, apart from the interface, which is left to vipcast here.
-    first.run(manifest.trim_end().trim_end_matches("&&"))?;
+    first.run(install)?;
     let join = init_with(first, init_args)?;
-    first.run(create_account)?;
+    first.run(&create_account)?;
     for machine in others {
         install_cluster_api_files(machine)?;
         machine.run(&format!("{join} {PREFLIGHT}"))?;
     }
     wait::until("the other nodes to be healthy", TIMEOUT, || {
-        let status = first.run(status_command)?;
+        let status = first.run(&status_command)?;
         ensure!(
             status.contains("held by this node, n1") && status.contains("healthy candidates: n2, n3"),
             "the status is {status}"
@@ -183,6 +182,6 @@ pub(super) fn start_machines(site: &mut Site, count: u8) -> Result<Vec<Node>> {
 }
 
 /// A section's code blocks in this language, with this lab's address and interface.
-pub(super) fn blocks(page: &str, section: &str, language: &str) -> Result<Vec<String>> {
+pub(in crate::scenarios::install) fn blocks(page: &str, section: &str, language: &str) -> Result<Vec<String>> {
     Ok(markdown::blocks(page, section, language)?.iter().map(|block| adapt_to_lab(block)).collect())
 }

@@ -14,7 +14,7 @@ const MANIFEST: &str = "/etc/kubernetes/manifests/kube-vip.yaml";
 /// Gives a manifest an image of kube-vip, and the pull policy that kube-vip generated for it.
 const AS_KUBE_VIP: &str = "sed 's,image: .*,image: localhost/kube-vip:v0.6.4,; s/IfNotPresent/Always/'";
 
-/// Migrates the DaemonSet of the file `manifest`. The guide's last command waits for the pods.
+/// Migrates the DaemonSet of the file `manifest`. The guide's script waits for the pods.
 pub(super) fn daemon_set(machine: &Node, manifest: &str) -> Result<()> {
     machine.run(&format!("{AS_KUBE_VIP} {manifest} | kubectl apply -f -"))?;
     let set_election =

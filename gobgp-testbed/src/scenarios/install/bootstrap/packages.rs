@@ -69,7 +69,7 @@ pub(crate) fn run(site: &mut Site) -> Result<()> {
     machine.run(&format!("kubeadm init {PREFLIGHT}"))?;
     guides::prepare(machine)?;
     machine.write("docs/kustomize/config.yaml", &blocks(HELM, "kustomize", "yaml")?.concat())?;
-    certificate::add_vip(machine)?;
+    certificate::add_vip(&[machine], lan::vip())?;
 
     let probe = probe_vip(site)?;
     for package in &PACKAGES {
@@ -197,7 +197,7 @@ fn add_services_beside_k3s_daemon_set(site: &Site, machine: &Node, probe: &Probe
     ensure!(error.to_string().contains("set servicesOnly=true"), "unexpected error: {error}");
     keep_installed_names(machine)?;
 
-    for (page, section) in [(guides::CONTROL_PLANE, "Generated Services"), (HELM, "Helm")] {
+    for (page, section) in [(guides::LAN, "Generated Services"), (HELM, "Helm")] {
         guides::follow(machine, page, "Services")?;
         wait_for_kubernetes(machine, SERVICES_ROLLOUT)?;
         expose_documented_service(site, machine)?;

@@ -91,7 +91,8 @@ pub(crate) fn run(cluster: &mut Cluster) -> Result<()> {
 }
 
 fn follow_guide(rig: &mut Rig<'_>) -> Result<()> {
-    let [server, worker, control_plane] = Mode::Arp.steps("Existing cluster")?;
+    let [server, worker] = Mode::Arp.steps("Existing cluster")?;
+    let [control_plane, _, _, _] = Mode::Arp.steps("New cluster")?;
     node_numbers().try_for_each(|number| rig.run(number, &server).map(drop))?;
     rig.run(WORKER, &worker)?;
     // k3s creates this directory when it starts.
@@ -287,7 +288,7 @@ fn rejoin_worker(rig: &mut Rig<'_>, deletion: Deletion) -> Result<()> {
 
     // The next case needs the worker, also after a failure.
     rig.cluster.site.lab.power_on(rig.host(WORKER)?, WORKER)?;
-    let [_, _, join] = Mode::Arp.steps("New cluster")?;
+    let [_, _, _, join] = Mode::Arp.steps("New cluster")?;
     rig.run(WORKER, &join)?;
     absence?;
     wait::holds("the address to be the worker's", OBSERVATION, || expect_only_on_its_node(rig, WORKER))?;

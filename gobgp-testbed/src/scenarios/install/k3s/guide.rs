@@ -1,4 +1,4 @@
-//! The code blocks of the k3s guide and the README, with this lab's addresses.
+//! The code blocks of the k3s guide, the README and the guide for one LAN, with this lab's addresses.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -12,7 +12,7 @@ use crate::parts::readme::{ROUTER, adapt_range, repository_file, without_bfd};
 use crate::support::manifests::first_document;
 use crate::support::markdown::blocks;
 
-const GUIDE: &str = "docs/install/control-plane.md#k3s-and-rke2";
+const GUIDE: &str = "docs/install/other-platforms.md#k3s-and-rke2";
 const DOCUMENTED_VIP: &str = "192.168.0.75";
 /// How the guide calls the script.
 const ARP_EXAMPLE: &str = "vipAddress=192.168.0.75 vipInterface=ens192 sh k3s.sh";
@@ -71,4 +71,9 @@ pub(super) fn quick_start(text: &str) -> Result<String> {
     let steps = blocks("README.md", "Quick start", "sh")?;
     let step = steps.iter().find(|step| step.contains(text)).with_context(|| format!("the README has no {text:?}"))?;
     Ok(adapt_range(step))
+}
+
+/// The commands that create the first Service of the guide for one LAN.
+pub(super) fn first_service() -> Result<String> {
+    Ok(blocks("docs/install/lan.md", "A first Service", "sh")?.concat())
 }

@@ -29,7 +29,7 @@ pub(crate) fn run(cluster: &mut Cluster) -> Result<()> {
     let mut rig = Rig::new(cluster)?;
     let traefik = create_traefik(&rig.api()?)?;
     rig.install_servers(Mode::Arp, "")?;
-    let [_, _, join_worker] = Mode::Arp.steps("New cluster")?;
+    let [_, _, _, join_worker] = Mode::Arp.steps("New cluster")?;
     rig.run(WORKER, &join_worker)?;
     rig.wait_ping(Mode::Arp.vip())?;
 

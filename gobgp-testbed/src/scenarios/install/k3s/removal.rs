@@ -86,6 +86,6 @@ fn uninstall_undrained(rig: &mut Rig<'_>, router: &Router) -> Result<()> {
 }
 
 fn rejoin(rig: &mut Rig<'_>, number: u8) -> Result<()> {
-    let [_, join, _] = MODE.steps("New cluster")?;
+    let [_, _, join, _] = MODE.steps("New cluster")?;
     rig.run(number, &join).map(drop)
 }

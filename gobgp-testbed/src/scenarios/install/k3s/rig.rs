@@ -68,7 +68,8 @@ impl<'a> Rig<'a> {
 
     /// Follows the guide for a new cluster on the servers. The script gets these further arguments.
     pub(super) fn install_servers(&mut self, mode: Mode, arguments: &str) -> Result<()> {
-        let [first, join, _] = mode.steps("New cluster")?;
+        let [manifest, start, join, _] = mode.steps("New cluster")?;
+        let first = manifest + &start;
         self.run(FIRST_SERVER, &first.replace(" >vip.yaml", &format!(" {arguments} >vip.yaml")))?;
         node_numbers().skip(1).try_for_each(|number| self.run(number, &join).map(drop))
     }

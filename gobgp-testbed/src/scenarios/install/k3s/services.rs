@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
-use super::guide::quick_start;
+use super::guide::{first_service, quick_start};
 use super::pods::{DAEMON_SETS, SERVICES_PODS};
 use super::rig::{FIRST_SERVER, Rig};
 use crate::expect::{MAIN_SLICE, wait_first_reply};
@@ -50,9 +50,9 @@ impl Rig<'_> {
         self.run(FIRST_SERVER, &quick_start("manifest services")?).map(drop)
     }
 
-    /// Creates the README's Service, which must answer at `address`.
+    /// Creates the documented Service, which must answer at `address`.
     pub(super) fn expose_web(&mut self, address: IpAddr) -> Result<Service> {
-        self.run(FIRST_SERVER, &quick_start("kubectl expose")?.replace("--watch", ""))?;
+        self.run(FIRST_SERVER, &first_service()?.replace("--watch", ""))?;
         let web = create(&self.api()?, "web", &[], &json!({}))?;
         wait_address(&web, address)?;
         self.wait_ping(address)?;

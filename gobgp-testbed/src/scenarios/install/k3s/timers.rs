@@ -67,7 +67,7 @@ pub(crate) fn expect_user_timers_to_win(host: &Host) -> Result<()> {
         ensure!(actual == expected, "{command:?} gives the timers {actual}, not {expected}");
     }
 
-    let talos = blocks("docs/install/control-plane.md", "Talos", "sh")?;
+    let talos = blocks("docs/install/other-platforms.md", "Talos", "sh")?;
     let generate = talos.first().context("the guide has no commands for Talos")?.replace("REGISTRY", "registry.test");
     let patch = first_document(&shell(host, &dir, &format!("talosctl() {{ cat vipcast.yaml; }}\n{generate}"))?)?;
     let actual = timers(patch.text_at("/cluster/inlineManifests/0/contents"))?;
