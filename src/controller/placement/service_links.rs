@@ -86,6 +86,7 @@ impl ServiceLinks {
             service_links.push(service_link(index, link, role));
         }
         self.monitor.update(now, &agent.settings().node, service_links, agent.roster());
+        self.monitor.inherit(agent.membership().previous_link_reports());
         self.update_status();
     }
 

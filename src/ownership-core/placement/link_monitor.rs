@@ -155,10 +155,16 @@ impl LinkMonitor {
             let name = link.name.clone();
             let mut watch = previous.remove(&name).unwrap_or_else(|| Watch::new(link.clone()));
             watch.update(now, node, link, &others);
-            if let Some(stored) = roster.get(node).and_then(|own| own.report.profile.link_reports.get(&name)) {
-                watch.inherit(stored);
-            }
             self.watches.insert(name, watch);
+        }
+    }
+
+    /// Learns from the reports of this node's previous process on which links neighbors used to answer.
+    pub fn inherit(&mut self, previous: &BTreeMap<String, LinkReport>) {
+        for (name, report) in previous {
+            if let Some(watch) = self.watches.get_mut(name) {
+                watch.inherit(report);
+            }
         }
     }
 

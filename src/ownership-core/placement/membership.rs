@@ -12,9 +12,10 @@
 //! The session also *fences* the node, which suspends the entitlement, when its successors stop acknowledging
 //! heartbeats. They may then revoke the epoch early.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::report::{Epoch, Impairment, MemberState, Profile, Progress, Report};
+use super::report::{Epoch, Impairment, LinkReport, MemberState, Profile, Progress, Report};
 use super::succession::{Cell, CellReport};
 use crate::election::candidates::{self, GONE_AFTER};
 use crate::election::elector::Moment;
@@ -152,6 +153,8 @@ pub struct Membership {
     inherited_until: Option<Instant>,
     /// Whether the previous process's Lease was overdue and still active, which suggests that nobody had the API.
     has_started_in_outage: bool,
+    /// What the previous process has last reported about its links.
+    previous_link_reports: BTreeMap<String, LinkReport>,
     in_flight: Option<InFlight>,
     /// Since when the API has denied the requests.
     denied_since: Option<Instant>,
@@ -184,6 +187,7 @@ impl Membership {
             epoch: None,
             inherited_until: None,
             has_started_in_outage: false,
+            previous_link_reports: BTreeMap::new(),
             in_flight: None,
             denied_since: None,
             earliest_request_at: boot_time,
@@ -235,6 +239,10 @@ impl Membership {
 
     pub(super) const fn has_started_in_outage(&self) -> bool {
         self.has_started_in_outage
+    }
+
+    pub const fn previous_link_reports(&self) -> &BTreeMap<String, LinkReport> {
+        &self.previous_link_reports
     }
 
     /// When the request in flight was sent.
@@ -446,6 +454,8 @@ impl Membership {
         let age_micros = renewed.map_or(0, |renewed| at.wall.0.abs_diff(renewed.0));
         let is_overdue = Duration::from_micros(age_micros) > self.config.renew_deadline;
         self.has_started_in_outage = is_overdue && previous.state == MemberState::Active;
+
+        self.previous_link_reports.clone_from(&previous.profile.link_reports);
 
         if let Some(group) = &previous.group {
             // Its successors may have taken its addresses, so this process may have to wait before it serves them.

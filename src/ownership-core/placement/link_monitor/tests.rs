@@ -207,8 +207,10 @@ fn a_node_that_never_had_an_answer_keeps_its_link() {
 fn a_restarted_process_finds_its_link_dead_again() {
     let mut lan = Lan::settled(3);
     lan.run(&[0], SECOND * 5);
-    lan.nodes[0].monitor = LinkMonitor::default();
+    let previous = std::mem::take(&mut lan.nodes[0].monitor).reports();
     lan.nodes[0].probe = None;
+    assert_eq!(lan.run(&[0], STEP * 2), NOBODY);
+    lan.nodes[0].monitor.inherit(&previous);
     assert_eq!(lan.run(&[0], SECOND * 2), [0]);
 }
 
