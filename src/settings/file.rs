@@ -34,7 +34,7 @@ use super::option_keys::Setting;
 use super::{ConfigErrors, Diagnostic, PeerSettings, describe_invisible};
 pub(crate) use place::Place;
 use place::Source;
-pub(super) use reference::{key_of, rows};
+pub(super) use reference::{key_of, key_of_setting, rows};
 pub use schema::schema;
 pub use selection::Target;
 use selection::{NODE_SELECTOR_KEY, NODES_KEY, OverrideFilter, Selection};

@@ -87,6 +87,8 @@ pub enum Group {
     Balancer,
     /// The health check.
     Health,
+    /// Hooks.
+    Hooks,
     /// The node's identity and Kubernetes API access.
     Node,
     /// Equinix Metal.
@@ -99,7 +101,7 @@ pub enum Group {
 
 impl Group {
     /// All groups, in display order.
-    pub const ALL: [Self; 12] = [
+    pub const ALL: [Self; 13] = [
         Self::Vip,
         Self::Bgp,
         Self::Arp,
@@ -108,6 +110,7 @@ impl Group {
         Self::Election,
         Self::Balancer,
         Self::Health,
+        Self::Hooks,
         Self::Node,
         Self::Metal,
         Self::Log,
@@ -126,6 +129,7 @@ impl Group {
             Self::Election => "Leader election",
             Self::Balancer => "Load balancer",
             Self::Health => "Health check",
+            Self::Hooks => "Hooks",
             Self::Node => "Node and Kubernetes",
             Self::Metal => "Equinix Metal, formerly Packet",
             Self::Log => "Logs",
@@ -203,7 +207,8 @@ impl Spec {
         if self.is_flag || self.variables.is_empty() { format!("--{}", self.flag) } else { self.flag.to_owned() }
     }
 
-    /// Whether the option appears in `--help` and `docs/configuration.md`. The others are in `docs/compatibility.md`.
+    /// Whether the option appears in `--help` and `docs/configuration.md`. `vipcast reference compatibility` lists the
+    /// others.
     #[must_use]
     pub const fn is_shown(&self) -> bool {
         matches!(self.support, Support::Supported | Support::EnablesUnsupported(_))

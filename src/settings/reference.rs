@@ -1,6 +1,6 @@
-//! The tables of `docs/configuration.md` and `docs/compatibility.md`, from the table of options.
+//! The tables of `docs/configuration.md` and of `vipcast reference compatibility`, from the table of options.
 //!
-//! Both pages are compiled in. `vipcast reference` prints a page with its tables regenerated and its prose unchanged.
+//! The page is compiled in. `vipcast reference` prints it with its tables regenerated and its prose unchanged.
 
 use std::ops::Range;
 
@@ -30,10 +30,11 @@ impl Section {
 /// The page `docs/configuration.md`.
 #[must_use]
 pub fn reference() -> String {
-    let mut sections = Vec::from(Group::ALL.map(group_section));
+    let supported = Group::ALL.into_iter().filter(|group| *group != Group::KubeVip);
+    let mut sections = Vec::from_iter(supported.map(group_section));
     sections.push(Section::new(
         "## Per-peer and per-VIP options".to_owned(),
-        &["key", "value", "applies to", "description"],
+        &["key and value", "file key", "applies to", "description"],
         KEYS.iter().map(key_row),
     ));
     sections.push(Section::new("### vipcast's format".to_owned(), &["key", "value", "description"], file::rows()));
@@ -42,11 +43,11 @@ pub fn reference() -> String {
 
 fn group_section(group: Group) -> Section {
     let specs = OPTIONS.iter().copied().filter(|spec| spec.group == group && spec.is_shown());
-    let columns = ["flag", "variable", "file key", "default", "description"];
+    let columns = ["flag and variable", "file key", "default", "description"];
     Section::new(format!("## {}", group.title()), &columns, specs.map(option_row))
 }
 
-/// The page `docs/compatibility.md`.
+/// How vipcast treats kube-vip's options, as a Markdown page.
 #[must_use]
 pub fn compatibility() -> String {
     let mut sections = vec![supported_section()];
@@ -55,7 +56,7 @@ pub fn compatibility() -> String {
         compatibility_section("Built-in behaviour", |spec| matches!(spec.support, Support::BuiltIn(_))),
         compatibility_section("Ignored options", |spec| matches!(spec.support, Support::Ignored(_))),
     ]);
-    replace_tables(include_str!("../../docs/compatibility.md"), &sections)
+    replace_tables("# The options of kube-vip\n", &sections)
 }
 
 /// The supported options of kube-vip about which there is more to say than `docs/configuration.md` does.
@@ -88,7 +89,7 @@ fn replace_tables(page: &str, sections: &[Section]) -> String {
         }
         match find_table(&page, heading) {
             Some(range) => page.replace_range(range, table),
-            // Append a missing section, for the author to move.
+            // A missing section is appended.
             None => page.push_str(&format!("\n{heading}\n\n{table}")),
         }
     }
@@ -118,14 +119,14 @@ fn key_row(key: &Key) -> String {
     } else {
         "peer"
     };
-    format!("| `{}` | `{value}` | {scope} | {} |\n", key.name, key.help)
+    format!("| `{}{value}` | {} | {scope} | {} |\n", key.name, file::key_of_setting(key.name), key.help)
 }
 
 fn option_row(spec: &Spec) -> String {
-    let flags = if spec.is_flag { format_as_code(&global_flags(spec, &placeholder(spec))) } else { String::new() };
+    let mut names = if spec.is_flag { global_flags(spec, &placeholder(spec)) } else { Vec::new() };
+    names.extend(spec.variables.iter().map(ToString::to_string));
     let default = if spec.default.is_empty() { String::new() } else { format_as_code(&[spec.default]) };
-    let variables = format_as_code(spec.variables);
-    format!("| {flags} | {variables} | {} | {default} | {} |\n", file::key_of(spec), spec.help)
+    format!("| {} | {} | {default} | {} |\n", format_as_code(&names), file::key_of(spec), spec.help)
 }
 
 /// What follows the flag on the command line.

@@ -348,12 +348,20 @@ fn option_names_are_unique() {
 }
 
 #[test]
-fn the_reference_pages_are_up_to_date() {
+fn the_reference_page_is_up_to_date() {
     let page = include_str!("../../docs/configuration.md");
     assert_eq!(page, reference(), "regenerate its tables: vipcast reference > docs/configuration.md");
     assert!(page.contains(include_str!("../../docs/examples/config.yaml")), "the example is another one");
-    let page = include_str!("../../docs/compatibility.md");
-    assert_eq!(page, compatibility(), "regenerate its tables: vipcast reference compatibility > docs/compatibility.md");
+}
+
+#[test]
+fn each_option_is_in_the_reference_or_among_those_of_kube_vip() {
+    let pages = reference() + &compatibility();
+    for spec in OPTIONS.iter() {
+        let has_flag = !spec.is_flag || pages.contains(&format!("`--{}", spec.flag));
+        let has_variables = spec.variables.iter().all(|name| pages.contains(&format!("`{name}`")));
+        assert!(has_flag && has_variables, "{}", spec.flag);
+    }
 }
 
 #[test]

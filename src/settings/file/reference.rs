@@ -5,23 +5,41 @@ use super::selection::{NODE_SELECTOR_KEY, NODES_KEY};
 use super::value_type::{Field, Target, ValueType};
 use crate::options::Spec;
 
-/// The table rows of the keys that set no option. The others stand in their option's row.
+/// The flags whose key has a form of its own, each with the path of that key.
+const OWN_FORMS: [(&str, &str); 4] =
+    [("address", "vips"), ("bgppeers", "bgp.peers"), ("loadBalancers", "loadBalancers"), ("log", "log.level")];
+
+/// The table rows of the keys that stand in no other table. A section has no row, because its keys name it.
 pub(crate) fn rows() -> impl Iterator<Item = String> {
     all_fields().into_iter().filter_map(|(path, field)| {
-        let description = match field.target {
-            Target::Option(_) => return None,
-            Target::Setting(name) if path.starts_with("vips[]") => format!("`{name}` of `--vipOptions`"),
-            Target::Setting(name) => format!("`{name}` of `--bgpPeerOptions`"),
-            Target::Custom => field.help.to_owned(),
-        };
-        Some(format!("| `{path}` | {} | {description} |\n", type_name(&field.value_type)))
+        let is_section = matches!(field.value_type, ValueType::Keys(_));
+        let has_flag = OWN_FORMS.iter().any(|(_, key)| *key == path);
+        if is_section || has_flag || !matches!(field.target, Target::Custom) {
+            return None;
+        }
+        Some(format!("| `{path}` | {} | {} |\n", type_name(&field.value_type), field.help))
     })
+}
+
+/// The table cell with the key that a peer or a VIP has for a key of `--bgpPeerOptions` or `--vipOptions`.
+pub(crate) fn key_of_setting(name: &str) -> String {
+    let fields = all_fields();
+    let setting = fields.iter().find(|(_, field)| matches!(field.target, Target::Setting(other) if other == name));
+    // `multihop` is a field of the peer itself.
+    let found = setting.or_else(|| fields.iter().find(|(_, field)| field.key == name));
+    match found.and_then(|(path, _)| path.split_once("[].")) {
+        Some((_list, key)) => format!("`{key}`"),
+        None => String::new(),
+    }
 }
 
 /// The table cell with an option's key, and its type unless that is text or a boolean. Empty if it has no key.
 pub(crate) fn key_of(option: &Spec) -> String {
-    let sets_option = |field: &Field| matches!(field.target, Target::Option(spec) if spec.flag == option.flag);
-    let Some((path, field)) = all_fields().into_iter().find(|(_, field)| sets_option(field)) else {
+    let sets_option = |(path, field): &(String, Field)| {
+        matches!(field.target, Target::Option(spec) if spec.flag == option.flag)
+            || OWN_FORMS.iter().any(|(flag, key)| *flag == option.flag && key == path)
+    };
+    let Some((path, field)) = all_fields().into_iter().find(sets_option) else {
         return String::new();
     };
     if matches!(field.value_type, ValueType::Switch | ValueType::Text | ValueType::Secret) {

@@ -15,7 +15,7 @@ const LOSS_CALL: Restart = Restart::named("--lossHookURL (loss_hook_url)", |old,
 });
 
 options! { HOOK_ROWS:
-    Vip {
+    Hooks {
         GAIN_COMMAND = secret(
             "gainHookCommand",
             &["gain_hook_command"],
