@@ -74,6 +74,10 @@ impl Node {
             node.unshare.alive()?;
             node.run("ctr version")
         })?;
+
+        // The manual runs its scripts from a checkout, and from their copies on a node.
+        let examples = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/examples");
+        node.run(&format!("mkdir -p docs; cp -r {} docs; cp docs/examples/*.sh .", examples.display()))?;
         Ok(node)
     }
 

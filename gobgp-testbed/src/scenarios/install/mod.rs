@@ -23,6 +23,13 @@ pub(super) const SCENARIOS: &[Scenario] = &[
         run: Run::Cluster(readme::samples::one_lan),
     },
     Scenario {
+        name: "14-operations",
+        description: "the commands of docs/operate/operations.md print its samples: routes, the status during a router's \
+             maintenance, a report, validation in CI and past failovers",
+        tags: Tags::full(),
+        run: Run::Cluster(readme::operations::run),
+    },
+    Scenario {
         name: "55-posted",
         description: "all golden manifests pass a strict server-side dry run, also over the DaemonSets of two kube-vip \
              versions",

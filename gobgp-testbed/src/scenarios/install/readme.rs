@@ -1,5 +1,6 @@
 //! Runs the manifests and router configurations printed in the documentation.
 
+pub(super) mod operations;
 pub(super) mod samples;
 
 use std::path::Path;

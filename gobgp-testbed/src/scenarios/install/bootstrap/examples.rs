@@ -7,7 +7,7 @@ use anyhow::{Context, Result, bail, ensure};
 use super::SECOND_NODE;
 use super::guides::{self, SERVICES_ROLLOUT, UNINSTALL, UPGRADE};
 use super::machines::blocks;
-use super::procedures::CHANGES;
+use super::procedures::{CHANGES, with_stand_in};
 use crate::host::Host;
 use crate::lab::{Net, node_address};
 use crate::lan;
@@ -70,7 +70,7 @@ fn lan_address(host: u8) -> IpAddr {
 
 impl Examples {
     fn expose_first_service(&self) -> Result<()> {
-        self.follow(SERVICES, "# ")?;
+        self.follow(guides::LAN, "Services")?;
         self.cluster.wait(SERVICES_ROLLOUT)?;
         let expose = blocks(guides::LAN, "A first Service", "sh")?.concat();
         // The nodes reach no registry, and nobody would interrupt the watch.
@@ -170,13 +170,13 @@ impl Examples {
 
     /// `maxUnavailable` must be 1 again, whether the rollout fails or succeeds.
     fn change_election(&self) -> Result<()> {
-        const FAILED_ROLLOUT: &str = r#"kubectl() { [ "$3" != rollout ] && command kubectl "$@"; }"#;
+        const FAILED_ROLLOUT: &str = r#"[ "$3" != rollout ] && exec "$real" "$@""#;
         let install = manifest_command(&["services"], lan::vip())?;
         let (generate, _apply) = install.split_once('|').context("the install command has no pipe")?;
         self.shell(&format!("{generate} --servicesElection >new.yaml"))?;
         let [replace] = &blocks(CHANGES, "Changing how", "sh")?[..] else { bail!("expected one block") };
 
-        for commands in [replace.clone(), format!("{FAILED_ROLLOUT}\n! {replace}")] {
+        for commands in [replace.clone(), with_stand_in("kubectl", FAILED_ROLLOUT, &format!("! {replace}"))] {
             let output = self.shell(&commands)?;
             ensure!(output.contains("patched"), "the block has not raised the limit: {output}");
             let limit =
@@ -216,6 +216,7 @@ impl Examples {
         let prefix = format!("{address}/32");
         router.wait_best(&prefix, node_address(SECOND_NODE), TIMEOUT)?;
         self.expect_web_at(address)?;
+        self.expect_core_peer_on_worker()?;
 
         // The migration from MetalLB generates another DaemonSet.
         self.follow(UNINSTALL, "Generated Services")?;
@@ -224,7 +225,30 @@ impl Examples {
             self.shell(&format!("vipcast manifest {kind} --metallbNamespace metallb-system | kubectl apply -f -"))?;
         }
         self.cluster.wait("-n kube-system rollout status daemonset kube-vip-ds")?;
-        self.expect_web_at(address)
+        self.expect_web_at(address)?;
+
+        guides::expect_stop(&self.cluster.control_plane, UNINSTALL, "MetalLB mode", "still uses")?;
+        self.follow(UNINSTALL, "Generated DaemonSet")?;
+        self.follow(UNINSTALL, "MetalLB mode")?;
+        let left = self.cluster.kubectl("-n metallb-system get roles,rolebindings,servicebgpstatuses -o name")?;
+        ensure!(left.trim().is_empty(), "these objects remain: {left}");
+        Ok(())
+    }
+
+    /// The example's objects are valid, and only the worker has the multihop peer, with the Secret's password.
+    fn expect_core_peer_on_worker(&self) -> Result<()> {
+        const CORE: &str = "10.80.0.1";
+        wait::until("the worker to have the core router as a peer", TIMEOUT, || {
+            let config = self.cluster.worker.run("vipcast config")?;
+            let has_peer = config.lines().any(|line| line.contains(CORE) && line.contains("password=(hidden)"));
+            ensure!(has_peer, "its settings are {config}");
+            Ok(())
+        })?;
+        let config = self.shell("vipcast config")?;
+        ensure!(!config.contains(CORE), "the control-plane node has the settings {config}");
+        let events = self.cluster.kubectl("-n metallb-system get events --field-selector type=Warning")?;
+        ensure!(events.trim().is_empty(), "the objects have warnings: {events}");
+        Ok(())
     }
 
     fn shell(&self, commands: &str) -> Result<String> {

@@ -227,7 +227,7 @@ fn rotate_with_chart(cluster: &Kubeadm, router: &Router, client: &Host) -> Resul
 
     // No pod reads this key, so the wait must give up. Without its pauses, it does so sooner.
     store_password(cluster, &format!("bgp-{}", ROUTER.address()), CHART_PASSWORD)?;
-    let wait = format!("sleep() {{ :; }}\n{}", PasswordBlocks::read()?.wait_for_pods);
+    let wait = procedures::with_stand_in("sleep", ":", &PasswordBlocks::read()?.wait_for_pods);
     let error = node.run(&wait).err().context("the wait has succeeded for a key that no pod reads")?;
     ensure!(error.to_string().contains("0 of 2 pods"), "the wait has failed for another reason: {error}");
     rotate(cluster, router, client, "router", CHART_PASSWORD)

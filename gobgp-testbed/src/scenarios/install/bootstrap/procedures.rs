@@ -67,6 +67,18 @@ pub(super) fn typing(line: &str, commands: &str) -> String {
     format!("printf '%s\\n' '{line}' | {{\n{commands}\n}}")
 }
 
+/// Runs `commands` and their scripts with a stand-in for `program`. In its shell code, `$real` is the real program.
+pub(super) fn with_stand_in(program: &str, code: &str, commands: &str) -> String {
+    format!(
+        r#"real=$(command -v {program}); export real
+        directory=$(mktemp -d -p "$HOME")
+        printf '#!/bin/sh\n%s\n' '{code}' >"$directory/{program}"
+        chmod +x "$directory/{program}"
+        PATH=$directory:$PATH
+        {commands}"#
+    )
+}
+
 /// The blocks of the section on passwords.
 pub(super) struct PasswordBlocks {
     pub store_on_node: String,
