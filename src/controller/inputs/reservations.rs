@@ -207,7 +207,7 @@ resource!(ServiceCidr, ClusterResourceScope, "ServiceCIDR", "networking.k8s.io",
 
 /// What one watched object adds to the list.
 enum Entry {
-    Host { node: String, record: HostRecord, renewed: Timestamp },
+    Host { node: String, record: Box<HostRecord>, renewed: Timestamp },
     ServiceNetworks(Vec<IpNetwork>),
 }
 
@@ -218,7 +218,7 @@ impl Entry {
         let renewed = lease.spec.and_then(|spec| spec.renew_time).map_or(Timestamp::UNIX_EPOCH, |time| time.0);
         let name = lease.metadata.name.unwrap_or_default();
         let node = name.split_once(&format!("{NAME_SUFFIX}.")).map(|(_, node)| node).unwrap_or_default().to_owned();
-        (name, Self::Host { node, record: record.unwrap_or_default(), renewed })
+        (name, Self::Host { node, record: Box::new(record.unwrap_or_default()), renewed })
     }
 
     fn of_service_cidr(ServiceCidr { metadata, spec }: ServiceCidr) -> (String, Self) {
@@ -323,7 +323,7 @@ fn merge<'a>(entries: impl Iterator<Item = &'a Entry>, now: Timestamp) -> Cluste
             }
             Entry::Host { renewed, .. } if now.duration_since(*renewed) > LIFETIME => {}
             Entry::Host { node, record, .. } => {
-                hosts.push((node.as_str(), record));
+                hosts.push((node.as_str(), &**record));
                 cluster.has_ipvs |= record.ipvs;
                 all.addresses.extend(&record.addresses);
                 all.floating.extend(&record.floating);

@@ -104,13 +104,12 @@ pub(super) async fn start_components(
     tasks.spawn("status endpoints", serve_endpoints(&config, channels.for_endpoints(&config), node));
 
     let graceful_restart = GracefulRestart::of(&config);
-    let reloader =
-        tasks.spawn("configuration reloader", Reloader::new(reload_inputs, config, handles.router_id, targets).run());
+    let reloader = Reloader::new(reload_inputs, config, handles.router_id, targets);
     Ok(Daemon {
         facts,
         announcer,
         speaker,
-        reloader,
+        reloader: tasks.spawn("configuration reloader", reloader.run()),
         elections,
         liveness: channels.liveness,
         placement,

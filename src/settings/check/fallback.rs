@@ -75,7 +75,9 @@ fn is_unused(reader: &Reader<'_>, spec: &'static Spec) -> bool {
         Group::Metal => !metal::is_on(reader),
         Group::Bgp => is_superseded(reader, spec),
         // No single switch turns these groups off.
-        Group::Vip | Group::Election | Group::Health | Group::Node | Group::Log | Group::KubeVip => false,
+        Group::Vip | Group::Hooks | Group::Election | Group::Health | Group::Node | Group::Log | Group::KubeVip => {
+            false
+        }
     }
 }
 

@@ -71,7 +71,14 @@ fn feature_switch(spec: &'static Spec) -> Option<&'static Spec> {
         Group::Services => &SERVICES,
         Group::Balancer => &LOAD_BALANCER,
         // These groups are always in use, or their validators report unused options themselves.
-        Group::Vip | Group::Election | Group::Health | Group::Node | Group::Metal | Group::Log | Group::KubeVip => {
+        Group::Vip
+        | Group::Hooks
+        | Group::Election
+        | Group::Health
+        | Group::Node
+        | Group::Metal
+        | Group::Log
+        | Group::KubeVip => {
             return None;
         }
     };

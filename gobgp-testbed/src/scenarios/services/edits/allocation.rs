@@ -168,7 +168,7 @@ fn expect_address_kept_until_probe(cluster: &mut Cluster, api: &Api, vipcasts: &
         moves.iter().try_for_each(|(service, own, _)| service.wait_status(&[&lan_ip(*own)], Duration::ZERO))
     })?;
     moves.iter().try_for_each(|(service, own, _)| wait_kept(service, &lan_ip(*own)))?;
-    vipcasts.iter().try_for_each(|vipcast| vipcast.never_logged(&event("address_unbound").vip(&lan_ip(ready_host))))?;
+    vipcasts.iter().try_for_each(|vipcast| vipcast.never_logged(&event("address_unbound").vip(lan_ip(ready_host))))?;
 
     // Removing the first address of a subnet may remove the later ones with it.
     occupied.into_iter().rev().for_each(drop);
