@@ -27,6 +27,14 @@ spec:
       containers:
       - args:
         - manager
+        {{- $extraEnv := dict }}
+        {{- range .Values.extraEnv }}
+        {{- $_ := set $extraEnv .name true }}
+        {{- end }}
+        {{- $choosesNodes := or .Values.affinity (include "vipcast.selectsNodes" .) $extraEnv.svc_prefer_workers (hasKey ((.Values.config).services | default dict) "preferWorkers") }}
+        {{- if and .Values.servicesOnly (include "vipcast.hasMode" (list . "bgp_enable" "bgp")) (not $choosesNodes) }}
+        - --servicesPreferWorkers=true
+        {{- end }}
         env:
         {{- if not (include "vipcast.isReplaced" (list . "vip_nodename")) }}
         - name: vip_nodename
@@ -42,10 +50,6 @@ spec:
         - name: address
           value: {{ .Values.staticPodVIP | quote }}
         {{- end }}
-        {{- $extraEnv := dict }}
-        {{- range .Values.extraEnv }}
-        {{- $_ := set $extraEnv .name true }}
-        {{- end }}
         {{- if and (or .Values.staticPodVIP (not (include "vipcast.hasControlPlane" .))) (not $extraEnv.control_socket) }}
         - name: control_socket
           value: /run/vipcast/services.sock
@@ -53,11 +57,6 @@ spec:
         {{- if and (include "vipcast.yieldsPort" .) (not $extraEnv.prometheus_server) }}
         - name: prometheus_server
           value: {{ include "vipcast.http" $ | quote }}
-        {{- end }}
-        {{- $choosesNodes := or .Values.affinity (include "vipcast.selectsNodes" .) $extraEnv.svc_prefer_workers (hasKey ((.Values.config).services | default dict) "preferWorkers") }}
-        {{- if and .Values.servicesOnly (include "vipcast.hasMode" (list . "bgp_enable" "bgp")) (not $choosesNodes) }}
-        - name: svc_prefer_workers
-          value: "true"
         {{- end }}
         {{- if .Values.extraEnv }}
         {{- include "vipcast.extraEnv" . | nindent 8 }}

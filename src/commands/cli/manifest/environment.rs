@@ -9,7 +9,7 @@ use super::secrets::{Secrets, Substitution};
 use vipcast_settings::options::{
     ARP, BGP, CONFIG_FILE, CONTROL_PLANE, ELECTION_TYPE, KUBECONFIG, Kind, LB_METHOD, LB_PORT, LEADER_ELECTION,
     LEASE_DURATION, LEASE_NAME, LOAD_BALANCER, LOCAL_AS, NAMESPACE, NODE_NAME, OPTIONS, PEER_ADDRESS, PEER_AS, PORT,
-    RENEW_DEADLINE, RETRY_PERIOD, SERVICES, SERVICES_LEASE, Spec,
+    PREFER_WORKERS, RENEW_DEADLINE, RETRY_PERIOD, SERVICES, SERVICES_LEASE, Spec,
 };
 use vipcast_settings::{go_bool, map_passwords};
 
@@ -129,7 +129,9 @@ impl Environment {
             Some(_) | None => protect_from_expansion(spec.kind, text),
         };
         // kube-vip reads this variable too late, so pass a flag.
-        let needs_flag = spec.is_one_of(&[&CONFIG_FILE]) && !options.is_vipcast();
+        let is_read_late = spec.is_one_of(&[&CONFIG_FILE]) && !options.is_vipcast();
+        // An image without this option would ignore the variable and take the VIP's session. It rejects the flag.
+        let needs_flag = is_read_late || spec.is_one_of(&[&PREFER_WORKERS]);
         // An option with several variables is written once, under the first.
         match spec.variables.first() {
             Some(&name) if !needs_flag => {

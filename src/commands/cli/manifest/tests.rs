@@ -538,14 +538,11 @@ fn the_defaults_of_the_services_bundle_yield_to_its_options() {
 fn bgp_services_prefer_workers_unless_the_options_choose_the_nodes() {
     for (flags, expected) in [
         ("--arp", None),
-        ("--bgp --bgppeers 10.77.0.1:65001", Some("true")),
+        ("--bgp --bgppeers 10.77.0.1:65001", Some("--servicesPreferWorkers=true")),
         ("--bgp --bgppeers 10.77.0.1:65001 --taint", None),
-        ("--bgp --bgppeers 10.77.0.1:65001 --servicesPreferWorkers=false", Some("false")),
+        ("--bgp --bgppeers 10.77.0.1:65001 --servicesPreferWorkers=false", Some("--servicesPreferWorkers=false")),
     ] {
-        let spec = spec_of_bundle(flags);
-        let variables = spec["containers"][0]["env"].as_array().unwrap();
-        let variable = variables.iter().find(|variable| variable["name"] == "svc_prefer_workers");
-        assert_eq!(variable.and_then(|variable| variable["value"].as_str()), expected, "{flags}");
+        assert_eq!(spec_of_bundle(flags)["containers"][0]["args"][1].as_str(), expected, "{flags}");
     }
 }
 
@@ -776,7 +773,9 @@ fn no_option_is_lost() {
         let yaml = generated(&line, &variables).unwrap().yaml;
         let text = if value == "true" { "\"true\"" } else { value };
         let expected = match spec.variables.first() {
-            Some(name) if *name != "config_file" => format!("- name: {name}\n          value: {text}\n"),
+            Some(name) if !["config_file", "svc_prefer_workers"].contains(name) => {
+                format!("- name: {name}\n          value: {text}\n")
+            }
             _ => format!("- {flag}\n"),
         };
         assert!(yaml.contains(&expected) || spec.flag == "address", "{expected} is not in\n{yaml}");
