@@ -7,10 +7,7 @@ use serde_json::Value;
 use super::change::Change;
 use super::pod::{Pod, items_at, text_at};
 use vipcast_base::text::escape;
-use vipcast_settings::options::{Kind, Spec, named};
-use vipcast_settings::without_passwords;
-
-const HIDDEN: &str = "(not shown)";
+use vipcast_settings::options::{HIDDEN, Spec, named, without_secrets};
 
 /// A part of a pod, in the order of the output.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -104,16 +101,7 @@ fn show(field: Field<'_>, value: &Value) -> String {
 
 /// Any value of an unknown option may be a secret.
 fn show_option(spec: Option<&Spec>, text: &str) -> String {
-    match spec.map(|spec| spec.kind) {
-        Some(Kind::Switch | Kind::Value | Kind::List) => text.to_owned(),
-        Some(Kind::SecretList) => match without_passwords(text, |_| true) {
-            Ok(redacted) if redacted.passwords.is_empty() => redacted.peers,
-            Ok(redacted) => format!("{}, with passwords", redacted.peers),
-            Err(_) => HIDDEN.to_owned(),
-        },
-        Some(Kind::Secret) | None if text.is_empty() => String::new(),
-        Some(Kind::Secret) | None => HIDDEN.to_owned(),
-    }
+    spec.map_or_else(|| HIDDEN.to_owned(), |spec| without_secrets(spec, text))
 }
 
 /// A word that is neither a subcommand nor a known flag may be the value of a secret one.

@@ -293,6 +293,13 @@ fn the_manifest_is_found_under_any_name_that_the_kubelet_reads() {
 }
 
 #[test]
+fn the_query_of_a_url_is_not_shown() {
+    let pod = first("--bgppeers 10.77.0.1:65001 --controlPlaneHealthCheckAddress https://localhost/ready?key=Sesame");
+    let output = diff::describe_pod(None, &pod).concat();
+    assert!(output.contains("https://localhost/ready") && !output.contains("Sesame"), "{output}");
+}
+
+#[test]
 fn only_a_different_secret_is_written_and_the_placeholder_needs_a_stored_one() {
     let dir = Dir::new("install-secrets");
     fs::write(dir.0.join("a"), "one\r\n").unwrap();
