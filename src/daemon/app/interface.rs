@@ -10,9 +10,10 @@ use std::time::Duration;
 use ipnetwork::IpNetwork;
 use tokio::time::sleep;
 
+use super::restart;
 use crate::daemon::status::snapshot::Sources;
 use vipcast_announcer::backends;
-use vipcast_base::vip::{Facts, Grant, Tenure};
+use vipcast_base::vip::Facts;
 use vipcast_host::net::{GatewayCache, Link, Links, is_internal_bridge};
 use vipcast_ownership_core::liveness::AnnounceMode;
 use vipcast_runtime::publish;
@@ -52,7 +53,7 @@ pub(super) async fn wait_for_lan(
             return std::future::pending().await;
         };
 
-        if !candidates.is_empty() && is_restart_harmless(&sources) {
+        if !candidates.is_empty() && restart::is_harmless(&sources) {
             // A choice visits every route, so it is repeated only if it may differ.
             let inputs = Some((candidates.clone(), gateways.get(&links).await.ok()));
             if inputs != last_inputs
@@ -103,17 +104,6 @@ fn is_in_subnet(link: &Link, addresses: &[IpAddr]) -> bool {
 
 fn works(link: &Link) -> bool {
     link.is_local_only() || (link.has_carrier && link.subnet_addresses().next().is_some())
-}
-
-/// Whether a new process would have the same settings and drain, and could serve what this one does.
-fn is_restart_harmless(sources: &Sources) -> bool {
-    let reload = sources.reload.get();
-    let has_same_settings =
-        reload.rejected.is_none() && reload.needs_restart.is_empty() && reload.kept_endpoints.is_empty();
-    let facts = sources.facts.get();
-    let mut grants = facts.all_grants();
-    let is_in_holdover = grants.any(|(_, grant)| matches!(grant, Grant::Advertise { tenure: Tenure::Holdover, .. }));
-    has_same_settings && !sources.drains.get().is_temporary() && !is_in_holdover
 }
 
 #[cfg(test)]

@@ -10,7 +10,9 @@ use std::process::Command;
 
 use super::systemd;
 use crate::daemon::shutdown::Signals;
+use crate::daemon::status::snapshot::Sources;
 use crate::daemon::telemetry;
+use vipcast_base::vip::{Grant, Tenure};
 use vipcast_runtime::publish;
 
 /// The reason for a restart, once there is one.
@@ -33,6 +35,17 @@ impl RestartRequest {
         // The channel stays open, because `self` is a sender.
         request.ok().and_then(|reason| Option::clone(&reason)).unwrap_or_default()
     }
+}
+
+/// Whether a new process would have the same settings and drain, and could serve what this one does.
+pub(super) fn is_harmless(sources: &Sources) -> bool {
+    let reload = sources.reload.get();
+    let has_same_settings =
+        reload.rejected.is_none() && reload.needs_restart.is_empty() && reload.kept_endpoints.is_empty();
+    let facts = sources.facts.get();
+    let mut grants = facts.all_grants();
+    let is_in_holdover = grants.any(|(_, grant)| matches!(grant, Grant::Advertise { tenure: Tenure::Holdover, .. }));
+    has_same_settings && !sources.drains.get().is_temporary() && !is_in_holdover
 }
 
 /// A restart whose shutdown is in progress.

@@ -20,7 +20,7 @@ use tokio::time::{sleep, timeout};
 use self::neighbour::Stage;
 use self::plan::{Evidence, Memory, Record};
 use self::record::RecordStore;
-use super::Error;
+use super::{Error, restart};
 use crate::daemon::control::endpoints::serve_endpoints;
 use crate::daemon::control::idle::{IdleNode, Idleness};
 use crate::daemon::control::location::SERVICES_SOCKET;
@@ -135,14 +135,18 @@ impl Sharing {
             if config.prefers_workers && is_advertising && self.store.is_loaded() && !self.has_workers() {
                 self.memory.record.has_served = true;
             }
-            match self.review(&config, Stage::Running).await {
-                Some(Idleness::Undecided) | None => {}
-                Some(idleness) => return idleness.to_string(),
-            }
+            let idleness = self.review(&config, Stage::Running).await;
 
             let reserved = self.reserved(&config);
             if !reserved.is_subset(&self.relayed) {
                 return "the control-plane process on this node needs a BGP session".to_owned();
+            }
+            // Only the VIP's session is worth a restart that ends a drain or reads a rejected file.
+            if !restart::is_harmless(&sources) {
+                continue;
+            }
+            if let Some(idleness) = idleness.filter(|idleness| *idleness != Idleness::Undecided) {
+                return idleness.to_string();
             }
             let mut peers = config.bgp.peers.iter().map(PeerSettings::key);
             let is_released = peers.any(|peer| self.relayed.contains(&peer) && !reserved.contains(&peer));
@@ -182,7 +186,7 @@ impl Sharing {
         if inventory.is_none() || (is_labelled && !self.store.is_loaded()) {
             return Some(Idleness::Undecided);
         }
-        if defers_to_others { self.memory.idleness(self.has_workers()) } else { None }
+        if defers_to_others { self.memory.idleness(self.has_workers(), status.is_some()) } else { None }
     }
 
     async fn save(&mut self) {

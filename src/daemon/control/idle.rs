@@ -22,6 +22,8 @@ pub(crate) enum Idleness {
     Undecided,
     Workers,
     Superseded,
+    /// The process that superseded it does not answer, so it is not ready.
+    AwaitingControlPlane,
     /// It would serve, but the start of the components would forget its drain.
     Drained,
 }
@@ -32,6 +34,9 @@ impl fmt::Display for Idleness {
             Self::Undecided => "waiting for the API server to list the Nodes",
             Self::Workers => "idle, because the cluster has workers and --servicesPreferWorkers is set",
             Self::Superseded => "idle, because the control-plane process on this node serves the Services",
+            Self::AwaitingControlPlane => {
+                "waiting up to 6 minutes for the control-plane process on this node, which served the Services"
+            }
             Self::Drained => "idle until the drain is cancelled",
         })
     }
@@ -79,7 +84,8 @@ impl Controllable for IdleNode {
         let since = Since::new(self.started, &moment);
         let drains = self.drain_control.drains().get();
         let idleness = *self.idleness.get();
-        let state = if idleness == Idleness::Undecided { health_state::WAITING } else { health_state::UNCHECKED };
+        let is_waiting = matches!(idleness, Idleness::Undecided | Idleness::AwaitingControlPlane);
+        let state = if is_waiting { health_state::WAITING } else { health_state::UNCHECKED };
         NodeStatus {
             version: VERSION,
             vipcast: env!("CARGO_PKG_VERSION").to_owned(),

@@ -70,13 +70,13 @@ pub(super) fn serves_services(status: &NodeStatus) -> Option<bool> {
     (knows_services || status.pool.is_some() || status.names_hidden.is_some()).then_some(true)
 }
 
-/// Whether the control plane needs the session with each peer, if that shows. With `expects_kube_vip`, an unknown
-/// speaker that has one of the sessions counts as the control plane.
+/// Whether the control plane needs the session with each peer, if that shows. A process that `defers` also
+/// counts an unknown speaker that has one of the sessions, and a session whose source is unknown.
 pub(super) async fn sessions(
     config: &Config,
     status: Option<&NodeStatus>,
     stage: Stage,
-    expects_kube_vip: bool,
+    defers: bool,
 ) -> Vec<(String, Option<bool>)> {
     // No OPEN is sent with these settings, so they need no router ID.
     let speaker = speaker::settings(config, Ipv4Addr::UNSPECIFIED);
@@ -84,8 +84,8 @@ pub(super) async fn sessions(
     let mut has_other_announcer = false;
     for peer in &speaker.peers {
         let probe = SessionProbe { peer, config: &speaker };
-        let is_needed = probe.is_hosted().await.or_else(|| is_needed_by(status?, probe, stage));
-        if is_needed.is_none() && expects_kube_vip && probe.has_other_announcer() {
+        let is_needed = probe.is_hosted().await.or_else(|| is_needed_by(status?, probe, stage, defers));
+        if is_needed.is_none() && defers && probe.has_other_announcer() {
             has_other_announcer = true;
         }
         verdicts.push((peer.name(), is_needed));
@@ -101,14 +101,14 @@ pub(super) async fn sessions(
 }
 
 /// Judges a control-plane process that has no relay, or one that this process cannot reach.
-fn is_needed_by(status: &NodeStatus, probe: SessionProbe<'_>, stage: Stage) -> Option<bool> {
+fn is_needed_by(status: &NodeStatus, probe: SessionProbe<'_>, stage: Stage, defers: bool) -> Option<bool> {
     let name = probe.peer.name();
     let Some(theirs) = status.peers.iter().find(|peer| peer.peer == name) else { return Some(false) };
     if let Some(local) = theirs.local.as_ref().and_then(|local| local.parse::<SocketAddr>().ok()) {
         return Some(probe.is_from(local.ip()));
     }
     // Without a connection, its source address is unknown. If it has never had one, this process may be the cause.
-    let may_conflict = !matches!(probe.peer.source, LocalEnd::Address(_));
+    let may_conflict = defers && !matches!(probe.peer.source, LocalEnd::Address(_));
     (may_conflict && (stage == Stage::Starting || theirs.times_up == 0)).then_some(true)
 }
 

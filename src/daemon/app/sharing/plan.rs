@@ -64,11 +64,13 @@ impl Memory {
     }
 
     /// Why a process with `--servicesPreferWorkers` is idle on a control-plane node, if it is.
-    pub(super) const fn idleness(&self, has_workers: bool) -> Option<Idleness> {
-        if self.record.is_superseded {
+    pub(super) const fn idleness(&self, has_workers: bool, is_control_plane_running: bool) -> Option<Idleness> {
+        if self.record.is_superseded && is_control_plane_running {
             Some(Idleness::Superseded)
         } else if has_workers && !self.record.has_served {
             Some(Idleness::Workers)
+        } else if self.record.is_superseded {
+            Some(Idleness::AwaitingControlPlane)
         } else {
             None
         }
@@ -116,9 +118,9 @@ mod tests {
     #[test]
     fn workers_idle_only_a_node_that_has_not_served() {
         let mut memory = Memory::new(Record::default(), at(0));
-        assert_eq!([false, true].map(|workers| memory.idleness(workers)), [None, Some(Idleness::Workers)]);
+        assert_eq!([false, true].map(|workers| memory.idleness(workers, true)), [None, Some(Idleness::Workers)]);
         memory.record.has_served = true;
-        assert_eq!(memory.idleness(true), None);
+        assert_eq!(memory.idleness(true, true), None);
     }
 
     #[test]
@@ -126,7 +128,8 @@ mod tests {
         let mut memory = Memory::new(Record::default(), at(0));
         for (seconds, serves_services, expected) in [(1, Some(true), true), (9, None, true), (10, Some(false), false)] {
             memory.observe(at(seconds), Evidence { sessions: None, serves_services });
-            assert_eq!(memory.idleness(false), expected.then_some(Idleness::Superseded));
+            assert_eq!(memory.idleness(false, true), expected.then_some(Idleness::Superseded));
+            assert_eq!(memory.idleness(false, false), expected.then_some(Idleness::AwaitingControlPlane));
         }
     }
 }
