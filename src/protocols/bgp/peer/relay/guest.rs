@@ -110,6 +110,10 @@ impl Guest {
                 "this node's control-plane process has the session, and takes routes from another process already",
                 "run only one process for BGP Services on this node",
             )),
+            (Admission::OverPrefixLimit, ..) => Err(Message::new(
+                "this node's control-plane process takes no routes, because they have exceeded the router's prefix limit",
+                "raise that limit for this node, and restart the control-plane process",
+            )),
         }
     }
 

@@ -7,6 +7,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::convert::Infallible;
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use ipnetwork::IpNetwork;
@@ -20,6 +21,7 @@ use super::messages::{
     Admission, Join, Offer, Prefix, Reader, Report, Route, RouteState, SentPath, Session, Update, Writer,
 };
 use super::{OFFER_TIMEOUT, SILENCE_LIMIT, open, password_digest, socket_name, source_address};
+use crate::bgp::Mismatch;
 use crate::bgp::peer::{DesiredPeer, Peer, PeerStatus, Statuses};
 use crate::bgp::settings::{Passwords, PeerKey, SpeakerConfig};
 use vipcast_base::time::{Instant, Until};
@@ -44,6 +46,8 @@ pub(in crate::bgp) struct Host {
     delivery: publish::Receiver<Delivery>,
     /// The connection of the admitted guest holds the lock.
     routes: Mutex<publish::Sender<GuestRoutes>>,
+    /// Whether a guest has cost the session. Each further attempt would take the control plane's routes down again.
+    is_over_prefix_limit: AtomicBool,
 }
 
 impl Host {
@@ -59,6 +63,7 @@ impl Host {
             statuses,
             delivery: peer.merger.delivery.subscribe(),
             routes: Mutex::new(routes),
+            is_over_prefix_limit: AtomicBool::new(false),
         };
         // A task of its own keeps a large message from delaying the session.
         let mut listener = JoinSet::new();
@@ -99,6 +104,9 @@ impl Host {
         if required.is_some() && join.password_digest != required {
             return writer.send(&Admission::WrongPassword).await;
         }
+        if self.is_over_prefix_limit.load(Ordering::Relaxed) {
+            return writer.send(&Admission::OverPrefixLimit).await;
+        }
         let Ok(routes) = self.routes.try_lock() else { return writer.send(&Admission::Occupied).await };
         writer.send(&Admission::Admitted).await?;
 
@@ -121,8 +129,13 @@ impl Host {
             // The serial is read first, so that the delivery lists whatever an earlier update has caused.
             let current_serial = *serial.get_and_update();
             let delivery = deliveries.get_and_update();
-            let session = statuses.get_and_update().get(&self.key).map(describe_session);
-            let session = session.ok_or_else(|| io::Error::other("the peer was removed"))?;
+            let current = statuses.get_and_update();
+            let status = current.get(&self.key).ok_or_else(|| io::Error::other("the peer was removed"))?;
+            if matches!(status.mismatch, Some(Mismatch::PrefixLimit(_))) {
+                self.is_over_prefix_limit.store(true, Ordering::Relaxed);
+                return Err(io::Error::other("the routes exceed the router's prefix limit"));
+            }
+            let session = describe_session(status);
             let (routes, paths) = changed_routes(&reported, &delivery);
             writer.send(&Report { serial: current_serial, session, routes, paths }).await?;
             reported = delivery;

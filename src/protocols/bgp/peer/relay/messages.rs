@@ -46,6 +46,8 @@ pub(super) enum Admission {
     WrongPassword,
     /// The session has a guest already.
     Occupied,
+    /// The router has ended the session for its prefix limit while it had a guest.
+    OverPrefixLimit,
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]

@@ -4,6 +4,7 @@ use super::*;
 use crate::bgp::adj_out::Unsendable;
 use crate::bgp::{Obstacle, SessionProbe};
 use vipcast_base::vip::{Attributes, Deadline, GrantKey};
+use vipcast_wire::bgp::error;
 
 fn start(peer: &PeerSettings, relay: Relay, wanted: RouteSet) -> Running {
     let (speaker, handle) = Speaker::with_relay(config(vec![peer.clone()]), relay).unwrap();
@@ -137,6 +138,24 @@ fn a_host_admits_one_guest_and_only_with_its_password() {
     let second = start_guest(&peer, RouteSet::default());
     expect_error(&second, "from another process already");
     [second, first, host].into_iter().for_each(|running| running.stop("unused"));
+}
+
+#[test]
+fn a_guest_that_has_exceeded_the_prefix_limit_does_not_cost_the_next_session() {
+    let listener = listen();
+    let peer = settings(&listener);
+    let (host, script) = start_host(&listener, &peer);
+    let guest = start_guest(&peer, routes(Until::Forever));
+    script.expect(&announced());
+    script.send(&notification(error::CEASE_MAXIMUM_PREFIXES));
+    drop(script);
+    guest.wait(&peer, |status| status.last_error.as_ref().is_some_and(|error| error.cause.contains("prefix limit")));
+
+    let script = Script::establish(&listener);
+    script.expect(&end_of_rib_v4());
+    script.expect(&end_of_rib_v6());
+    guest.stop("unused");
+    stop_host(host, script);
 }
 
 #[tokio::test(flavor = "multi_thread")]
