@@ -132,7 +132,7 @@ const SECTIONS: &[(&str, &[Row])] = &[
         ["initial_holdover",
             "A [`--startAsLeader`](install/from-kube-vip.md#kube-vip-01) node serves the VIP without a quorum."],
         ["initial_holdover_blocked",
-            "That node may not, because another member runs or its host is silent."],
+            "A `--startAsLeader` node may not serve, because another member runs or a member's host is silent."],
     ]),
     ("Services", &[
         ["services_not_served",

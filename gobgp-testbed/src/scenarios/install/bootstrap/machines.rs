@@ -92,10 +92,10 @@ fn try_a_move(site: &Site, second: &Node, third: &Node) -> Result<()> {
     Ok(())
 }
 
-/// Installs the failover page's manifest with priorities. The second node must take the VIP back after the delay.
+/// Sets the failover page's priorities. The second node must take the VIP back after the delay.
 fn fail_back(second: &Node, third: &Node) -> Result<()> {
-    let generate = blocks(FAILOVER, "Node priority", "sh")?.concat();
-    let generate = generate.replace("cp1", "n2").replace("cp2", "n3");
+    let install = blocks(FAILOVER, "Node priority", "sh")?.concat();
+    let install = install.replace("cp1", "n2").replace("cp2", "n3");
     let wait_for_status = |machine: &Node, pattern: &str, limit| {
         wait::until(&format!("{pattern:?} in the status"), limit, || {
             machine.run(&format!("vipcast status | grep '{pattern}'"))
@@ -104,7 +104,7 @@ fn fail_back(second: &Node, third: &Node) -> Result<()> {
 
     // The second node restarts last, which leaves the VIP on the third.
     for (machine, priority) in [(third, 150), (second, 200)] {
-        machine.run(&format!("{generate}install -m 600 kube-vip.yaml /etc/kubernetes/manifests/"))?;
+        machine.run(&format!("{} --yes", install.trim()))?;
         wait_for_status(machine, &format!("rank.*{priority}"), POD_TIMEOUT)?;
         wait::until("the new pod to be ready", TIMEOUT, || machine.run("vipcast status --ready"))?;
     }
