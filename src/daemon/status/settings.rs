@@ -272,11 +272,11 @@ OPTION            SET BY           VALUE
 --address         flag             10.88.0.40,fd88::40
 --vipOptions      flag             fd88::40;med=5
 --controlplane    flag             true
---gainHookURL     flag             https://api.test/(hidden)
 --bgp             flag             true
 --localAS         variable bgp_as  65009
 --bgppeers        flag             10.0.0.1:65001:(hidden):true,10.0.0.2:65002
 --bgpPeerOptions  flag             10.0.0.2;bfd;community=65000:1
+--gainHookURL     flag             https://api.test/(hidden)
   all other options have their defaults
 
 VIP         SETTINGS
