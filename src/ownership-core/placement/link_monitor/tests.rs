@@ -209,7 +209,8 @@ fn a_restarted_process_finds_its_link_dead_again() {
     lan.run(&[0], SECOND * 5);
     let previous = std::mem::take(&mut lan.nodes[0].monitor).reports();
     lan.nodes[0].probe = None;
-    assert_eq!(lan.run(&[0], STEP * 2), NOBODY);
+    lan.nodes[0].role = LinkRole::Standby;
+    assert_eq!(lan.run(&[0], SECOND), NOBODY);
     lan.nodes[0].monitor.inherit(&previous);
     assert_eq!(lan.run(&[0], SECOND * 2), [0]);
 }

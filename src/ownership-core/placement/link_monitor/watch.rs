@@ -166,6 +166,8 @@ impl Watch {
             self.witness = silence.neighbors.first().copied();
             self.known.clone_from(&silence.neighbors);
             self.misses = 0;
+            // An earlier probe had no witness, so the next one must not wait for its interval.
+            self.probed_at = None;
         }
     }
 
