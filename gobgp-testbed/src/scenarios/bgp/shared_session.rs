@@ -45,7 +45,7 @@ impl ServicesPod {
         let node = cluster.site.node(number)?.clone();
         let directory = node.file("run");
         let spec = spec(cluster, number, &[router])?
-            .flag("servicesPreferWorkers", generated_preference(&node)?)
+            .switch(&generated_switch(&node)?)
             .flag("controlSocket", directory.join("services.sock").display())
             .flag("prometheusHTTPServer", ":2113");
         let process = spec.start_as("services", &node)?;
@@ -89,14 +89,14 @@ impl ServicesPod {
     }
 }
 
-/// The value of `--servicesPreferWorkers` in the generated DaemonSet, which must select all nodes.
-fn generated_preference(host: &Host) -> Result<String> {
+/// The argument, without its dashes, that sets `--servicesPreferWorkers` in the generated DaemonSet, which must select all nodes.
+fn generated_switch(host: &Host) -> Result<String> {
     let (yaml, _) = run(host, &["manifest", "services", "--bgp", "--bgppeers", "10.77.0.1:65001"])?;
     let daemon_set = documents(&yaml)?.pop().context("no objects")?;
     ensure!(daemon_set.pointer("/spec/template/spec/affinity").is_none(), "the pods avoid some nodes");
     let argument = daemon_set.pointer("/spec/template/spec/containers/0/args/1").and_then(Value::as_str);
-    let value = argument.and_then(|argument| argument.strip_prefix("--servicesPreferWorkers="));
-    Ok(value.context("the pod lacks --servicesPreferWorkers")?.to_owned())
+    let switch = argument.and_then(|argument| argument.strip_prefix("--"));
+    Ok(switch.context("the pod lacks --servicesPreferWorkers")?.to_owned())
 }
 
 fn add_node(cluster: &Cluster, number: u8) -> Result<()> {
