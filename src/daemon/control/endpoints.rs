@@ -39,7 +39,7 @@ pub(crate) fn serve_endpoints<N: Controllable>(
 ) -> impl Future<Output = Infallible> + Send + use<N> {
     let address = config.http;
     let path = config.control_socket.clone();
-    let key = StatusKey::of_process(config);
+    let key = StatusKey::of_process(config).filter(|_| node.has_private_names());
     let view = AnonymousView::new(config);
     async move {
         let http_server = async {

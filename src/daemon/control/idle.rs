@@ -111,6 +111,11 @@ impl Controllable for IdleNode {
         self.settings.clone()
     }
 
+    /// It reads no Service, and publishes no key.
+    fn has_private_names(&self) -> bool {
+        false
+    }
+
     fn drain(&self, persistent: bool) -> Result<(), CommandError> {
         self.drain_control.drain(persistent).map_err(CommandError::failed)
     }

@@ -39,6 +39,11 @@ pub(crate) trait Controllable: Send + Sync + 'static {
     /// The settings that are in effect. Only the control socket serves them.
     fn settings(&self) -> RunningSettings;
 
+    /// Whether the status can name tenants' objects, which HTTP clients see only with the key.
+    fn has_private_names(&self) -> bool {
+        true
+    }
+
     /// The status as Prometheus metrics.
     fn metrics(&self) -> String {
         metrics::render(&self.status())
