@@ -104,6 +104,8 @@ pub struct BackendStatus {
     pub advertised: Map<Vip, u64>,
     /// VIPs that another host has claimed since this node last announced them.
     pub contested: Set<Vip>,
+    /// VIPs that another host has claimed lately, although no handover explains that.
+    pub duplicated: Set<Vip>,
     /// Where each VIP is advertised.
     pub recipients: Map<Vip, Vec<Recipient>>,
     /// VIPs that this node cannot announce on the LAN although another node might, with the reason.
@@ -121,6 +123,7 @@ impl BackendStatus {
             .changed_keys(&earlier.outstanding)
             .chain(self.advertised.changed_keys(&earlier.advertised))
             .chain(self.contested.changed_keys(&earlier.contested))
+            .chain(self.duplicated.changed_keys(&earlier.duplicated))
             .chain(self.recipients.changed_keys(&earlier.recipients))
             .chain(self.lan_errors.changed_keys(&earlier.lan_errors))
             .chain(self.route_errors.changed_keys(&earlier.route_errors))
@@ -192,6 +195,7 @@ impl CombinedStatus {
         };
         combined.advertised.put(vip, term.copied());
         combined.contested.put(vip, is_contested);
+        combined.duplicated.put(vip, backends.iter().any(|backend| backend.duplicated.contains(&vip)));
 
         // One backend that may still attract traffic is enough to keep the VIP bound.
         let is_outstanding = backends.iter().any(|backend| backend.outstanding.contains(&vip));

@@ -514,6 +514,7 @@ impl Announcements {
         let lan_error = if is_covered_by_health || is_secondary { None } else { error };
 
         let conflict = announced.and_then(|announced| announced.conflict.as_ref());
+        let is_duplicated = conflict.is_some_and(|conflict| !conflict.is_expected);
         let warning = match error {
             Some(_) if is_secondary => None,
             Some(error) => Some(format!("cannot announce by ARP/NDP: {error}").into()),
@@ -539,6 +540,7 @@ impl Announcements {
         self.status.outstanding.put(vip, self.taken_over.contains_key(&vip));
         self.status.advertised.put(vip, term);
         self.status.contested.put(vip, is_contested);
+        self.status.duplicated.put(vip, is_duplicated);
         self.status.recipients.put(vip, recipients);
         self.status.lan_errors.put(vip, lan_error.cloned());
         self.status.warnings.put(vip, warning);

@@ -72,7 +72,13 @@ pub(super) fn named_by_arp(cluster: &mut Cluster) -> Result<()> {
     // n2 has not mistaken n1's answers for those of another program.
     first.terminate(TIMEOUT)?;
     wait_bound_on(cluster, vacant, &[2])?;
-    expect_bound_on(cluster, taken, &[])
+    expect_bound_on(cluster, taken, &[])?;
+
+    // The other program was away for longer, and returns.
+    start(cluster, 1)?;
+    let _returned = NetworkChange::address(&other_host, &format!("{vacant}/32"), Net::Data.device())?;
+    wait_bound_on(cluster, vacant, &[])?;
+    wait::holds("the address to stay with the other host", PROBING * 3, || expect_bound_on(cluster, vacant, &[]))
 }
 
 /// With BGP, the hosts have two addresses on `lo`, and `--address` names a third one.

@@ -261,7 +261,9 @@ fn another_host_or_the_end_of_a_leader_change_is_a_new_conflict() {
     let reports = [(7, 0), (7, 1000), (8, 2000), (8, 5000), (8, 6000), (8, 36_000)].map(|(host, now)| {
         let observed =
             ObservedClaim { address: vip(0).address(), mac: Mac([2, 0, 0, 0, 0, host]), claim: ClaimKind::Announced };
-        arp.record_conflict(at(now), &observed, String::new).map(|conflict| conflict.is_expected)
+        let report = arp.record_conflict(at(now), &observed, String::new);
+        assert_eq!(arp.status().duplicated.contains(&vip(0)), now >= 5000, "{now}");
+        report.map(|conflict| conflict.is_expected)
     });
     assert_eq!(reports, [Some(true), None, Some(true), Some(false), None, Some(false)]);
 }

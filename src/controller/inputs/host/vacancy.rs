@@ -68,6 +68,10 @@ impl VacancyWatch {
     }
 
     async fn observe(&self, address: IpAddr, state: Presence) -> (IpAddr, Presence) {
+        // The other program was only away. After this release, the probe before a bind finds it.
+        if self.announcer.get().backend.duplicated.contains(&Vip::new(address)) {
+            return (address, Presence::Answering { since: now(), grace: MIN_GRACE });
+        }
         // The owner of a Service's address answers too.
         if self.is_served(address) {
             return (address, Presence::Vacant);
