@@ -133,11 +133,16 @@ impl RawConfig {
         self.discarded.push(warning);
     }
 
+    /// Forgets the flag and the variables of an option.
+    pub fn unset(&mut self, spec: &Spec) {
+        self.flags.remove(spec.flag);
+        self.variables.retain(|name, _| !spec.variables.contains(name));
+    }
+
     /// Resets an option to its default.
     pub(super) fn remove(&mut self, spec: &Spec) {
         self.removed.push(spec.flag);
-        self.flags.remove(spec.flag);
-        self.variables.retain(|name, _| !spec.variables.contains(name));
+        self.unset(spec);
         if let Some(file) = &mut self.file {
             file.remove(spec);
         }

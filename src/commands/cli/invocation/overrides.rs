@@ -1,6 +1,7 @@
 //! Validates a configuration file for every node that its overrides describe, as `check --offline` does. Pure.
 
 use vipcast_base::findings::summarize;
+use vipcast_settings::options::NODE_NAME;
 use vipcast_settings::{Checked, ConfigErrors, Diagnostic, File, HostFacts, RawConfig, Target};
 
 /// The subject of the notes about the overrides as a whole.
@@ -64,7 +65,9 @@ impl Overrides<'_> {
     fn validate_node(&self, file: &File, target: &Target) -> Validation {
         let validate = |labels| {
             let options = file.options_for(target.name.as_deref().unwrap_or_default(), labels);
-            let raw = self.raw.clone().with_file(options);
+            let mut raw = self.raw.clone().with_file(options);
+            // The name that the operator has given belongs to one of the nodes only.
+            raw.unset(&NODE_NAME);
             let mut facts = HostFacts::elsewhere(&raw);
             if target.name.is_some() {
                 facts.host_name.clone_from(&target.name);
@@ -140,7 +143,7 @@ mod tests {
     /// The warnings and notes, or the errors.
     fn validate_text(text: &str, own_name: Option<&str>) -> Result<[Vec<String>; 2], Vec<String>> {
         let file = File::parse("c.yaml", text).unwrap();
-        let raw = RawConfig::new([], []);
+        let raw = RawConfig::new(own_name.map(|name| (&NODE_NAME, name.to_owned())), []);
         let overrides = Overrides { file: &file, raw: &raw, check: &|raw, facts| check(raw, Command::Manager, facts) };
         let lines = |diagnostics: Vec<Diagnostic>| Vec::from_iter(diagnostics.iter().map(ToString::to_string));
         match overrides.validate(own_name.map(str::to_owned)) {
@@ -224,6 +227,16 @@ mod tests {
         expect_error(NO_PEERS, &[&on_node, "nodes: [b], apiPort: 443"], &["on node b: ", "peer"]);
         let errors = validate_text(&document(NO_PEERS, &[&on_node]), Some("c")).unwrap_err();
         assert!(errors[0].contains("on node c: "), "{errors:#?}");
+    }
+
+    #[test]
+    fn the_name_of_one_node_does_not_apply_to_the_others() {
+        let with_router_id = |number| format!("nodes: [cp-{number}], bgp: {{routerID: 10.0.0.1{number}}}");
+        let with_peers = |number| format!("nodes: [cp-{number}], {PEERS}");
+        for (base, [first, second]) in [(PEERS, [1, 2].map(with_router_id)), (NO_PEERS, [1, 2].map(with_peers))] {
+            let [warnings, _] = validate_text(&document(base, &[&first, &second]), Some("cp-1")).unwrap();
+            assert_eq!(warnings, [""; 0]);
+        }
     }
 
     #[test]
