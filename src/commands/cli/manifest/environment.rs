@@ -7,7 +7,7 @@ use k8s_openapi::api::core::v1::{EnvVar, EnvVarSource, ObjectFieldSelector};
 use super::options::Options;
 use super::secrets::{Secrets, Substitution};
 use vipcast_settings::options::{
-    ARP, BGP, CONFIG_FILE, CONTROL_PLANE, ELECTION_TYPE, KUBECONFIG, Kind, LB_METHOD, LB_PORT, LEADER_ELECTION,
+    ARP, BGP, CONFIG_FILE, CONTROL_PLANE, ELECTION_TYPE, HTTP, KUBECONFIG, Kind, LB_METHOD, LB_PORT, LEADER_ELECTION,
     LEASE_DURATION, LEASE_NAME, LOAD_BALANCER, LOCAL_AS, NAMESPACE, NODE_NAME, OPTIONS, PEER_ADDRESS, PEER_AS, PORT,
     PREFER_WORKERS, RENEW_DEADLINE, RETRY_PERIOD, SERVICES, SERVICES_LEASE, Spec,
 };
@@ -210,7 +210,10 @@ fn written_value<'a>(
         None => {}
     }
     if options.is_set_by_flag_or_variable(spec) {
-        return Some(options.raw.get(spec).text);
+        let text = options.raw.get(spec).text;
+        // An empty flag closes this port, but an empty variable counts as unset.
+        let is_closed_port = text.is_empty() && spec.is_one_of(&[&HTTP]) && options.is_vipcast();
+        return Some(if is_closed_port { "off" } else { text });
     }
     if !spec.is_one_of(written_defaults) {
         return None;
