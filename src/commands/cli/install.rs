@@ -141,7 +141,7 @@ impl<'a> Installation<'a> {
         watch::allow_reload(file);
         self.process = self.new_program.process();
         if self.process.as_ref().is_some_and(Process::needs_restart) {
-            self.change.add_restart()?;
+            self.change.add_restart("the configuration file has an edit that needs a new pod")?;
         }
         Ok(())
     }
@@ -213,7 +213,7 @@ impl<'a> Installation<'a> {
         if !self.waits() {
             return Ok(());
         }
-        // A running pod reads a changed password by itself.
+        // An interrupted change may have written only a password, which the running pod reads.
         let is_new = self.change.replaces_pod() || previous.pod().as_ref() != Some(&self.change.after);
         let expectation =
             if is_new { Expectation::started_after(&self.change.manifest) } else { Expectation::default() };

@@ -54,6 +54,9 @@ impl Change {
         };
         if change.replaces_pod() {
             change.render()?;
+        } else if !change.files.is_empty() {
+            // A running session keeps the previous password, so a wrong one would show only at the next restart.
+            change.add_restart("a new pod has to show that the changed secret works")?;
         }
         Ok(change)
     }
@@ -82,7 +85,7 @@ impl Change {
         self.before.as_ref() != Some(&self.after)
     }
 
-    pub(super) fn add_restart(&mut self) -> Result<(), Error> {
+    pub(super) fn add_restart(&mut self, reason: &str) -> Result<(), Error> {
         let time = jiff::Timestamp::from_second(clock::wall().as_secs().cast_signed()).unwrap_or_default();
         let mut annotations = self.after.frame.pointer("/metadata/annotations").cloned().unwrap_or_default();
         if !annotations.is_object() {
@@ -90,7 +93,7 @@ impl Change {
         }
         set_at(&mut annotations, "", RESTART_ANNOTATION, Some(json!(time.to_string())));
         set_at(&mut self.after.frame, "/metadata", "annotations", Some(annotations));
-        self.notes.push("the configuration file has an edit that needs a new pod".to_owned());
+        self.notes.push(reason.to_owned());
         self.render()
     }
 

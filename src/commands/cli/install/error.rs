@@ -32,9 +32,17 @@ pub(super) enum Error {
          move the manifest out of its folder"
     )]
     ForeignCommand,
+    #[error(
+        "the installed pod's args refer to the variable {0}, which install cannot keep; set that option in env instead, \
+         below that variable"
+    )]
+    VariableInArgs(String),
     #[error("this node runs kube-vip; to migrate it, add --image with vipcast's image (docs/install/from-kube-vip.md)")]
     RunsKubeVip,
-    #[error("--image: {0:?} is kube-vip; name vipcast's image, or return to kube-vip with --rollback")]
+    #[error(
+        "--image: {0:?} is kube-vip; name vipcast's image, or return to kube-vip with --rollback or \
+         a manifest from /etc/kubernetes/vipcast-backups"
+    )]
     KubeVipImage(String),
     #[error(
         "kube-vip runs with svc_election, so Services would have two owners until all nodes have migrated; run this \

@@ -194,10 +194,20 @@ impl Options {
 fn daemon_args(container: &Value) -> Result<DaemonArgs, Error> {
     let after_program = items_at(container, "/command").iter().skip(1);
     let words = after_program.chain(items_at(container, "/args")).map(|word| word.as_str().unwrap_or_default());
+    let mut names = items_at(container, "/env").iter().map(|variable| text_at(variable, "/name"));
+    if let Some(name) = names.find(|name| words.clone().any(|word| refers_to(word, name))) {
+        return Err(Error::VariableInArgs(name.to_owned()));
+    }
     match args::parse(["vipcast"].into_iter().chain(words).map(OsString::from)) {
         Ok(Action::Run(args)) => Ok(args),
         Ok(_) | Err(_) => Err(Error::ForeignCommand),
     }
+}
+
+/// Whether the kubelet would expand a variable in `text`. It reads `$$` as a plain `$`.
+fn refers_to(text: &str, variable: &str) -> bool {
+    let reference = format!("$({variable})");
+    text.split("$$").any(|part| part.contains(&reference))
 }
 
 fn is_option(variable: &str) -> bool {
@@ -208,7 +218,7 @@ fn is_option(variable: &str) -> bool {
 fn split_environment(container: &Value) -> (Vec<(String, String)>, Vec<Value>) {
     let mut literals = Vec::new();
     let mut others = Vec::new();
-    let mut references: Vec<String> = Vec::new();
+    let mut earlier_names = Vec::new();
     for variable in items_at(container, "/env") {
         let name = text_at(variable, "/name");
         let value = match variable.get("value") {
@@ -216,11 +226,11 @@ fn split_environment(container: &Value) -> (Vec<(String, String)>, Vec<Value>) {
             Some(Value::Null) | None => String::new(),
             Some(unquoted) => unquoted.to_string(),
         };
-        // The kubelet expands only earlier variables, and reads `$$` as a plain `$`.
-        let is_expanded = value.split("$$").any(|part| references.iter().any(|reference| part.contains(reference)));
+        // The kubelet expands only earlier variables.
+        let is_expanded = earlier_names.iter().any(|earlier: &&str| refers_to(&value, earlier));
         let is_node_name = NODE_NAME.variables.contains(&name)
             && text_at(variable, "/valueFrom/fieldRef/fieldPath") == "spec.nodeName";
-        references.push(format!("$({name})"));
+        earlier_names.push(name);
 
         if is_option(name) && !is_expanded && variable.get("valueFrom").is_none() {
             literals.push((name.to_owned(), value));

@@ -35,10 +35,16 @@ pub(super) fn set_at(value: &mut Value, pointer: &str, key: &str, field: Option<
     };
 }
 
-/// Parses YAML as the kubelet does. The error is a line number.
+/// Parses YAML as the kubelet does, and skips empty documents. The error is a line number.
 pub(super) fn parse_yaml(text: &str) -> Result<Value, u64> {
     let options = serde_saphyr::options! { legacy_octal_numbers: true };
-    serde_saphyr::from_str_with_options(text, options).map_err(|error| error.location().map_or(1, |at| at.line()))
+    let line_of = |error: serde_saphyr::Error| error.location().map_or(1, |at| at.line());
+    let documents: Vec<Value> = serde_saphyr::from_multiple_with_options(text, options.clone()).map_err(line_of)?;
+    // A rewrite would lose a further object, so that stays an error.
+    if documents.len() > 1 {
+        return serde_saphyr::from_str_with_options(text, options).map_err(line_of);
+    }
+    Ok(documents.into_iter().next().unwrap_or_default())
 }
 
 /// A pod of vipcast or kube-vip.

@@ -293,6 +293,38 @@ fn the_manifest_is_found_under_any_name_that_the_kubelet_reads() {
 }
 
 #[test]
+fn a_variable_in_the_args_stops_the_change() {
+    let mut pod = first("--bgppeers 10.77.0.1:65001");
+    push(&mut pod.container["env"], json!({"name": "NODE", "valueFrom": {"fieldRef": {"fieldPath": "spec.nodeName"}}}));
+    let with_argument = |argument: &str| {
+        let mut pod = pod.clone();
+        push(&mut pod.container["args"], json!(argument));
+        try_install(Some(&pod), "--port 443").map(drop)
+    };
+    for argument in ["--nodeName=$(NODE)", "--leaseName=a-$(NODE)"] {
+        assert!(matches!(with_argument(argument), Err(Error::VariableInArgs(name)) if name == "NODE"), "{argument}");
+    }
+    with_argument("--nodeName=node").unwrap();
+}
+
+#[test]
+fn a_closed_metrics_port_stays_closed() {
+    let mut pod = first("--bgppeers 10.77.0.1:65001");
+    push(&mut pod.container["args"], json!("--prometheusHTTPServer="));
+    assert_eq!(variable(&install(Some(&pod), "--port 443"), "prometheus_server"), Some("off"));
+}
+
+#[test]
+fn empty_documents_around_the_pod_are_skipped() {
+    let pod = first("--bgppeers 10.77.0.1:65001");
+    let text = manifest::yaml_document(&pod.to_document());
+    for framed in [format!("{text}---\n"), format!("---\n{text}---\n# end\n"), format!("{text}...\n")] {
+        assert!(parse(&framed) == pod, "{framed}");
+    }
+    assert!(Pod::from_bytes(format!("{text}---\n{text}").as_bytes()).is_none());
+}
+
+#[test]
 fn the_query_of_a_url_is_not_shown() {
     let pod = first("--bgppeers 10.77.0.1:65001 --controlPlaneHealthCheckAddress https://localhost/ready?key=Sesame");
     let output = diff::describe_pod(None, &pod).concat();

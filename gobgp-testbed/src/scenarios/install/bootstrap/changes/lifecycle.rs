@@ -176,7 +176,7 @@ impl Lifecycle {
         let node = &self.changes.first;
         let files = format!("cat {MANIFEST} /etc/kubernetes/vipcast/*; ls -A /etc/kubernetes/manifests");
         let original = node.run(&files)?;
-        let wrong = format!("vipcast install --yes {} --leaseRetry 2", with_far_peer(FAR_AS, "wrong"));
+        let wrong = format!("vipcast install --yes {}", with_far_peer(FAR_AS, "wrong"));
         let failed = expect_exit(node, &format!("{wrong} --timeout 30"), 1, "passwords are restored\n")?;
         ensure!(failed.contains("has not returned"), "the change has failed for another reason: {failed}");
         ensure!(node.run(&files)? == original, "the files are not restored");
