@@ -39,7 +39,7 @@ pub(super) fn check_links<'a>(node: &str, dead_links: impl Iterator<Item = &'a S
     }
     let names = summarize(names);
     let cause = format!("yields its Services on {names}, because the neighbors there answer only other nodes");
-    let remedy = "check the cable, the switch port and its VLANs";
+    let remedy = "check the cable, the switch port and its VLANs, and that no firewall drops ARP or NDP";
     Some(Finding::warning(LINK_SILENT, Kind::Node.named(node), cause, remedy))
 }
 

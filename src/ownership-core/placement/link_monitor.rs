@@ -79,11 +79,15 @@ impl ServiceLink {
         reports.find(|(_, link)| self.shares_lan(link))
     }
 
-    /// The address at which this node can probe a member.
-    fn address_of(&self, member: &Report) -> Option<IpAddr> {
+    /// The addresses at which this node can probe a member, the preferred one first.
+    fn addresses_of<'a>(&'a self, member: &'a Report) -> impl Iterator<Item = IpAddr> + 'a {
         let published = self.find_report(member).into_iter().flat_map(|(report, _)| &report.addresses).copied();
         let heartbeat_address = member.contact.as_ref().map(|contact| contact.address.ip());
-        published.chain(heartbeat_address).find(|address| self.can_probe(*address))
+        published.chain(heartbeat_address).filter(|address| self.can_probe(*address))
+    }
+
+    fn address_of(&self, member: &Report) -> Option<IpAddr> {
+        self.addresses_of(member).next()
     }
 }
 

@@ -10,7 +10,7 @@ use crate::election::record::{MicroTime, Version};
 const STEP: Duration = Duration::from_millis(20);
 const SECOND: Duration = Duration::from_secs(1);
 /// The host that is no node.
-const ROUTER: usize = 9;
+const ROUTER: usize = 29;
 const V4: &str = "10.1.0.1#/24";
 const NOBODY: [usize; 0] = [];
 
@@ -34,8 +34,12 @@ struct Lan {
     cut: BTreeSet<usize>,
     /// Whether the switch passes nothing between two nodes.
     isolates_nodes: bool,
+    /// The hosts that reach only each other.
+    split_off: BTreeSet<usize>,
     /// The nodes whose link has been dead at any time.
     ever_dead: BTreeSet<usize>,
+    /// When each address was probed.
+    probes: Vec<(Instant, IpAddr)>,
 }
 
 impl Lan {
@@ -55,7 +59,9 @@ impl Lan {
             roster: Roster::default(),
             cut: BTreeSet::new(),
             isolates_nodes: false,
+            split_off: BTreeSet::new(),
             ever_dead: BTreeSet::new(),
+            probes: Vec::new(),
         }
     }
 
@@ -76,9 +82,13 @@ impl Lan {
     fn answer(&self, from: usize, probe: &LinkProbe) -> LinkProbeResult {
         let answers = |address: IpAddr| {
             let to = (0..=ROUTER).find(|host| self.network(*host).ip() == address).unwrap();
-            !self.cut.contains(&from) && !self.cut.contains(&to) && (to == ROUTER || !self.isolates_nodes)
+            let is_split = self.split_off.contains(&from) != self.split_off.contains(&to);
+            let is_cut = self.cut.contains(&from) || self.cut.contains(&to);
+            !is_cut && !is_split && (to == ROUTER || !self.isolates_nodes)
         };
-        let known = self.nodes[from].knows_router.then(|| self.network(ROUTER).ip()).into_iter().collect();
+        // The kernel lists the router last.
+        let hosts = (0..self.nodes.len()).chain(self.nodes[from].knows_router.then_some(ROUTER));
+        let known = hosts.map(|host| self.network(host).ip()).collect();
         LinkProbeResult { answers: probe.neighbors.iter().map(|ip| (*ip, answers(*ip))).collect(), known }
     }
 
@@ -92,6 +102,7 @@ impl Lan {
         node.monitor.update(at.now, &name, vec![link], &self.roster);
         if let Some(probe) = node.monitor.poll(at.now) {
             node.packets += probe.neighbors.len();
+            self.probes.extend(probe.neighbors.iter().map(|neighbor| (at.now, *neighbor)));
             self.nodes[index].probe = Some((at.now + PROBE_TIMEOUT, self.answer(index, &probe)));
         }
 
@@ -134,6 +145,32 @@ fn a_cut_link_is_dead_until_it_works_again() {
             assert_eq!(lan.run(&[0], SECOND * 60), [0]);
             assert_eq!(lan.run(&[], SECOND * 3 / 2), NOBODY);
             assert_eq!(lan.ever_dead, [0].into());
+        }
+    }
+}
+
+#[test]
+fn an_owner_that_reaches_the_router_keeps_its_link_in_a_split_lan() {
+    for count in [3, 4, 5, 8] {
+        let mut lan = Lan::settled(count);
+        lan.split_off = (1..count).collect();
+        lan.run(&[], SECOND * 60);
+        assert_eq!(lan.ever_dead, BTreeSet::new(), "{count}");
+    }
+}
+
+#[test]
+fn no_host_has_to_answer_more_probes_than_arp_inspection_allows() {
+    const LIMIT: usize = 15;
+    // In the second case, nobody can confirm the owner's silence, so all members go on probing.
+    for (cut, dead) in [(&[0][..], &[0][..]), (&[1, 2, ROUTER], &[])] {
+        let mut lan = Lan::settled(20);
+        lan.probes.clear();
+        assert_eq!(lan.run(cut, SECOND * 2), dead);
+        lan.run(cut, SECOND * 8);
+        for (start, target) in &lan.probes {
+            let in_second = lan.probes.iter().filter(|(at, to)| to == target && (*start..*start + SECOND).contains(at));
+            assert!(in_second.count() < LIMIT, "{target} with {cut:?}");
         }
     }
 }

@@ -3,7 +3,7 @@
 //! At rest, a node probes only its *witness*, a neighbor that has answered. After two misses it *surveys* the link: it
 //! probes up to three neighbors, and any that answers becomes the witness.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 
@@ -25,6 +25,9 @@ const SLOW_INTERVAL: Duration = Duration::from_secs(1);
 const WITNESS_MISSES: u32 = 2;
 const MAX_PEERS: usize = 2;
 const MAX_NEIGHBORS: usize = 3;
+/// The time between the members' probes for one silence. All of them probe the same hosts, whose answers count against
+/// the ARP limits of their ports.
+const MEMBER_SPACING: Duration = Duration::from_millis(200);
 /// A silence that is reported this soon after one of this node may have had the same cause.
 const REPORT_LAG: Duration = Duration::from_secs(1);
 /// The time at which a probe is due that needs to wait for nothing.
@@ -39,7 +42,6 @@ pub(super) struct Pace {
 
 impl Pace {
     pub(super) fn of<'a>(watches: impl Iterator<Item = &'a Watch> + Clone) -> Self {
-        let factor = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
         let owned_count = watches.clone().filter(|watch| watch.link.role == LinkRole::Owner).count();
         let failing_count = watches.filter(|watch| watch.is_in_doubt()).count();
         Self {
@@ -47,6 +49,10 @@ impl Pace {
             slow: SLOW_INTERVAL * factor(failing_count.max(1)),
         }
     }
+}
+
+fn factor(count: usize) -> u32 {
+    u32::try_from(count).unwrap_or(u32::MAX)
 }
 
 /// Whose link a probe tests.
@@ -76,6 +82,8 @@ struct ForeignSilence {
     /// Whether that node still counts its link as working.
     is_undecided: bool,
     seen_at: Instant,
+    /// How many members on this LAN probe before this node.
+    rank: usize,
     probed_at: Option<Instant>,
     is_confirmed: bool,
 }
@@ -86,9 +94,12 @@ pub(super) struct Watch {
     pub(super) link: ServiceLink,
     /// `None` until a neighbor has answered.
     witness: Option<IpAddr>,
-    /// The addresses of other members.
+    /// The addresses of the other members that this node probes.
     peers: Vec<IpAddr>,
-    /// The neighbors that the kernel knew at the last miss.
+    /// The addresses of all other members on this LAN, and the number of those members.
+    member_addresses: BTreeSet<IpAddr>,
+    member_count: usize,
+    /// The other neighbors that the kernel knew at the last miss.
     known: Vec<IpAddr>,
     is_survey_due: bool,
     /// The number of consecutive probes without an answer.
@@ -107,6 +118,8 @@ impl Watch {
             link,
             witness: None,
             peers: Vec::new(),
+            member_addresses: BTreeSet::new(),
+            member_count: 0,
             known: Vec::new(),
             is_survey_due: false,
             misses: 0,
@@ -125,6 +138,8 @@ impl Watch {
             self.is_survey_due = true;
             self.probed_at = None;
         }
+        self.member_addresses = others.iter().flat_map(|other| link.addresses_of(other)).collect();
+        self.member_count = others.iter().filter(|other| link.address_of(other).is_some()).count();
         self.link = link;
         self.follow_foreign_silences(now, others);
 
@@ -138,7 +153,10 @@ impl Watch {
 
     fn follow_foreign_silences(&mut self, now: Instant, others: &[&Report]) {
         let mut previous = std::mem::take(&mut self.foreign);
+        // The list starts after this node, so the members that follow a reporter in it probe before this node does.
+        let mut later_members = self.member_count;
         for other in others {
+            later_members -= usize::from(self.link.address_of(other).is_some());
             let Some((report, attachment)) = self.link.find_report(other) else { continue };
             let Some(Silence { id, neighbors }) = &report.silence else { continue };
             let mut silence = previous.remove(&other.node).filter(|known| known.id == *id).unwrap_or_else(|| {
@@ -149,6 +167,7 @@ impl Watch {
                     neighbors: neighbors.take(MAX_NEIGHBORS).collect(),
                     is_undecided: true,
                     seen_at: now,
+                    rank: later_members,
                     probed_at: None,
                     is_confirmed: false,
                 }
@@ -210,14 +229,17 @@ impl Watch {
         if silence.is_confirmed || self.misses > 0 {
             return None;
         }
+        let turn = MEMBER_SPACING * factor(silence.rank);
         let due_at = match silence.probed_at {
-            None => silence.seen_at,
-            Some(probed_at) if silence.is_undecided => probed_at + pace.slow,
+            None => silence.seen_at + turn,
+            Some(probed_at) if silence.is_undecided => {
+                probed_at + pace.slow.max(MEMBER_SPACING * factor(self.member_count))
+            }
             Some(_) => return None,
         };
         // After a fault of the whole LAN, the ports work again in any order.
         let shared_until = self.failed_at.filter(|failed_at| silence.seen_at <= *failed_at + REPORT_LAG);
-        Some(shared_until.map_or(due_at, |until| due_at.max(until + RECOVERY_TIME)))
+        Some(shared_until.map_or(due_at, |until| due_at.max(until + RECOVERY_TIME + turn)))
     }
 
     pub(super) fn probe(&self, purpose: &Purpose) -> LinkProbe {
@@ -232,6 +254,7 @@ impl Watch {
     }
 
     /// The witness, or the neighbors of a survey. Members come first, because they do not come and go as clients do.
+    /// The last place goes to another host if one is known, because the members may be beyond a split of the LAN.
     fn own_targets(&self) -> Vec<IpAddr> {
         if let Some(witness) = self.witness
             && self.misses < WITNESS_MISSES
@@ -242,8 +265,10 @@ impl Watch {
 
         let foreign = self.foreign.values().flat_map(|silence| &silence.neighbors);
         let reported = self.silence.iter().flat_map(|(silence, _)| &silence.neighbors);
+        let others = self.witness.iter().chain(foreign).chain(&self.known).chain(reported);
+        let (members, hosts): (Vec<_>, Vec<_>) = others.partition(|other| self.member_addresses.contains(other));
         let mut targets = Vec::new();
-        for neighbor in self.peers.iter().chain(&self.witness).chain(foreign).chain(&self.known).chain(reported) {
+        for neighbor in self.peers.iter().chain(hosts).chain(members) {
             if targets.len() < MAX_NEIGHBORS && !targets.contains(neighbor) && self.link.can_probe(*neighbor) {
                 targets.push(*neighbor);
             }
@@ -255,7 +280,8 @@ impl Watch {
         let responder = probe.neighbors.iter().copied().find(|neighbor| result.answers.get(neighbor) == Some(&true));
         if responder.is_none() {
             let known = result.known.iter().copied().filter(|neighbor| self.link.can_probe(*neighbor));
-            self.known = known.take(MAX_NEIGHBORS).collect();
+            let hosts = known.filter(|neighbor| !self.member_addresses.contains(neighbor));
+            self.known = hosts.take(MAX_NEIGHBORS).collect();
         }
         if let Purpose::Other(node, id) = &probe.purpose {
             self.finish_foreign(probe.started, (node, *id), responder, result);
