@@ -240,7 +240,9 @@ impl Examples {
         const CORE: &str = "10.80.0.1";
         wait::until("the worker to have the core router as a peer", TIMEOUT, || {
             let config = self.cluster.worker.run("vipcast config")?;
-            let has_peer = config.lines().any(|line| line.contains(CORE) && line.contains("password=(hidden)"));
+            // A peer's details can take several lines, up to those of the next peer.
+            let details = config.split_once(&format!("{CORE}:179: ")).and_then(|(_, rest)| rest.split(":179: ").next());
+            let has_peer = details.is_some_and(|details| details.contains("password=(hidden)"));
             ensure!(has_peer, "its settings are {config}");
             Ok(())
         })?;

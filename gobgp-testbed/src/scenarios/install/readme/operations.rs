@@ -19,9 +19,15 @@ use crate::wait::{self, TIMEOUT};
 const PAGE: &str = "docs/operate/operations.md";
 
 pub(in crate::scenarios::install) fn run(cluster: &mut Cluster) -> Result<()> {
-    let bird = cluster.site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
-    let frr = cluster.site.router(RouterKind::Frr, RouterConfig::new(RouterKind::Frr))?;
-    let spec = |number| anyhow::Ok(cluster.spec(number, &[&bird, &frr])?.flag("vipOptions", "*;community=65000:40"));
+    cluster.api(1)?.grant_events()?;
+    // The samples show vipcast's default timers, so the routers offer a longer hold time.
+    let mut start_router = |kind| cluster.site.router(kind, RouterConfig { hold: 90, ..RouterConfig::new(kind) });
+    let bird = start_router(RouterKind::Bird)?;
+    let frr = start_router(RouterKind::Frr)?;
+    let spec = |number| {
+        let spec = cluster.spec(number, &[&bird, &frr])?.without("bgpHoldTimer").without("bgpKeepAliveInterval");
+        anyhow::Ok(spec.flag("vipOptions", "*;community=65000:40"))
+    };
     let (first, second) = (spec(1)?, spec(2)?);
     let n1 = cluster.site.vipcast(1, &first)?;
     cluster.wait_holder("n1", TIMEOUT)?;
