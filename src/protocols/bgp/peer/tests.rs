@@ -250,17 +250,21 @@ async fn a_shutdown_does_not_wait_for_a_router_that_does_not_read() {
 
 #[tokio::test]
 async fn the_session_wakes_at_the_deadline_of_a_route_and_resets_itself() {
-    let mut session = Connected::open("127.0.0.1", Side::Outgoing, |_| ()).await;
-    session.establish(0).await;
-    let until = clock::now() + HOUR;
-    session.routes.send(host_routes(1, Until::At(until)));
-    run_until(&mut session.peer, |peer| peer.next_deadline() == Some(until)).await;
-
     // A process that resumes must not answer a message first.
-    session.peer.read(until, Side::Outgoing);
-    let reason = "the lease expired before the withdrawal was delivered: connection reset";
-    assert_eq!(session.last_error().as_deref(), Some(reason));
-    assert_eq!(session.end(), Err(ErrorKind::ConnectionReset));
+    let wakeups: [fn(&mut Peer, Instant); 2] = [Peer::check_timers, |peer, now| peer.read(now, Side::Outgoing)];
+    for wake in wakeups {
+        let mut session = Connected::open("127.0.0.1", Side::Outgoing, |_| ()).await;
+        session.establish(0).await;
+        let until = clock::now() + HOUR;
+        session.routes.send(host_routes(1, Until::At(until)));
+        run_until(&mut session.peer, |peer| peer.next_deadline() == Some(until)).await;
+
+        wake(&mut session.peer, until);
+        session.peer.run_actions(until);
+        let reason = "the lease expired before the withdrawal was delivered: connection reset";
+        assert_eq!(session.last_error().as_deref(), Some(reason));
+        assert_eq!(session.end(), Err(ErrorKind::ConnectionReset));
+    }
 }
 
 #[tokio::test]

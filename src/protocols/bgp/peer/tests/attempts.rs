@@ -4,7 +4,7 @@ use secrecy::ExposeSecret as _;
 
 use super::*;
 use crate::bgp::other_speaker::Endpoints;
-use vipcast_host::namespace::{closed_port, exhaust_sockets, isolate};
+use vipcast_host::namespace::{closed_port, exhaust_sockets, isolate, until};
 
 /// A peer that has been started, and has not run yet.
 fn started(host: PeerHost, port: u16, edit: impl FnOnce(&mut PeerSettings)) -> (Peer, impl Fn() -> PeerStatus) {
@@ -69,14 +69,21 @@ async fn a_router_that_is_too_far_away_is_named_as_the_cause() {
 
 #[tokio::test]
 async fn an_attempt_that_has_ended_sends_no_unsigned_probe() {
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let port = listener.local_addr().unwrap().port();
-    let (mut peer, _) = started(LOCALHOST, port, |peer| peer.password = Some("key".into()));
-    peer.run_ready_work();
-    assert!(peer.dialer.has_attempt());
-    peer.fail_attempt(clock::now(), Obstacle::Closed, "closed".to_owned());
-    peer.run_ready_work();
-    assert!(!peer.dialer.has_attempt());
+    // The routers have no key, so their kernel accepts only the probes.
+    let [(mut ended, quiet_router), (_running, probed_router)] = [(); 2].map(|()| {
+        let router = TcpListener::bind("127.0.0.1:0").unwrap();
+        router.set_nonblocking(true).unwrap();
+        let port = router.local_addr().unwrap().port();
+        let (mut peer, _) = started(LOCALHOST, port, |peer| peer.password = Some("key".into()));
+        peer.run_ready_work();
+        (peer, router)
+    });
+    ended.fail_attempt(clock::now(), Obstacle::Closed, "closed".to_owned());
+    ended.run_ready_work();
+
+    // The attempt that still runs has started later, so its probe is due later.
+    until("the probe of a running attempt", || probed_router.accept().is_ok()).await;
+    assert_eq!(quiet_router.accept().map(drop).map_err(|error| error.kind()), Err(ErrorKind::WouldBlock));
 }
 
 #[tokio::test]

@@ -51,12 +51,13 @@ fn an_expired_route_causes_a_reset_and_a_reconnect() {
     let peer = settings(&listener);
     let running = Running::start(vec![peer.clone()], leased([vip()]));
     let script = Script::with_route(&listener);
-    // The session has only the watchdog's grace period, so it must not wait for a CPU. This needs CAP_SYS_NICE.
-    let until = end_lease(&running, &peer, || drop(sockopt::scheduling::set_realtime_priority()));
+    let until = end_lease(&running, &peer, || ());
     assert_eq!(end_of(&script), Err(ErrorKind::ConnectionReset));
     assert!(clock::now() >= until);
+    // On a busy machine the watchdog can be first. That the session resets itself at the deadline is tested in
+    // `peer::tests`, which chooses the time.
     let error = running.wait(&peer, |status| status.last_error.is_some()).last_error.unwrap();
-    assert_eq!(error, "the lease expired before the withdrawal was delivered: connection reset");
+    assert!(error.to_string().starts_with("the lease expired "), "{error}");
     // The new session does not advertise the expired route.
     let again = Script::establish(&listener);
     again.expect(&end_of_rib_v4());
