@@ -126,7 +126,18 @@ async fn many_services_are_paced_defended_answered_and_share_a_lifetime() {
     let started_at = now();
     let facts = serving(addresses.iter().map(|address| service(address)));
     let mut node = Node::by_arp(&[("arpBurstRate", "40")], facts).await;
-    node.wait(|state| state.backend.advertised.len() == addresses.len()).await;
+    // The pacer does not make up for late wakeups, so only each step has a timeout.
+    let progress = async {
+        for count in 1..=addresses.len() {
+            node.wait(|state| state.backend.advertised.len() >= count).await;
+        }
+    };
+    // Unread announcements would fill the switch's socket, which would then drop the answer below.
+    let reading = async { while switch.lan.receive_claims().await.is_ok() {} };
+    tokio::select! {
+        () = progress => {}
+        () = reading => panic!("the switch's socket has failed"),
+    }
     assert!(now() - started_at >= Duration::from_secs(5), "{COUNT} announcements took {:?}", now() - started_at);
 
     assert!(!is_bound("10.0.1.100"));
