@@ -205,9 +205,11 @@ mod tests {
     }
 
     #[test]
-    fn the_command_does_not_inherit_the_socket_of_systemd() {
+    fn the_command_inherits_neither_the_socket_of_systemd_nor_a_password() {
         let command = build_command(&Program::parse("/usr/bin/systemctl is-active haproxy").unwrap(), &[]);
-        assert!(command.get_envs().any(|(name, value)| name == "NOTIFY_SOCKET" && value.is_none()));
+        for removed in ["NOTIFY_SOCKET", "bgp_peers", "bgp_peerpass"] {
+            assert!(command.get_envs().any(|(name, value)| name == removed && value.is_none()), "{removed}");
+        }
     }
 
     /// Whether the process exists and is not a zombie.

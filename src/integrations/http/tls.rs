@@ -6,6 +6,8 @@
 //! [`provider`] adds P-521, and [`Verifier`] composes the chain, name and signature checks of rustls.
 
 mod provider;
+#[cfg(any(test, feature = "testing"))]
+pub mod testing;
 
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};

@@ -243,3 +243,6 @@ fn add_impersonation_header(
     headers.try_append(name, value).map_err(|error| invalid(error.into()))?;
     Ok(())
 }
+
+#[cfg(test)]
+mod tests;

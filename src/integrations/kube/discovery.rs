@@ -61,3 +61,41 @@ fn sorted_socket_addrs<'a>(addresses: impl Iterator<Item = (&'a String, Option<u
     sorted.dedup();
     sorted
 }
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::kube::client::tests::scripted_client;
+
+    #[tokio::test]
+    async fn endpoints_stand_in_only_for_slices_that_are_denied() {
+        let slice = json!({"addressType": "IPv4", "endpoints": [{"addresses": ["10.0.0.1"]}]});
+        let endpoints = json!({"subsets": [{"addresses": [{"ip": "10.0.0.2"}], "ports": [{"port": 443}]}]});
+        // The status for each kind, and the server that is found or the kind that the error names.
+        let cases = [
+            ([200, 200], Ok("10.0.0.1:6443")),
+            ([403, 200], Ok("10.0.0.2:443")),
+            ([403, 403], Err("endpointslices")),
+            ([500, 200], Err("endpointslices")),
+        ];
+        for (codes, expected) in cases {
+            let items = [slice.clone(), endpoints.clone()];
+            let client = scripted_client(move |path| {
+                let kind = path.rsplit('/').next().unwrap();
+                let index = usize::from(kind == "endpoints");
+                let body = match codes[index] {
+                    200 => json!({"metadata": {}, "items": [items[index]]}),
+                    code => json!({"status": "Failure", "code": code, "message": kind}),
+                };
+                (codes[index], body.to_string())
+            });
+            match (api_servers(client).await, expected) {
+                (Ok(servers), Ok(server)) => assert_eq!(servers, [server.parse().unwrap()]),
+                (Err(kube::Error::Api(status)), Err(kind)) => assert_eq!(status.message, kind),
+                (result, _) => panic!("{codes:?}: {result:?}"),
+            }
+        }
+    }
+}

@@ -51,6 +51,10 @@ pub enum ServerMode {
     Hangs,
     /// Responds to every request with 503.
     Unavailable,
+    /// Responds to every request with 429, and asks for a delay of 200 s.
+    Throttles,
+    /// Responds with 403 to a write that has owner references, as OwnerReferencesPermissionEnforcement can.
+    ForbidsOwners,
 }
 
 impl Etcd {
@@ -105,6 +109,11 @@ impl Etcd {
                 state.deleted.push(object);
             }
         });
+    }
+
+    /// Returns to the first revision without telling any watch, as the restore of an old snapshot does.
+    pub fn restore_empty(&self) {
+        self.state.send(Store::clone(&Self::empty().state.get()));
     }
 
     /// The requests so far, method and path.
@@ -172,7 +181,7 @@ impl Etcd {
     }
 }
 
-/// Whether the selectors of a list or watch name this object; one `name=value` each.
+/// Whether the selectors of a list or watch name this object; one `name=value` or label each.
 fn selects(path: &str, object: &Value) -> bool {
     let metadata = &object["metadata"];
     if let Some(selector) = query_parameter(path, "fieldSelector")
@@ -181,8 +190,10 @@ fn selects(path: &str, object: &Value) -> bool {
         return false;
     }
     let Some(selector) = query_parameter(path, "labelSelector") else { return true };
-    let (label, value) = selector.split_once('=').unwrap();
-    metadata["labels"][label] == value
+    match selector.split_once('=') {
+        Some((label, value)) => metadata["labels"][label] == value,
+        None => metadata["labels"][&selector].is_string(),
+    }
 }
 
 /// The decoded value of a parameter in the query of `path`.
@@ -200,6 +211,12 @@ fn failure(code: StatusCode, reason: &str) -> (StatusCode, Value) {
     (code, status)
 }
 
+fn throttled() -> (StatusCode, Value) {
+    let (code, mut status) = failure(StatusCode::TOO_MANY_REQUESTS, "TooManyRequests");
+    status["details"] = json!({ "retryAfterSeconds": 200 });
+    (code, status)
+}
+
 async fn serve_connection(etcd: Etcd, stream: TcpStream, mode: publish::Receiver<ServerMode>) {
     let mut stream = BufReader::new(stream);
     while let Some(Request { method, path, body }) = read_request(&mut stream).await {
@@ -208,8 +225,14 @@ async fn serve_connection(etcd: Etcd, stream: TcpStream, mode: publish::Receiver
         let (code, response) = match mode {
             ServerMode::Hangs => return std::future::pending().await,
             ServerMode::Unavailable => failure(StatusCode::SERVICE_UNAVAILABLE, "ServiceUnavailable"),
-            ServerMode::Serves if path.contains("watch=true") => return watch_stream(&etcd, &mut stream, &path).await,
-            ServerMode::Serves => etcd.respond(&method, &path, &body),
+            ServerMode::Throttles => throttled(),
+            ServerMode::ForbidsOwners if String::from_utf8_lossy(&body).contains("ownerReferences") => {
+                failure(StatusCode::FORBIDDEN, "Forbidden")
+            }
+            ServerMode::Serves | ServerMode::ForbidsOwners if path.contains("watch=true") => {
+                return watch_stream(&etcd, &mut stream, &path).await;
+            }
+            ServerMode::Serves | ServerMode::ForbidsOwners => etcd.respond(&method, &path, &body),
         };
         let text = response.to_string();
         let head =

@@ -147,7 +147,11 @@ fn text_between<'a>(text: &'a str, prefix: &str, end: char) -> Option<&'a str> {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
+    use crate::kube::client::tests::scripted_client;
+    use vipcast_host::namespace::TIMEOUT;
 
     #[test]
     fn an_authorizer_denial_yields_the_missing_rule() {
@@ -174,5 +178,40 @@ mod tests {
         }
         assert_eq!(remedy(r#"admission webhook "policy" denied the request"#), None);
         assert_eq!(remedy(r#"forbidden: User "u" cannot get path "/readyz""#), None);
+    }
+
+    #[test]
+    fn an_access_review_names_the_permission_and_the_namespace() {
+        let status = Permission { group: "", resource: "services/status", verb: "update" };
+        let attributes =
+            |permission: Permission, namespace| json!(permission.access_review(namespace).spec.resource_attributes);
+        assert_eq!(
+            attributes(status, None),
+            json!({"group": "", "resource": "services", "subresource": "status", "verb": "update"})
+        );
+        assert_eq!(
+            attributes(LEASE_WRITE, Some("a")),
+            json!({"group": "coordination.k8s.io", "resource": "leases", "verb": "update", "namespace": "a"})
+        );
+    }
+
+    #[tokio::test]
+    async fn a_refusal_counts_only_if_a_server_that_has_started_repeats_it() {
+        const STARTING: (u16, &str) = (500, "[-]poststarthook/rbac/bootstrap-roles failed: not finished");
+        // The response to `/readyz`, the verdicts of successive reviews, and the result.
+        let cases: [(_, &[bool], _); 4] = [
+            (STARTING, &[true], Some(true)),
+            (STARTING, &[false], None),
+            ((200, "ok"), &[false, false], Some(false)),
+            ((200, "ok"), &[false, true], Some(true)),
+        ];
+        for (readyz, verdicts, expected) in cases {
+            let mut remaining = verdicts.iter();
+            let client = scripted_client(move |path| match path {
+                READYZ => (readyz.0, readyz.1.to_owned()),
+                _ => (201, json!({"metadata": {}, "spec": {}, "status": {"allowed": remaining.next()}}).to_string()),
+            });
+            assert_eq!(is_allowed(client, LEASE_WRITE, None, TIMEOUT).await.ok(), expected, "{verdicts:?}");
+        }
     }
 }

@@ -1,15 +1,19 @@
+mod tls;
+
 use std::fs;
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use kube::Client;
-use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
+use tokio::io::{AsyncBufReadExt as _, AsyncRead, AsyncWrite, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpListener;
+use tokio_rustls::TlsAcceptor;
 
 use super::*;
 use crate::http::error_chain;
 use crate::http::tls::Trust;
+use crate::http::tls::testing::client_subject;
 use crate::http::url::BaseUrl;
 use crate::kube::{Endpoint, Endpoints, call_error, credentials};
 use vipcast_base::call::{CallError, Fault, ServerFailure};
@@ -40,6 +44,28 @@ impl Drop for Dir {
     }
 }
 
+/// Gets the number of earlier requests and the request head. Returns the status of the response, and any headers.
+type Status = fn(usize, &str) -> &'static str;
+
+async fn serve(
+    stream: impl AsyncRead + AsyncWrite + Unpin,
+    subject: Option<String>,
+    status: Status,
+    log: publish::Sender<Vec<String>>,
+) {
+    let mut stream = BufReader::new(stream);
+    let mut head = String::new();
+    while stream.read_line(&mut head).await.is_ok_and(|length| length > 0) {
+        if head.ends_with("\r\n\r\n") {
+            head.extend(subject.iter().map(|subject| format!("subject: {subject}\r\n")));
+            let rest = if head.starts_with("CONNECT") { "\r\n" } else { "content-length: 2\r\n\r\nok" };
+            let response = format!("HTTP/1.1 {}\r\n{rest}", status(log.get().len(), &head));
+            log.update(|log| log.push(std::mem::take(&mut head)));
+            stream.write_all(response.as_bytes()).await.unwrap();
+        }
+    }
+}
+
 /// An HTTP server that records request heads. After a CONNECT it also acts as the tunnel's destination.
 pub(in crate::kube) struct Server {
     pub(crate) url: String,
@@ -47,25 +73,29 @@ pub(in crate::kube) struct Server {
 }
 
 impl Server {
-    /// `status` gets the number of earlier requests and the request head.
-    pub(crate) async fn start(status: fn(usize, &str) -> &'static str) -> Self {
+    pub(crate) async fn start(status: Status) -> Self {
+        Self::listen(None, status).await
+    }
+
+    /// The subject of a client's certificate appears in its requests as the header `subject`.
+    pub(crate) async fn with_tls(acceptor: TlsAcceptor, status: Status) -> Self {
+        Self::listen(Some(acceptor), status).await
+    }
+
+    async fn listen(tls: Option<TlsAcceptor>, status: Status) -> Self {
         let listener = TcpListener::bind(("127.0.0.1", 0)).await.unwrap();
-        let url = format!("http://{}", listener.local_addr().unwrap());
+        let scheme = if tls.is_some() { "https" } else { "http" };
+        let url = format!("{scheme}://{}", listener.local_addr().unwrap());
         let (log, requests) = publish::channel(Vec::new());
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
-                let mut stream = BufReader::new(stream);
                 let log = log.clone();
-                let mut head = String::new();
+                let tls = tls.clone();
                 tokio::spawn(async move {
-                    while stream.read_line(&mut head).await.is_ok_and(|length| length > 0) {
-                        if head.ends_with("\r\n\r\n") {
-                            let rest = if head.starts_with("CONNECT") { "\r\n" } else { "content-length: 2\r\n\r\nok" };
-                            let response = format!("HTTP/1.1 {}\r\n{rest}", status(log.get().len(), &head));
-                            log.update(|log| log.push(std::mem::take(&mut head)));
-                            stream.write_all(response.as_bytes()).await.unwrap();
-                        }
-                    }
+                    let Some(tls) = tls else { return serve(stream, None, status, log).await };
+                    let Ok(stream) = tls.accept(stream).await else { return };
+                    let subject = client_subject(stream.get_ref().1);
+                    serve(stream, subject, status, log).await;
                 });
             }
         });
@@ -80,11 +110,20 @@ impl Server {
         Endpoint { name: self.url.clone(), client: anonymous(&self.url, Vec::new()), is_on_other_node: false }
     }
 
-    fn headers(&self, name: &str) -> Vec<String> {
+    pub(crate) fn headers(&self, name: &str) -> Vec<String> {
         let heads = self.requests().concat();
         let headers = heads.lines().filter_map(|line| line.split_once(": "));
         headers.filter(|(key, _)| key.eq_ignore_ascii_case(name)).map(|(_, value)| value.to_owned()).collect()
     }
+}
+
+/// A client without a server. `respond` gets the path of each request, and returns the status and the body.
+pub(in crate::kube) fn scripted_client(mut respond: impl FnMut(&str) -> (u16, String) + Send + 'static) -> Client {
+    let service = tower::service_fn(move |request: Request<Body>| {
+        let (code, body) = respond(request.uri().path());
+        std::future::ready(Response::builder().status(code).body(Body::from(body.into_bytes())))
+    });
+    Client::new(service, "default")
 }
 
 fn anonymous(url: &str, vips: Vec<IpAddr>) -> Client {
@@ -92,7 +131,7 @@ fn anonymous(url: &str, vips: Vec<IpAddr>) -> Client {
     api_client(options, "default", publish::constant(vips)).unwrap()
 }
 
-fn kubeconfig(dir: &Dir, cluster: &str, user: &str) -> PathBuf {
+pub(in crate::kube) fn kubeconfig(dir: &Dir, cluster: &str, user: &str) -> PathBuf {
     dir.file(&format!("clusters: [{{cluster: {{server: {cluster}}}}}]\nusers: [{{user: {{{user}}}}}]"))
 }
 
@@ -101,7 +140,7 @@ fn client(dir: &Dir, cluster: &str, user: &str) -> Client {
     api_client(options, "default", publish::constant(Vec::new())).unwrap()
 }
 
-async fn get(client: &Client) -> kube::Result<String> {
+pub(in crate::kube) async fn get(client: &Client) -> kube::Result<String> {
     client.request_text(Request::get("/version").body(Vec::new()).unwrap()).await
 }
 
@@ -186,7 +225,7 @@ async fn proxy_url_opens_a_tunnel() {
 }
 
 /// The result of one write, and the request lines that the server received.
-async fn write_to(status: fn(usize, &str) -> &'static str) -> (Result<String, CallError>, Vec<String>) {
+async fn write_to(status: Status) -> (Result<String, CallError>, Vec<String>) {
     let server = Server::start(status).await;
     let request = Request::put("/lease").body(Vec::new()).unwrap();
     let result = server.endpoint().client.request_text(request).await.map_err(call_error);
@@ -256,4 +295,24 @@ async fn a_lease_call_leaves_a_load_balancers_failed_backend_for_good() {
         route.call(Duration::from_secs(60), |client| async move { get(&client).await }).await.unwrap();
     }
     assert_eq!(backends.map(|backend| backend.requests().len()), [1, 3]);
+}
+
+#[tokio::test]
+async fn retry_after_counts_only_with_an_overload_and_up_to_five_minutes() {
+    let throttled = |seconds| Some(Fault::Throttled(Duration::from_secs(seconds)));
+    let cases: [(Status, _); 5] = [
+        (|_, _| "429 X\r\nRetry-After: 7", throttled(7)),
+        (|_, _| "503 X\r\nRetry-After: 7", throttled(7)),
+        (|_, _| "429 X\r\nRetry-After: 99999999999", throttled(300)),
+        (|_, _| "503 X", Some(Fault::Other)),
+        (|_, _| "200 OK\r\nRetry-After: 7", None),
+    ];
+    for (status, expected) in cases {
+        let fault = match write_to(status).await.0 {
+            Ok(_) => None,
+            Err(CallError::Unavailable(failure)) => Some(failure.fault),
+            Err(error) => panic!("{error:?}"),
+        };
+        assert_eq!(fault, expected, "{}", status(0, ""));
+    }
 }

@@ -1,5 +1,6 @@
 use super::*;
-use crate::kube::client::tests::Dir;
+use crate::http::tls::testing::testdata;
+use crate::kube::client::tests::{Dir, kubeconfig};
 use vipcast_runtime::files::testing::{saved_forms, with_file};
 
 fn load_error(path: &Path) -> String {
@@ -188,4 +189,63 @@ fn legacy_auth_providers_supply_a_token() {
         let path = dir.file(&VALID.replace("token: SECRET", &format!("auth-provider: {provider}")));
         assert_eq!(auth::read(&find(&path).unwrap().context).unwrap().0.headers["authorization"], "Bearer T");
     }
+}
+
+#[test]
+fn a_server_without_a_scheme_gets_https_if_there_is_a_secret_or_a_tls_setting() {
+    let dir = Dir::new("scheme");
+    let ca = format!("certificate-authority: {:?}", testdata("cluster.crt"));
+    for (cluster, user, scheme) in [
+        ("", "", "http"),
+        ("", "token: T", "https"),
+        ("", "exec: {command: plugin}", "https"),
+        (&ca, "", "https"),
+        ("insecure-skip-tls-verify: true", "", "https"),
+    ] {
+        let path = kubeconfig(&dir, &format!("'api.test:6443', {cluster}"), user);
+        assert_eq!(load(&path).unwrap().options.url.scheme(), scheme, "{cluster} {user}");
+    }
+}
+
+#[test]
+fn the_context_selects_the_cluster_the_user_and_the_namespace() {
+    let dir = Dir::new("contexts");
+    let text = VALID
+        .replace("user: u}", "user: u, namespace: ours}")
+        .replace("contexts: [", "contexts: [{name: x, context: {cluster: x, user: x, namespace: x}}, ")
+        .replace("clusters: [", "clusters: [{name: x, cluster: {server: 'https://other.test'}}, ")
+        .replace("users: [", "users: [{name: x, user: {token: OTHER}}, ");
+    let context = find(&dir.file(&text)).unwrap().context;
+    assert_eq!([context.cluster.server.0, context.user.token.0, context.namespace.0], [SERVER, "SECRET", "ours"]);
+
+    // No other user stands in for one that is not defined.
+    let context = find(&dir.file(&text.replace("user: u,", "user: absent,"))).unwrap().context;
+    assert_eq!(context.user, User::default());
+}
+
+#[test]
+fn the_fingerprint_follows_the_files_that_the_kubeconfig_names() {
+    let dir = Dir::new("fingerprint-files");
+    let user = "client-certificate: client.crt, client-key: client.key";
+    let path = kubeconfig(&dir, &format!("'{SERVER}', certificate-authority: ca.crt"), user);
+    let fingerprint = |sources: [&str; 3]| {
+        for (source, name) in sources.into_iter().zip(["ca.crt", "client.crt", "client.key"]) {
+            std::fs::copy(testdata(source), dir.0.join(name)).unwrap();
+        }
+        load(&path).unwrap().fingerprint
+    };
+    let first = fingerprint(["cluster.crt", "client.crt", "leaf.key"]);
+    assert_ne!(fingerprint(["ca.crt", "client.crt", "leaf.key"]), first);
+    assert_ne!(fingerprint(["cluster.crt", "renewed.crt", "other.key"]), first);
+}
+
+#[test]
+fn debug_output_has_no_secret() {
+    let dir = Dir::new("debug");
+    let plugin = "exec: {command: plugin, args: [SECRET], env: [{name: A, value: SECRET}]}";
+    let user = format!("token: SECRET, password: SECRET, auth-provider: {{config: {{id-token: SECRET}}}}, {plugin}");
+    let path = kubeconfig(&dir, "'https://u:SECRET@api.test', proxy-url: 'http://u:SECRET@proxy.test'", &user);
+    let secrets = auth::from_files(&find(&path).unwrap().context).unwrap();
+    let text = format!("{:?} {secrets:?}", load(&path).unwrap());
+    assert!(text.contains("api.test") && !text.contains("SECRET"), "{text}");
 }

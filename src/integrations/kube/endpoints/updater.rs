@@ -353,29 +353,4 @@ fn build_endpoint(credentials: &Credentials, target: &Target, vips: Vips) -> Res
 }
 
 #[cfg(test)]
-mod tests {
-    use std::time::Duration;
-
-    use super::*;
-    use crate::kube::client::tests::Dir;
-    use crate::kube::endpoints::EndpointSettings;
-    use vipcast_runtime::publish;
-
-    #[tokio::test]
-    async fn a_deleted_super_admin_file_is_no_longer_in_use() {
-        let dir = Dir::new("super-admin-deleted");
-        let kubeconfig = dir.file("");
-        let (_, mut updater) = EndpointUpdater::new(EndpointSettings {
-            kubeconfig,
-            api_port: 6443,
-            kubernetes_addr: None,
-            vips: publish::Sender::new(Vec::new()).subscribe(),
-            call_limit: Duration::from_secs(1),
-            leases_in: Some("kube-system".to_owned()),
-        });
-        updater.uses_super_admin = true;
-
-        assert!(matches!(updater.credentials().await, Err(UpdateError::Credentials(_))));
-        assert!(!updater.uses_super_admin);
-    }
-}
+mod tests;

@@ -62,3 +62,36 @@ async fn an_unreadable_entry_affects_only_its_own_address() {
     let b = Assignment { id: "b".to_owned(), device: "d".to_owned() };
     assert_eq!(found, [(one, unreadable()), (two, Ok(Some(b))), (three, unreadable())]);
 }
+
+/// Otherwise an assignment that the response lacks would count as absent, and another device would lose its address.
+#[tokio::test]
+async fn a_partial_or_invalid_list_is_an_error_that_quotes_no_secret() {
+    let cases: [(&[_], _); 3] = [
+        (&[("/projects/p/ips", 200, r#"{"ip_addresses": [], "meta": {"total": 1}}"#)], "ends after 0 of 1 entries"),
+        (&[("/projects/p/ips", 200, r#"{"ip_addresses": "t0ken"}"#)], "invalid API response"),
+        (&[("/projects/p/ips", 422, r#"{"errors": ["bad t0ken"]}"#)], "bad "),
+    ];
+    for (responses, expected) in cases {
+        let error = metal(&api(responses).await).look_up(&[[192, 0, 2, 1].into()]).await.unwrap_err().to_string();
+        assert!(error.contains(expected) && !error.contains("t0ken"), "{error}");
+    }
+}
+
+#[tokio::test]
+async fn an_assignment_counts_as_removed_only_if_it_is_gone() {
+    let mut metal = metal(&api(&[("/ips/removed", 204, ""), ("/ips/failed", 500, ""), ("/ips/denied", 403, "")]).await);
+    for (id, is_removed) in [("removed", true), ("missing", true), ("failed", false), ("denied", false)] {
+        assert_eq!(metal.detach(id).await.is_ok(), is_removed, "{id}");
+    }
+}
+
+#[tokio::test]
+async fn the_device_is_looked_up_again_only_after_a_404() {
+    const DEVICE: (&str, u16, &str) = ("/devices/d", 200, r#"{"id": "d"}"#);
+    let cases: [(&[_], _); 2] = [(&[DEVICE], false), (&[DEVICE, ("/devices/d/bgp/neighbors", 500, "")], true)];
+    for (responses, is_cached) in cases {
+        let mut metal = metal(&api(responses).await);
+        let error = metal.neighbors().await.unwrap_err().to_string();
+        assert_eq!((error.contains("BGP neighbours"), metal.device.is_some()), (true, is_cached), "{error}");
+    }
+}
