@@ -97,3 +97,22 @@ impl PublishedKey {
         Some(Self { node: config.node_name.clone(), port: config.http?.port(), key })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use vipcast_settings::testing::config;
+
+    #[test]
+    fn a_process_with_services_has_a_key_that_debug_output_hides() {
+        let services = config(&[("services", "true")], &[]);
+        let key = StatusKey::of_process(&services).unwrap();
+        // Both halves are random.
+        assert!(key.0 >> 64 != 0 && key.0 << 64 != 0);
+        assert_eq!(StatusKey::parse(&key.expose()), Some(key));
+        assert_eq!(format!("{key:?}"), "StatusKey(..)");
+
+        assert_eq!(StatusKey::of_process(&Config { has_public_status: true, ..services }), None);
+        assert_eq!(StatusKey::of_process(&config(&[], &[])), None);
+    }
+}

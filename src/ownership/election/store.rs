@@ -83,3 +83,6 @@ pub(crate) fn conflict(lease: &Lease) -> CallError {
 fn to_json(lease: &Lease) -> Result<serde_json::Value, CallError> {
     serde_json::to_value(lease).map_err(|error| CallError::unavailable(format!("failed to encode the lease: {error}")))
 }
+
+#[cfg(test)]
+mod tests;

@@ -154,3 +154,6 @@ impl ClientCertVerifier for SameKeyVerifier {
         true
     }
 }
+
+#[cfg(test)]
+mod tests;

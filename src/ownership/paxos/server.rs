@@ -158,3 +158,53 @@ async fn serve_connection(
     }
     Ok(())
 }
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::AsyncWriteExt as _;
+
+    use super::*;
+    use vipcast_host::namespace::expect;
+
+    /// Serves a client that has sent these bytes and keeps its connection open. The server must end it.
+    async fn error_after(bytes: &[u8], secret: Option<&[u8]>) -> ErrorKind {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let mut client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        client.write_all(bytes).await.unwrap();
+        let (stream, _) = listener.accept().await.unwrap();
+        if !bytes.is_empty() {
+            stream.readable().await.unwrap();
+        }
+        let tls = secret.map(|secret| MemberTls::new(secret).unwrap());
+        let serving = serve_connection(stream, tls, |request| panic!("{request:?} was handled"));
+        expect("the end of the connection", serving).await.unwrap_err().kind()
+    }
+
+    #[tokio::test]
+    async fn a_silent_client_an_oversized_message_and_a_request_without_the_key_end_their_connection() {
+        let greeting: MemberRequest = MemberRequest::Greet;
+        let request = encode(&greeting).unwrap();
+        let frame = [&u32::try_from(request.len()).unwrap().to_be_bytes(), &*request].concat();
+        let oversized = ((1_u32 << 20) + 1).to_be_bytes();
+        let errors = tokio::join!(
+            error_after(b"", None),
+            error_after(b"", Some(b"secret")),
+            error_after(&oversized, None),
+            error_after(&frame, Some(b"secret")),
+        );
+        assert_eq!(errors, (ErrorKind::TimedOut, ErrorKind::TimedOut, ErrorKind::InvalidData, ErrorKind::InvalidData));
+    }
+
+    #[test]
+    fn each_member_has_its_own_limit_of_connections() {
+        let [first, second, unknown] = [1, 2, 3].map(|last| IpAddr::from([192, 0, 2, last]));
+        let members =
+            [first, second].map(|host| MemberConfig { id: host.to_string(), host: host.to_string(), port: 1 });
+        let mut admission = Admission::new(members.into(), Directory::default());
+        let mut slots: Vec<_> = (0..100).filter_map(|_| admission.admit(first)).collect();
+        assert_eq!(slots.len(), 16);
+        assert_eq!([second, unknown].map(|address| admission.admit(address).is_some()), [true, false]);
+        slots.pop();
+        assert!(admission.admit(first).is_some());
+    }
+}

@@ -85,3 +85,36 @@ impl ShutdownHandle {
         let _ = timeout_at(now() + timeout, self.reply.wait_for(is_done)).await;
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use futures::future::poll_immediate;
+
+    use super::ShutdownProgress::{HandedOver, Lingering, Released, Stopped};
+    use super::*;
+
+    #[tokio::test]
+    async fn the_handover_lasts_until_placement_has_finished_and_no_longer() {
+        let (mut handle, stage, reply) = ShutdownHandle::new(Duration::from_secs(3600));
+        let mut handover = std::pin::pin!(handle.hand_over());
+        assert_eq!((poll_immediate(&mut handover).await, *stage.get()), (None, ShutdownStage::HandOver));
+        reply.send(HandedOver);
+        assert_eq!(poll_immediate(&mut handover).await, Some(()));
+    }
+
+    #[tokio::test]
+    async fn later_stages_end_with_their_reply_or_with_placement() {
+        let (mut handle, stage, reply) = ShutdownHandle::new(Duration::ZERO);
+        for (progress, stays_bound) in [(Stopped { stays_bound: false }, false), (Lingering, true)] {
+            reply.send(progress);
+            assert_eq!((poll_immediate(handle.stop()).await, *stage.get()), (Some(stays_bound), ShutdownStage::Stop));
+        }
+        reply.send(Released);
+        assert_eq!((poll_immediate(handle.release()).await, *stage.get()), (Some(()), ShutdownStage::Release));
+
+        // The addresses stay bound even if placement never gets as far as `Lingering`.
+        reply.send(Stopped { stays_bound: true });
+        drop(reply);
+        assert!(handle.stop().await);
+    }
+}

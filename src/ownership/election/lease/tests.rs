@@ -8,10 +8,12 @@ use serde_json::{Value, json};
 use super::*;
 use crate::election::store::kubernetes::KubernetesStore;
 use vipcast_base::vip::{Condition, NodeHealth};
+use vipcast_host::namespace::until;
 use vipcast_integrations::kube::Endpoint;
 use vipcast_integrations::kube::mock::{Etcd, ServerMode};
 use vipcast_ownership_core::election::fence::Fence;
 use vipcast_ownership_core::election::{Leadership, OtherCandidates};
+use vipcast_runtime::captured_log::CapturedLog;
 use vipcast_runtime::publish;
 
 /// The timeout of each wait. It is much shorter than the lease duration.
@@ -210,4 +212,15 @@ async fn followers_send_only_a_list_and_a_watch() {
     methods.sort();
     let leases = "/apis/coordination.k8s.io/v1/namespaces/kube-system/leases";
     assert_eq!(methods, [format!("GET {leases}"), format!("GET {leases}/plndr-cp-lock"), "WATCH".to_owned()]);
+}
+
+/// Only that session shortens a `Retry-After`.
+#[tokio::test]
+async fn the_holder_renews_through_the_session_for_renewals() {
+    let log = CapturedLog::start();
+    let (mode, server) = publish::channel(ServerMode::Serves);
+    let mut candidate = Candidate::start("node-a", vec![Etcd::empty().serve(server).await]);
+    candidate.holds().await;
+    mode.send(ServerMode::Throttles);
+    until("a throttled renewal", || log.values("api_call_failed", "purpose").contains(&RENEWALS.to_owned())).await;
 }

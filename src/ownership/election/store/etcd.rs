@@ -228,47 +228,7 @@ fn decode(stored: &KeyValue) -> serde_json::Result<Lease> {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    const STORED: &str = concat!(
-        r#"{"apiVersion":"coordination.k8s.io/v1","kind":"Lease","#,
-        r#""metadata":{"name":"vip","namespace":"ns","resourceVersion":"7","uid":"3"},"spec":{"holderIdentity":"n1"}}"#
-    );
-
-    fn stored() -> KeyValue {
-        KeyValue { create_revision: 3, mod_revision: 7, value: STORED.into(), ..KeyValue::default() }
-    }
-
-    #[test]
-    fn the_stored_key_and_value_keep_their_format() {
-        let txn = compare_and_swap(&decode(&stored()).unwrap()).unwrap();
-        assert_eq!(txn.compare, [Compare::modified_at("/vipcast/leases/ns/vip", 7)]);
-        assert_eq!(txn.success, [RequestOp::put("/vipcast/leases/ns/vip", STORED, None)]);
-    }
-
-    #[test]
-    fn oversized_certificate_files_are_rejected() {
-        let file = || "/dev/zero".into();
-        let vips = publish::constant(Vec::new());
-        for (authority, certificate, flag) in
-            [(Some(file()), None, "--etcdCACert"), (None, Some((file(), file())), "--etcdKey")]
-        {
-            let config = EtcdConfig { endpoints: Vec::new(), authority, certificate };
-            let error = EtcdStore::new(&config, None, &vips).unwrap_err().to_string();
-            assert!(error.contains(flag) && error.contains("/dev/zero: the file exceeds the size limit"), "{error}");
-        }
-    }
-
-    #[test]
-    fn a_deleted_lease_carries_the_revision_of_the_deletion() {
-        let kv = KeyValue { mod_revision: 9, ..KeyValue::default() };
-        let event = Event { r#type: DELETE, kv, prev_kv: Some(stored()) };
-        let Some(WatchUpdate::Deleted(lease)) = watch_update(&event, &Selector::All) else { panic!("not a deletion") };
-        assert_eq!(lease.metadata.resource_version.as_deref(), Some("9"));
-        assert!(watch_update(&event, &Selector::Labels("app=other".to_owned())).is_none());
-    }
-}
+mod tests;
 
 #[cfg(test)]
 mod stored_tests;

@@ -314,4 +314,25 @@ mod tests {
         let timed_out = Failover::new(vec!["hangs"]).call(Duration::from_millis(50), respond).await;
         assert_eq!(timed_out, Err(CallError::unavailable("timed out after 50ms")));
     }
+
+    #[tokio::test]
+    async fn a_watch_that_fails_or_falls_silent_moves_on_and_one_that_has_expired_stays() {
+        let open = async |endpoint: &'static str| {
+            let list = Ok(WatchUpdate::Listed { version: endpoint.to_owned(), items: Vec::new() });
+            let end = match endpoint {
+                "fails" => Some(Err(CallError::unavailable("no leader"))),
+                "expires" => Some(Err(CallError::Rejected(Rejection::Expired))),
+                _ => None,
+            };
+            Ok(stream::iter([list]).chain(stream::iter(end)).chain(stream::pending()).boxed())
+        };
+        let failover = Failover { is_hedging_enabled: false, ..Failover::new(vec!["fails", "silent", "expires"]) };
+        let updates = failover.watch(TIMEOUT, publish::constant(Duration::from_millis(1)), open);
+        let sources = updates.take(4).map(|update| match update {
+            WatchUpdate::Listed { version, .. } => version,
+            other => panic!("{other:?}"),
+        });
+        let sources: Vec<_> = vipcast_host::namespace::expect("four lists", sources.collect()).await;
+        assert_eq!(sources, ["fails", "silent", "expires", "expires"]);
+    }
 }

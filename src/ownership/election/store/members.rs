@@ -189,6 +189,9 @@ pub fn call_error(error: ProposalError) -> CallError {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::election::store::tests::{check_compare_and_swap, check_watch, new_lease};
+    use vipcast_runtime::files::testing::with_file;
+    use vipcast_settings::MemberConfig;
 
     #[test]
     fn an_oversized_key_file_is_rejected() {
@@ -196,5 +199,52 @@ mod tests {
         let expected =
             "read --memberKeyFile (member_key_file) /dev/zero: the file exceeds the size limit of 1048576 bytes";
         assert!(error.starts_with(expected), "{error}");
+    }
+
+    const KEY: &str = "0123456789abcdef0123456789abcdef";
+
+    /// Starts the first of the members at `hosts`, which no other test uses.
+    fn start(hosts: &[&str], key: &str) -> Result<Member, OpenError> {
+        let member = |host: &&str| MemberConfig { id: (*host).to_owned(), host: (*host).to_owned(), port: 10_100 };
+        let mut others: Vec<_> = hosts.iter().map(member).collect();
+        let own = others.remove(0);
+        with_file(key.as_bytes(), |path| {
+            let config = MembersConfig { own, others, leads: true, key_file: Some(path.to_owned()) };
+            let (member, task) = local_member(&config, Duration::from_secs(1), true)?;
+            tokio::spawn(task);
+            Ok(member)
+        })
+    }
+
+    #[tokio::test]
+    async fn a_key_needs_32_bytes_besides_its_line_break() {
+        for (length, is_accepted) in [(0, false), (31, false), (32, true)] {
+            let key = format!("{}\r\n", &KEY[..length]);
+            assert_eq!(start(&["127.9.0.1"], &key).is_ok(), is_accepted, "{key:?}");
+        }
+    }
+
+    #[tokio::test]
+    async fn the_members_compare_and_swap_and_report_changes() {
+        let store = MemberStore::new(start(&["127.10.0.1"], KEY).unwrap());
+        check_compare_and_swap(store.session("test").as_mut()).await;
+        check_watch(|| store.session("test")).await;
+    }
+
+    #[tokio::test]
+    async fn without_a_quorum_a_lease_is_neither_absent_nor_written() {
+        // Nothing listens at the other two.
+        let member = start(&["127.11.0.1", "127.11.0.2", "127.11.0.3"], KEY).unwrap();
+        let mut store = MemberStore::new(member);
+        let timeout = Duration::from_millis(200);
+        let lease = new_lease("lock", "n1");
+        assert!(matches!(store.get(name_of(&lease), timeout).await, Err(CallError::Unavailable(_))));
+        assert!(matches!(store.put(lease, timeout).await, Err(CallError::Unavailable(_))));
+    }
+
+    #[test]
+    fn a_write_that_may_have_been_applied_is_no_plain_conflict() {
+        assert_eq!(call_error(ProposalError::UncertainMismatch), CallError::Rejected(Rejection::OutcomeUnknown));
+        assert!(matches!(call_error(ProposalError::Contended), CallError::Unavailable(_)));
     }
 }
