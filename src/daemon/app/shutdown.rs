@@ -188,41 +188,4 @@ async fn unbind(facts: &publish::Sender<Facts>, announcer: &mut publish::Receive
 }
 
 #[cfg(test)]
-mod tests {
-    use futures::FutureExt as _;
-
-    use super::*;
-    use vipcast_base::observed::BindFailure;
-    use vipcast_base::vip::{Claim, Grant, Leftovers, Nodes, Vip};
-
-    fn vip(last: u8) -> Vip {
-        Vip::new([192, 0, 2, last].into())
-    }
-
-    #[tokio::test]
-    async fn shutdown_waits_for_each_address_that_the_announcer_can_remove() {
-        let [own, refused, foreign, unlisted] = [1, 2, 3, 4].map(vip);
-        let claims = [(own, Nodes::Healthy), (refused, Nodes::Healthy), (foreign, Nodes::All)];
-        let facts = publish::Sender::new(Facts {
-            control_plane: claims.map(|(vip, nodes)| Claim::new(vip, nodes)).to_vec().into(),
-            grants: [(Nodes::All, Grant::Withdraw(Leftovers::Foreign))].into(),
-            is_incomplete: true,
-            ..Facts::default()
-        });
-        let (state, mut announcer) = publish::channel(AnnouncerState::default());
-        let mut shutdown = std::pin::pin!(unbind(&facts, &mut announcer));
-        let mut is_done_after = |change: &dyn Fn(&mut AnnouncerState)| {
-            state.update(change);
-            shutdown.as_mut().now_or_never().is_some()
-        };
-
-        // Nothing is bound, but a bind may be running.
-        assert!(!is_done_after(&|_| ()));
-        assert!(facts.get().is_leaving);
-        assert!(!is_done_after(&|state| state.bound.extend([own, refused, foreign, unlisted])));
-        assert!(!is_done_after(&|state| state.failures = [(refused, BindFailure::local("unbind"))].into()));
-        let timeout = BindFailure::timeout("unbind");
-        assert!(!is_done_after(&|state| _ = state.failures.insert(own, timeout.clone())));
-        assert!(is_done_after(&|state| _ = state.bound.remove(&own)));
-    }
-}
+mod tests;
