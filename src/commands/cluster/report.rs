@@ -135,3 +135,6 @@ fn or_omit<T>(report: &mut BugReport, part: &str, response: Result<T, api::Error
     }
     None
 }
+
+#[cfg(test)]
+mod tests;

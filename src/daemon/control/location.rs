@@ -64,6 +64,8 @@ fn is_private(directory: &Path) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::{PermissionsExt as _, chown, symlink};
+
     use super::*;
 
     #[test]
@@ -74,5 +76,31 @@ mod tests {
     #[test]
     fn a_shared_directory_is_not_trusted() {
         assert!(!is_private(Path::new("/tmp")));
+    }
+
+    #[test]
+    fn only_a_directory_that_is_closed_to_group_and_others_is_private() {
+        let directory = std::env::temp_dir().join(format!("vipcast-private-{}", std::process::id()));
+        let link = directory.join("link");
+        fs::create_dir(&directory).unwrap();
+        symlink(&directory, &link).unwrap();
+        let results = [0o770, 0o701, 0o700].map(|mode| {
+            fs::set_permissions(&directory, fs::Permissions::from_mode(mode)).unwrap();
+            is_private(&directory)
+        });
+        let is_link_private = is_private(&link);
+        fs::remove_dir_all(&directory).unwrap();
+        assert_eq!((results, is_link_private), ([false, false, true], false));
+    }
+
+    #[test]
+    #[ignore = "needs root"]
+    fn the_directory_of_another_user_is_not_private() {
+        let directory = std::env::temp_dir().join(format!("vipcast-foreign-{}", std::process::id()));
+        DirBuilder::new().mode(PRIVATE_DIRECTORY_MODE).create(&directory).unwrap();
+        chown(&directory, Some(65534), None).unwrap();
+        let result = is_private(&directory);
+        fs::remove_dir(&directory).unwrap();
+        assert!(!result);
     }
 }

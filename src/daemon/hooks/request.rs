@@ -278,6 +278,23 @@ mod tests {
     }
 
     #[test]
+    fn a_request_is_not_sent_without_its_ca_or_its_headers() {
+        let http = http("GET", "https://c", None);
+        let missing = || Some("/no/such/file".into());
+        assert!(matches!(prepare(&Hooks { ca: missing(), ..hooks() }, &http), Err(PrepareError::Ca(_))));
+        let result = prepare(&Hooks { headers_file: missing(), ..hooks() }, &http);
+        assert!(matches!(result, Err(PrepareError::Headers { .. })));
+    }
+
+    #[test]
+    fn the_headers_and_the_body_count_as_secrets() {
+        let http = http("PUT", "https://c", Some(r#"{"token": "hunter2hunter2"}"#));
+        let secrets = secrets_to_redact(&http, &parse_headers("Authorization: Bearer 0123456789abcdef").unwrap());
+        let failure = Failure::with_output("failed", b"hunter2hunter2 0123456789abcdef", &secrets);
+        assert_eq!(failure.output, "*** ***");
+    }
+
+    #[test]
     fn hook_headers_are_blamed_only_for_401_and_403() {
         let denied = Some(AuthFailure::HookHeaders);
         for (code, expected) in [(401, denied), (403, denied), (404, None), (500, None)] {
