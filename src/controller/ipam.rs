@@ -10,4 +10,4 @@ pub mod usage;
 pub(crate) use {allocator::Allocator, dhcp::DhcpLeaser};
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

@@ -36,14 +36,14 @@ const NODES: [&str; 2] = ["10.0.0.201", "10.0.0.202"];
 
 /// A request for one Service, or for the list of all.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Request<'a> {
+pub(crate) enum Request<'a> {
     List,
     Read(&'a str),
     /// The Service or its status is replaced.
     Write(&'a str),
 }
 
-enum Response {
+pub(crate) enum Response {
     Normal,
     Failure(u16),
     /// The request takes effect, but is not answered.
@@ -53,23 +53,26 @@ enum Response {
 /// Decides how a request is answered, and may change the stored Services first.
 type Faults = Box<dyn FnMut(Request<'_>, &mut Services) -> Response + Send>;
 /// By name.
-type Services = BTreeMap<String, Value>;
+pub(crate) type Services = BTreeMap<String, Value>;
 
+/// Each change of a Service gives it a new `resourceVersion`.
 #[derive(Clone)]
-struct Api {
+pub(crate) struct Api {
     services: publish::Sender<Services>,
     /// The Lease of the allocator.
     lease: publish::Sender<Value>,
     faults: Arc<Mutex<Faults>>,
 }
 
-fn failure(code: u16) -> (u16, Value) {
+pub(crate) fn failure(code: u16) -> (u16, Value) {
     let reason = if code == 404 { "NotFound" } else { "Test" };
     (code, json!({"kind": "Status", "status": "Failure", "code": code, "reason": reason, "message": "refused"}))
 }
 
 /// A server that answers by the method, the URI and the body of a request, or else never.
-fn server(respond: impl Fn(&str, &http::Uri, Value) -> Option<(u16, Value)> + Clone + Send + 'static) -> Endpoints {
+pub(crate) fn server(
+    respond: impl Fn(&str, &http::Uri, Value) -> Option<(u16, Value)> + Clone + Send + 'static,
+) -> Endpoints {
     let service = tower::service_fn(move |request: http::Request<Body>| {
         let respond = respond.clone();
         async move {
@@ -89,7 +92,7 @@ fn server(respond: impl Fn(&str, &http::Uri, Value) -> Option<(u16, Value)> + Cl
 }
 
 impl Api {
-    fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self {
             services: publish::Sender::default(),
             lease: publish::Sender::new(json!({"metadata": {}, "spec": {"leaseTransitions": 0}})),
@@ -97,11 +100,11 @@ impl Api {
         }
     }
 
-    fn set_faults(&self, faults: impl FnMut(Request<'_>, &mut Services) -> Response + Send + 'static) {
+    pub(crate) fn set_faults(&self, faults: impl FnMut(Request<'_>, &mut Services) -> Response + Send + 'static) {
         *self.faults.lock().unwrap() = Box::new(faults);
     }
 
-    fn endpoints(&self) -> Endpoints {
+    pub(crate) fn endpoints(&self) -> Endpoints {
         let api = self.clone();
         server(move |method, uri, body| api.respond(method, uri.path(), body))
     }
@@ -117,27 +120,62 @@ impl Api {
             ("PUT", Some(name)) => Request::Write(name),
             _ => panic!("unexpected request: {method} {path}"),
         };
-        let mut services = Services::clone(&self.services.get());
-        let fault = self.faults.lock().unwrap()(request, &mut services);
+        let fault = self.change(|services| self.faults.lock().unwrap()(request, services));
+        let services = self.services.get();
         let response = match (&fault, request) {
             (Response::Failure(code), _) => failure(*code),
             (_, Request::List) => (200, json!({"metadata": {}, "items": Vec::from_iter(services.values())})),
             (_, Request::Read(name)) => services.get(name).map_or(failure(404), |service| (200, service.clone())),
             (_, Request::Write(name)) => {
-                // Both parts include the metadata.
-                let part = if path.ends_with("/status") { "status" } else { "spec" };
-                let stored = services.get_mut(name).unwrap();
-                stored["metadata"] = sent["metadata"].clone();
-                stored[part] = sent[part].clone();
-                (200, stored.clone())
+                self.replace(name, if path.ends_with("/status") { "status" } else { "spec" }, &sent)
             }
         };
-        self.services.send(services);
         if matches!(fault, Response::Lost) { None } else { Some(response) }
     }
 
+    /// Replaces the metadata and one other `part`. As in Kubernetes, a write without a version is unconditional.
+    fn replace(&self, name: &str, part: &str, sent: &Value) -> (u16, Value) {
+        let stored_version = self.service(name)["metadata"]["resourceVersion"].take();
+        let sent_version = &sent["metadata"]["resourceVersion"];
+        if !sent_version.is_null() && *sent_version != stored_version {
+            return failure(409);
+        }
+
+        self.edit(name, |stored| {
+            stored["metadata"] = sent["metadata"].clone();
+            stored[part] = sent[part].clone();
+        });
+        (200, self.service(name))
+    }
+
+    fn change<T>(&self, change: impl FnOnce(&mut Services) -> T) -> T {
+        let before = self.services.get();
+        let mut services = Services::clone(&before);
+        let result = change(&mut services);
+
+        for (name, service) in &mut services {
+            let earlier = before.get(name).unwrap_or(&Value::Null);
+            if service != earlier {
+                let version: u64 = earlier["metadata"]["resourceVersion"].as_str().unwrap_or("0").parse().unwrap();
+                service["metadata"]["resourceVersion"] = json!((version + 1).to_string());
+            }
+        }
+        self.services.send(services);
+        result
+    }
+
+    /// Lets another client edit a Service just before each write to it.
+    pub(crate) fn edit_before_writes(&self, edit: fn(&mut Value)) {
+        self.set_faults(move |request, services| {
+            if let Request::Write(name) = request {
+                edit(services.get_mut(name).unwrap());
+            }
+            Response::Normal
+        });
+    }
+
     /// Creates a Service of type LoadBalancer. The lowest `second` is the oldest.
-    fn create(&self, name: &str, second: u8, annotations: &Value) {
+    pub(crate) fn create(&self, name: &str, second: u8, annotations: &Value) {
         let created = format!("2026-01-01T00:00:{second:02}Z");
         let service = json!({
             "apiVersion": "v1", "kind": "Service",
@@ -147,14 +185,14 @@ impl Api {
             "spec": {"type": "LoadBalancer", "ipFamilies": ["IPv4"], "ports": [{"protocol": "TCP", "port": 80}]},
             "status": {},
         });
-        self.services.update(|services| drop(services.insert(name.to_owned(), service)));
+        self.change(|services| services.insert(name.to_owned(), service));
     }
 
-    fn edit(&self, name: &str, edit: impl FnOnce(&mut Value)) {
-        self.services.update(|services| edit(services.get_mut(name).unwrap()));
+    pub(crate) fn edit(&self, name: &str, edit: impl FnOnce(&mut Value)) {
+        self.change(|services| edit(services.get_mut(name).unwrap()));
     }
 
-    fn service(&self, name: &str) -> Value {
+    pub(crate) fn service(&self, name: &str) -> Value {
         self.services.get()[name].clone()
     }
 
@@ -171,7 +209,7 @@ impl Api {
     }
 
     /// The result of reconciling the stored Services.
-    fn desired(&self, pools: &Pools) -> DesiredServices {
+    pub(crate) fn desired(&self, pools: &Pools) -> DesiredServices {
         let mut cache = ServiceCache::empty(config(pools));
         if matches!(pools, Pools::Objects(_)) {
             cache.use_pool_objects();
@@ -198,6 +236,10 @@ fn config(pools: &Pools) -> ServicesConfig {
 
 fn pool_name() -> PoolName {
     PoolName { namespace: "kube-system".to_owned(), name: "kubevip".to_owned() }
+}
+
+pub(crate) fn config_map() -> Pools {
+    Pools::ConfigMap(Arc::new(range("10.0.0.1-10.0.0.9")))
 }
 
 fn range(text: &str) -> Pool {

@@ -255,3 +255,51 @@ fn api_of(kind: Kind) -> fn(Client, &str) -> Api<Object> {
         Pool L2Advertisement BgpAdvertisement Peer BfdProfile Community L2Status BgpStatus Secret Namespace Definition
     )
 }
+
+#[cfg(test)]
+mod tests {
+    use futures::future::join_all;
+    use serde_json::json;
+
+    use super::*;
+    use crate::ipam::tests::{failure, server};
+    use vipcast_host::namespace::expect;
+
+    /// Starts the watch in a cluster without objects, where the list of `resource` fails with this status.
+    fn start_with(tasks: &mut Tasks, (resource, code): (&'static str, u16)) -> publish::Receiver<Option<Arc<Model>>> {
+        let api = server(move |_, uri, _| match uri.query() {
+            Some(query) if query.contains("watch=true") => None,
+            _ if uri.path().ends_with(resource) => Some(failure(code)),
+            _ => Some((200, json!({"metadata": {"resourceVersion": "1"}, "items": []}))),
+        });
+        let (nodes, node_watch) = NodeWatch::new("n1".to_owned());
+        tasks.spawn("Node watch", node_watch);
+        let inputs = Inputs {
+            namespace: "lb".to_owned(),
+            honors_exclude_label: true,
+            api,
+            nodes,
+            notices: mpsc::channel(1).0,
+            peers: publish::Sender::default(),
+            peer_problems: publish::constant(PeerProblems::default()),
+            findings: publish::Sender::default(),
+        };
+        start(tasks, inputs)
+    }
+
+    /// A model without the objects that cannot be listed would withdraw their addresses.
+    #[tokio::test]
+    async fn there_is_no_model_while_a_kind_may_have_unknown_objects() {
+        let mut tasks = Tasks::default();
+        let unknown = [("/ipaddresspools", 403), ("/bgppeers", 500), ("/secrets", 500)];
+        let unknown = unknown.map(|fault| start_with(&mut tasks, fault));
+
+        // These start later, so the others have had as much time.
+        let harmless = [("/bfdprofiles", 404), ("/secrets", 403), ("/namespaces", 403)];
+        let mut harmless = harmless.map(|fault| start_with(&mut tasks, fault));
+        let models =
+            expect("the models", join_all(harmless.iter_mut().map(|model| model.wait_for(Option::is_some)))).await;
+        assert!(models.iter().all(Result::is_ok));
+        assert_eq!(unknown.map(|model| model.get().is_some()), [false; 3]);
+    }
+}

@@ -83,3 +83,44 @@ fn owner_reference(kind: &str, name: &str, uid: &str) -> OwnerReference {
         ..OwnerReference::default()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt as _;
+
+    use super::*;
+    use crate::reconcile::tests::{host, name, object, services};
+    use vipcast_base::inventory::NodeInfo;
+    use vipcast_base::vip::Nodes;
+    use vipcast_settings::Election;
+
+    /// The garbage collector deletes a Lease with its owner, so one that others need must have none.
+    #[test]
+    fn only_the_leases_of_this_node_and_of_a_single_service_have_an_owner() {
+        let objects = [object("web", 1, 1, 80, "Cluster"), object("ssh", 2, 2, 22, "Cluster")];
+        let mut desired = services(Election::Each, &objects, &[]).reconcile(&host()).desired;
+        for (service, lease) in [("web", dedicated_lease(&name("web"))), ("ssh", name("shared"))] {
+            Arc::make_mut(desired.verdicts.get_mut(&name(service)).unwrap()).nodes = Nodes::Holder(lease);
+        }
+        let desired = publish::Sender::new(desired);
+        let mut inventory = Inventory::default();
+        for node in ["other", "node-1"] {
+            inventory.insert(node.to_owned(), NodeInfo { uid: format!("uid-{node}"), ..NodeInfo::default() });
+        }
+        let inventory = publish::constant(Some(Arc::new(inventory)));
+
+        let config = vipcast_settings::testing::config(&[("leaderElection", "true"), ("namespace", "a")], &[]);
+        let owners = publish::Sender::default();
+        let mut task = Box::pin(follow(&config, vec![name("member")], inventory, desired.subscribe(), owners.clone()));
+        let mut step = || {
+            assert_eq!(task.as_mut().now_or_never(), None);
+            Vec::from_iter(owners.get().iter().map(|(lease, owner)| format!("{lease}: {} {}", owner.kind, owner.uid)))
+        };
+        let candidate = format!("a/{}: Node uid-node-1", candidate_lease("plndr-cp-lock", "node-1"));
+        let expected = ["a/kubevip-web: Service web", "a/member: Node uid-node-1", &candidate];
+        assert_eq!(step(), expected);
+
+        desired.send(DesiredServices::default());
+        assert_eq!(step(), expected[1..]);
+    }
+}

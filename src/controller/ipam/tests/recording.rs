@@ -9,10 +9,6 @@ use crate::pools::model::Model;
 use crate::pools::model::tests::pool;
 use vipcast_base::annotations::{ADDRESSES, ALLOCATED, ALLOCATED_FROM, INTERFACE, PINNED, VIP_HOST};
 
-fn config_map() -> Pools {
-    Pools::ConfigMap(Arc::new(range("10.0.0.1-10.0.0.9")))
-}
-
 fn objects() -> Pools {
     Pools::Objects(Arc::new(Model { pools: vec![pool("lan", &["10.0.0.1-10.0.0.9"])], ..Model::default() }))
 }
@@ -103,5 +99,16 @@ async fn a_service_that_has_changed_or_has_its_own_address_is_left_alone() {
             Response::Normal
         });
         assert_eq!(write(&api, pools, "10.0.0.1", edit).await, WriteOutcome::ServiceChanged, "case {index}");
+    }
+}
+
+#[tokio::test]
+async fn an_allocation_overwrites_no_edit_between_its_read_and_its_write() {
+    for pools in [config_map(), objects()] {
+        let api = api(&json!({}));
+        api.edit_before_writes(|web| web["metadata"]["annotations"][ADDRESSES] = json!("10.0.0.7"));
+        assert_eq!(write(&api, pools, "10.0.0.1", |_| ()).await, WriteOutcome::ServiceChanged);
+        let web = api.service("web");
+        assert_eq!((&web["metadata"]["annotations"], &web["status"]), (&json!({ADDRESSES: "10.0.0.7"}), &json!({})));
     }
 }
