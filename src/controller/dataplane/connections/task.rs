@@ -145,26 +145,7 @@ pub(super) fn spawn(tasks: &mut Tasks, mut inputs: Inputs, moves: Receiver<Moves
                 return std::future::pending().await;
             }
         }
-        let task = Task {
-            ledger: Ledger::new(inputs.node.as_str().into(), &records::stored(&records.get(), &inputs.lease)),
-            sessions: Sessions::NoneYet,
-            kernel: Kernel::new(inputs.config.port, has_tunnel),
-            tunnel_guard: Keeper::start(&inputs.findings),
-            findings: Publisher::new(&inputs.findings),
-            inputs,
-            moves,
-            applied,
-            records,
-            record,
-            services: Arc::default(),
-            ecmp_services: BTreeSet::new(),
-            by_address: BTreeSet::new(),
-            count: None,
-            next_count: now(),
-            count_error: None,
-            is_exiting: false,
-        };
-        task.run().await
+        Task::new(inputs, moves, applied, records, record, has_tunnel).run().await
     });
 }
 
@@ -221,6 +202,36 @@ fn wall_now() -> WallTime {
 }
 
 impl Task {
+    /// `has_tunnel` is set if an earlier process has left one.
+    fn new(
+        inputs: Inputs,
+        moves: Receiver<Moves>,
+        applied: Sender<u64>,
+        records: Receiver<Records>,
+        record: Sender<Option<Desired>>,
+        has_tunnel: bool,
+    ) -> Self {
+        Self {
+            ledger: Ledger::new(inputs.node.as_str().into(), &records::stored(&records.get(), &inputs.lease)),
+            sessions: Sessions::NoneYet,
+            kernel: Kernel::new(inputs.config.port, has_tunnel),
+            tunnel_guard: Keeper::start(&inputs.findings),
+            findings: Publisher::new(&inputs.findings),
+            inputs,
+            moves,
+            applied,
+            records,
+            record,
+            services: Arc::default(),
+            ecmp_services: BTreeSet::new(),
+            by_address: BTreeSet::new(),
+            count: None,
+            next_count: now(),
+            count_error: None,
+            is_exiting: false,
+        }
+    }
+
     async fn run(mut self) -> io::Result<()> {
         let mut timer = Timer::new()?;
         self.read_records();
