@@ -7,3 +7,6 @@ pub(super) mod firewall;
 pub(super) mod flush;
 pub(super) mod locator;
 pub(super) mod vlan;
+
+#[cfg(test)]
+mod tests;

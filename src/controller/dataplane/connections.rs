@@ -190,8 +190,11 @@ impl Handle {
 
 #[cfg(test)]
 mod tests {
+    use futures::future::poll_immediate;
+
     use super::*;
     use vipcast_base::vip::FenceAttributes;
+    use vipcast_host::namespace::expect;
     use vipcast_ownership_core::placement::plan::Phase;
 
     #[test]
@@ -209,5 +212,54 @@ mod tests {
         };
         assert_eq!([&[][..], &[Drained], &[Leaving], &[Excluded]].map(has_fault), [false; 4]);
         assert_eq!([&[NoProxy][..], &[NotReady], &[Disconnected], &[Drained, NotReady]].map(has_fault), [true; 4]);
+    }
+
+    /// A handle on n1, and the channel on which the task confirms its rules.
+    fn handle() -> (Handle, publish::Sender<u64>) {
+        let (applied_tx, applied) = publish::channel(0);
+        let moves = publish::Sender::default();
+        (Handle { node: "n1".to_owned(), moves, applied, deadline: None, has_seen_services: false }, applied_tx)
+    }
+
+    fn plan(owner: &str, phase: Phase) -> Plan {
+        let entry =
+            Entry { owner: owner.into(), term: 1, fence: FenceAttributes::default(), needs_probe: false, phase };
+        Plan { entries: [([192, 0, 2, 200].into(), entry)].into(), ..Plan::default() }
+    }
+
+    #[tokio::test]
+    async fn placement_waits_for_the_rules_only_when_a_move_from_or_to_this_node_begins() {
+        let offer = |from, to: &str| plan(from, Phase::Offered { since: 1, to: to.into() });
+        let steps = [
+            (plan("n1", Phase::Settled), false),
+            (offer("n1", "n2"), true),
+            (plan("n2", Phase::Moving { since: 2, from: "n1".into() }), false),
+            (offer("n2", "n3"), false),
+            (offer("n3", "n1"), true),
+        ];
+        let (mut handle, applied) = handle();
+        for (step, (plan, waits)) in steps.into_iter().enumerate() {
+            handle.follow(Some(&plan), None);
+            assert_eq!((handle.is_waiting(), &handle.moves.get().entries), (waits, &plan.entries), "step {step}");
+            if waits {
+                handle.deadline = Some(now() + Duration::from_secs(3600));
+                assert_eq!(poll_immediate(handle.wait()).await, None);
+                applied.send(handle.moves.get().serial);
+                assert_eq!(poll_immediate(handle.wait()).await, Some(()));
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn the_exit_waits_once_and_ends_even_if_the_task_does_not_answer() {
+        let (mut handle, _applied) = handle();
+        handle.stop();
+        assert!(!handle.is_waiting());
+        handle.exit();
+        assert!(handle.is_waiting());
+        expect("the timeout", handle.wait()).await;
+        handle.stop();
+        handle.exit();
+        assert!(handle.moves.get().is_exiting() && !handle.is_waiting());
     }
 }

@@ -248,3 +248,22 @@ fn log_state(EgressState { service, address, owner, treatment, pods }: &EgressSt
         "egress rules updated"
     );
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_plan_with_a_tunnel_is_refreshed_and_no_change_postpones_that() {
+        let tunnel = Plan { tunnel_port: Some(7480), ..Plan::default() };
+        assert_eq!(tunnel_refresh_delay(&tunnel, false), Some(SETTLE_DELAY));
+        assert_eq!(tunnel_refresh_delay(&tunnel, true), Some(REFRESH_INTERVAL));
+        assert_eq!(tunnel_refresh_delay(&Plan::default(), true), None);
+
+        let hour = Duration::from_secs(3600);
+        let outstanding = now() + hour;
+        assert_eq!(next_refresh(Some(hour * 2), Some(outstanding)), Some(outstanding));
+        assert!(next_refresh(Some(hour / 2), Some(outstanding)).unwrap() < outstanding);
+        assert_eq!(next_refresh(None, Some(now())), None);
+    }
+}

@@ -141,3 +141,6 @@ impl Drop for Filter {
 fn has_ipvs(links: &Links) -> bool {
     links.values().any(Link::is_for_ipvs)
 }
+
+#[cfg(test)]
+mod tests;

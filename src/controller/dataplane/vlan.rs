@@ -75,3 +75,25 @@ fn find_interfaces(needs: &Needs, links: &Links) -> VlanInterfaces {
     }
     VlanInterfaces { desired, present }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::reconcile::tests::name;
+    use crate::request::needs::ServiceRef;
+    use crate::request::vlan::Vlan as Request;
+    use vipcast_host::net::Link;
+
+    #[test]
+    fn a_vlan_is_kept_on_every_node_that_has_its_parent() {
+        let need = |(parent, tag): (&str, u16)| VlanNeed {
+            vlan: Request { parent: parent.to_owned(), tag },
+            service: ServiceRef { name: name("web"), uid: String::new() },
+        };
+        let needs = Needs { vlans: [("eth1", 10), ("eth1", 20), ("eth9", 30)].map(need).into(), ..Needs::default() };
+        let links = (2..).zip(["eth0", "eth1", "eth1.20"].map(|name| Link::new(name, true, &[]))).collect();
+        let VlanInterfaces { desired, present } = find_interfaces(&needs, &links);
+        assert_eq!(desired, [10, 20].map(|tag| (format!("eth1.{tag}"), Vlan { parent: 3, tag })).into());
+        assert_eq!(present, ["eth1.20"]);
+    }
+}

@@ -198,3 +198,43 @@ fn delete_request(entry: &[u8]) -> Option<NetfilterMessage> {
     let family = NetfilterProtoFamily::from(*entry.first()?);
     Some(message(family, ConntrackMessage::Delete(key)))
 }
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+    use std::io::Read as _;
+    use std::net::{Shutdown, TcpListener, TcpStream};
+
+    use super::*;
+    use crate::namespace::{isolate, run, until};
+
+    #[tokio::test]
+    #[ignore = "needs root"]
+    async fn a_connection_is_open_until_both_sides_have_closed_and_only_then_is_deleted_as_closed() {
+        isolate();
+        run(
+            "nft",
+            "add table ip t ; add chain ip t c { type filter hook output priority 0 ; } ; add rule ip t c ct state new",
+        );
+        // The connection to 127.0.0.N has been closed by N - 1 of its sides.
+        let addresses = [1, 2, 3].map(|last| IpAddr::from([127, 0, 0, last]));
+        let mut connections = Vec::new();
+        for (closed_sides, address) in addresses.into_iter().enumerate() {
+            let listener = TcpListener::bind((address, 80)).unwrap();
+            let sides = [TcpStream::connect((address, 80)).unwrap(), listener.accept().unwrap().0];
+            for side in 0..closed_sides {
+                sides[side].shutdown(Shutdown::Write).unwrap();
+                assert_eq!((&sides[1 - side]).read(&mut [0]).unwrap(), 0);
+            }
+            connections.push(sides);
+        }
+        let open = || BTreeSet::from_iter(open_connections(|_| true).unwrap());
+        assert_eq!(open(), [addresses[0], addresses[1]].into());
+        assert_eq!(open_connections(|flow| flow.destination.ip() == addresses[1]).unwrap(), [addresses[1]]);
+
+        assert_eq!(delete_closed(|flow| flow.destination.ip() != addresses[2]).unwrap(), 0);
+        until("the last ACK", || delete_closed(|_| true).unwrap() == 1).await;
+        assert_eq!(delete(|flow| flow.destination.ip() == addresses[0]).unwrap(), 1);
+        assert_eq!(open(), [addresses[1]].into());
+    }
+}

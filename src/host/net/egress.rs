@@ -248,3 +248,6 @@ impl Drop for Egress {
 fn nftables_error(source: io::Error) -> StepError {
     StepError::of("install the nftables rules for egress", NFTABLES)(source)
 }
+
+#[cfg(test)]
+mod tests;

@@ -92,3 +92,31 @@ fn vlan_error(verb: &str, name: &str, error: io::Error) -> (String, StepError) {
     let step = format!("{verb} the VLAN interface {name}");
     (name.to_owned(), StepError::of(step, REQUIRES)(error))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::namespace::{ip, isolate};
+
+    /// Bridges stand in for the VLANs, because a kernel may lack the module.
+    #[test]
+    #[ignore = "needs root"]
+    fn only_the_unrequested_interfaces_of_this_instance_are_removed() {
+        isolate();
+        let group = |instance| match mark_of(instance) {
+            LinkAttribute::Group(group) => group,
+            other => panic!("{other:?}"),
+        };
+        let links = [("requested", group(1)), ("obsolete", group(1)), ("neighbor", group(2)), ("manual", 0)];
+        for (name, group) in links {
+            let mut link = link_lookup(name);
+            let kind = LinkAttribute::LinkInfo(vec![LinkInfo::Kind(InfoKind::Bridge)]);
+            link.attributes.extend([LinkAttribute::Group(group), kind]);
+            Socket::open(NETLINK_ROUTE).unwrap().create(NewLink(link)).unwrap();
+        }
+
+        let errors = synchronize(1, &[("requested".to_owned(), Vlan { parent: 1, tag: 10 })].into());
+        assert!(errors.is_empty(), "{errors:?}");
+        assert_eq!(links.map(|(name, _)| ip("link").contains(name)), [true, false, true, true]);
+    }
+}

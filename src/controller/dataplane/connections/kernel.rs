@@ -217,3 +217,74 @@ fn replace(relay: Option<Relay>, port: u16, plan: &Plan) -> Result<Option<Relay>
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::dataplane::tests::{ip, isolated};
+    use vipcast_host::namespace::{pause_programs, run};
+    use vipcast_host::net::relay::NAME;
+
+    const PORT: u16 = 7481;
+
+    fn routing(peers: &[Hop]) -> Routing {
+        let received = [SocketAddr::new(ip(80), 80)].into();
+        let plan =
+            Plan { received, peers: peers.iter().copied().collect(), nodes: [ip(1), ip(2)].into(), ..Plan::default() };
+        Routing { plan, ..Routing::default() }
+    }
+
+    fn has_tunnel() -> bool {
+        run("ip", "link").contains(NAME)
+    }
+
+    #[test]
+    #[ignore = "needs root"]
+    fn the_tunnel_outlasts_the_process_only_with_a_retention_and_until_the_next_needs_none() {
+        for retention in [None, Some(Duration::from_secs(3600))] {
+            isolated(async {
+                let mut kernel = Kernel::new(PORT, false);
+                kernel.apply(&routing(&[]), retention).await.unwrap();
+                assert!(has_tunnel() && !kernel.has_failed(), "{:?}", kernel.error());
+                let no_programs = pause_programs();
+                drop((kernel, no_programs));
+                let has_tables = || run("nft", "list tables").contains(NAME);
+                assert_eq!([has_tunnel(), has_tables()], [retention.is_some(); 2]);
+
+                Kernel::new(PORT, has_tunnel()).apply(&Routing::default(), None).await.unwrap();
+                assert_eq!([has_tunnel(), has_tables()], [false; 2]);
+            });
+        }
+    }
+
+    #[test]
+    #[ignore = "needs root"]
+    fn rules_that_the_kernel_refuses_leave_nothing_behind() {
+        isolated(async {
+            let _occupant = std::net::UdpSocket::bind(("0.0.0.0", PORT)).unwrap();
+            let mut kernel = Kernel::new(PORT, false);
+            kernel.apply(&routing(&[]), Some(Duration::from_secs(3600))).await.unwrap();
+            assert!(kernel.has_failed() && kernel.error().is_some() && !has_tunnel());
+        });
+    }
+
+    #[test]
+    #[ignore = "needs root"]
+    fn a_new_carrier_is_gone_after_seven_probes_without_a_reply() {
+        isolated(async {
+            run("ip", "link add eth0 up type bridge");
+            run("ip", "address add 10.0.0.1/24 dev eth0");
+            let hop = Hop { from: ip(1), to: ip(2) };
+            let mut kernel = Kernel::new(PORT, false);
+            for _ in 0..7 {
+                kernel.apply(&routing(&[hop]), None).await.unwrap();
+                assert_eq!(kernel.silent(), BTreeSet::new());
+                kernel.probe();
+            }
+            assert_eq!(kernel.silent(), [hop].into());
+
+            kernel.apply(&routing(&[]), None).await.unwrap();
+            assert_eq!(kernel.silent(), BTreeSet::new());
+        });
+    }
+}

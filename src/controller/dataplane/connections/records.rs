@@ -118,3 +118,51 @@ pub(super) async fn publish(
 
 #[cfg(test)]
 mod stored_tests;
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use vipcast_host::namespace::expect;
+    use vipcast_integrations::kube::mock::{Etcd, ServerMode};
+    use vipcast_ownership::election::store::kubernetes::KubernetesStore;
+
+    /// The last byte of each address, and the end of its period.
+    fn desired(periods: &[(u8, u64)], is_urgent: bool) -> Desired {
+        let period = |until| serde_json::from_value(json!({"since": 0, "until": until})).unwrap();
+        let addresses = periods.iter().map(|&(last, until)| ([10, 0, 0, last].into(), period(until))).collect();
+        Desired { record: Record { node: "n1".to_owned(), addresses }, is_urgent }
+    }
+
+    #[test]
+    fn only_a_write_that_removes_some_of_the_addresses_can_wait() {
+        let stored = desired(&[(1, 10), (2, 10)], false).record.addresses;
+        for (wanted, can_wait) in [
+            (desired(&[(1, 10)], false), true),
+            (desired(&[(1, 10)], true), false),
+            (desired(&[(1, 20)], false), false),
+            (desired(&[(1, 10), (3, 10)], false), false),
+            (desired(&[], false), false),
+        ] {
+            assert_eq!(wanted.can_wait(&stored), can_wait, "{wanted:?}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_record_reaches_the_watches_and_is_written_again_after_its_deletion() {
+        let etcd = Etcd::empty();
+        let api = Endpoints::fixed(vec![etcd.serve(publish::constant(ServerMode::Serves)).await]);
+        let name = ObjectName::new("kube-system", "record.n1");
+        let (output, mut records) = publish::channel(None);
+        tokio::spawn(watch(api.clone(), "kube-system".to_owned(), output));
+        let wanted = desired(&[(1, 10)], false);
+        let addresses = wanted.record.addresses.clone();
+        let store = KubernetesStore::background_session(api, "test");
+        tokio::spawn(publish(store, name.clone(), publish::constant(Some(wanted)), records.clone()));
+        expect("the record", records.wait_for(|records| stored(records, &name) == addresses)).await.unwrap();
+
+        etcd.delete_named("record.n1");
+        expect("the second write", etcd.until("record.n1", |_| true)).await;
+    }
+}

@@ -530,3 +530,6 @@ impl Task {
         self.findings.set(findings);
     }
 }
+
+#[cfg(test)]
+mod tests;

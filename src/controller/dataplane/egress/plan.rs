@@ -448,4 +448,49 @@ mod tests {
         ];
         assert_eq!(outcome.problems.iter().map(|problem| problem.text.to_string()).collect::<Vec<_>>(), expected);
     }
+
+    fn networks(texts: &[&str]) -> BTreeSet<IpNetwork> {
+        texts.iter().map(|text| text.parse().unwrap()).collect()
+    }
+
+    #[test]
+    fn nodes_the_control_plane_and_the_clusters_networks_are_exempt() {
+        let [pod_networks, service_networks] =
+            ["10.245.0.0/16", "10.96.0.0/12"].map(|text| vec![text.parse().unwrap()]);
+        let config = EgressConfig { pod_networks, service_networks, ..EgressConfig::default() };
+        let cluster = Cluster {
+            own_addresses: [ip("10.0.0.1"), ip("192.168.0.1")].into(),
+            control_plane: [ip("10.0.0.40")].into(),
+            has_ipvs: true,
+            ..cluster(&config, &[])
+        };
+        let plan = cluster.plan(&[assignment("web", OWNER_ONLY, &PODS)], &[(ip(VIP), Location::Here)].into()).plan;
+
+        let hosts = ["10.0.0.1", "10.0.0.2", "10.0.0.40", "192.168.0.1", "203.0.113.1", "fd00::2", "fd00::3"];
+        let unrouted = ["169.254.0.0/16", "224.0.0.0/4", "255.255.255.255", "fe80::/10", "ff00::/8"];
+        assert_eq!(plan.exempt, &networks(&hosts) | &networks(&unrouted));
+        assert_eq!(plan.cluster, networks(&["10.244.1.0/24", "10.245.0.0/16", "10.96.0.0/12"]));
+        assert!(plan.has_ipvs);
+    }
+
+    #[test]
+    fn a_policy_has_the_limits_of_its_service_and_the_node_can_exclude_the_cluster() {
+        let request = EgressRequest {
+            allowed: networks(&["198.51.100.0/24"]),
+            denied: networks(&["198.51.100.7"]),
+            ports: [(6, 443)].into(),
+            includes_cluster: true,
+            ..EgressRequest::default()
+        };
+        let web = [Assignment { request: Arc::new(request.clone()), ..assignment("web", OWNER_ONLY, &PODS) }];
+        for always_excludes_cluster in [false, true] {
+            let config = EgressConfig { always_excludes_cluster, ..EgressConfig::default() };
+            let policy = cluster(&config, &[]).plan(&web, &[(ip(VIP), Location::Here)].into()).plan.policies.remove(0);
+            assert_eq!(
+                (&policy.allowed, &policy.denied, &policy.ports),
+                (&request.allowed, &request.denied, &request.ports)
+            );
+            assert_eq!(policy.includes_cluster, !always_excludes_cluster);
+        }
+    }
 }
