@@ -25,6 +25,7 @@ use vipcast_base::call::CallError;
 use vipcast_base::findings::Findings;
 use vipcast_base::labels::Labels;
 use vipcast_base::peer::{DeclaredPeer, PeerProblems};
+use vipcast_base::time::Instant;
 use vipcast_integrations::kube::events::{Notice, Subject};
 use vipcast_integrations::kube::follow::ListError;
 use vipcast_integrations::kube::nodes::{Lookup, NodeWatch};
@@ -38,6 +39,8 @@ use vipcast_runtime::tasks::Tasks;
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// The most updates that one translation covers.
 const MAX_BATCH: usize = 256;
+/// How long an unknown name may last without an Event. A file can list an advertisement before its peer.
+const UNKNOWN_NAME_GRACE: Duration = Duration::from_secs(3);
 /// Leaves out Helm's release records, which are large.
 const NOT_HELM: &str = "owner!=helm";
 
@@ -74,6 +77,7 @@ pub(crate) fn start(tasks: &mut Tasks, inputs: Inputs) -> publish::Receiver<Opti
         translator: Translator::default(),
         unlisted_kinds: Kind::CONFIGURATION.into_iter().chain([Kind::Secret, Kind::Namespace]).collect(),
         reported_problems: BTreeSet::new(),
+        deferred_problems: BTreeMap::new(),
     };
     tasks.spawn("MetalLB object watch", watch.run());
     receiver
@@ -91,6 +95,8 @@ struct ObjectWatch {
     unlisted_kinds: BTreeSet<Kind>,
     /// The problems of the last translation.
     reported_problems: BTreeSet<Problem>,
+    /// Those of them whose Event is still to come, with its time.
+    deferred_problems: BTreeMap<Problem, Instant>,
     object_findings: Publisher,
     peer_findings: Publisher,
 }
@@ -106,6 +112,7 @@ impl ObjectWatch {
         let mut labels: Option<Labels> = None;
         loop {
             let expiry = self.store.next_expiry();
+            let next_event = self.deferred_problems.values().copied().min();
             let has_new_input = tokio::select! {
                 Some(batch) = updates.next() => self.apply(batch).await,
                 Ok(()) = inventory.changed() => true,
@@ -115,6 +122,10 @@ impl ObjectWatch {
                     continue;
                 }
                 () = sleep_until(expiry.unwrap_or_else(now)), if expiry.is_some() => true,
+                () = sleep_until(next_event.unwrap_or_else(now)), if next_event.is_some() => {
+                    self.report_due_problems();
+                    continue;
+                }
             };
             let has_dropped_orphans = self.store.expire(now());
 
@@ -202,14 +213,31 @@ impl ObjectWatch {
     /// Translates the objects, reports the new problems, and publishes the peers and the model.
     fn publish(&mut self, nodes: &NodeView<'_>) {
         let translation = self.translator.translate(&self.store, nodes);
+        self.deferred_problems.retain(|problem, _| translation.problems.contains(problem));
         for problem in translation.problems.difference(&self.reported_problems) {
-            let notice = self.record_event(problem);
-            tracing::warn!(kind = problem.kind.name(), event = "metallb_object_warning", "{notice}");
+            if problem.effect == Effect::UnknownName {
+                self.deferred_problems.insert(problem.clone(), now() + UNKNOWN_NAME_GRACE);
+            } else {
+                self.report(problem);
+            }
         }
         self.object_findings.set(translation.findings(&self.inputs.namespace).into_iter().collect());
         self.reported_problems = translation.problems;
         self.inputs.peers.send(translation.peers);
         self.model.set(Some(Arc::new(translation.model)));
+    }
+
+    fn report_due_problems(&mut self) {
+        let at = now();
+        let due = Vec::from_iter(self.deferred_problems.extract_if(.., |_, due_at| *due_at <= at));
+        for (problem, _) in due {
+            self.report(&problem);
+        }
+    }
+
+    fn report(&self, problem: &Problem) {
+        let notice = self.record_event(problem);
+        tracing::warn!(kind = problem.kind.name(), event = "metallb_object_warning", "{notice}");
     }
 
     /// Records Events for the speaker's problems, which it has logged itself.
