@@ -188,6 +188,7 @@ run_lint() {
     export CARGO_TARGET_DIR=$target
     check_formatting
     quiet "clippy" check_lints
+    quiet "the program without its test features" check_shipped_features
     quiet "shellcheck" shellcheck --severity=warning --external-sources --check-sourced \
         gobgp-testbed/{run,debian/*,src/parts/*.sh} .ci/run docs/examples/{*.sh,vipcast-check}
     quiet "gofmt and go vet" check_go "$@"
@@ -224,6 +225,11 @@ check_formatting() {
 
 check_lints() {
     "$cargo" clippy --locked "${everything[@]}" --all-targets -- -D warnings
+}
+
+# Every other build of the gate enables the helpers for tests, which the shipped program must not need.
+check_shipped_features() {
+    "$cargo" clippy --locked --package vipcast --bin vipcast -- -D warnings
 }
 
 # check_go [--all]: vetting a program compiles its dependencies, so the gate vets only the one that it builds.

@@ -68,7 +68,6 @@ impl<K: Ord + Clone, V: Clone> Map<K, V> {
     }
 
     /// Removes the entries that `keep` rejects. Visits every entry.
-    #[cfg(any(test, feature = "testing"))]
     pub fn retain(&mut self, mut keep: impl FnMut(&K, &V) -> bool) {
         let before = self.0.clone();
         for (key, value) in &before {

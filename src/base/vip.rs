@@ -28,9 +28,7 @@ pub use deadline::{Deadline, Deadlines, GrantKey};
 #[cfg(any(test, feature = "testing"))]
 pub use desired::desired_of;
 pub use desired::{Announcement, DesiredVip, VipSet};
-#[cfg(any(test, feature = "testing"))]
-pub use facts::by_address;
-pub use facts::{Facts, ServiceClaims};
+pub use facts::{Facts, ServiceClaims, by_address};
 pub use grant::{Grant, Tenure};
 pub use grant::{Leftovers, WITHDRAW_LEAD};
 pub use lifetimes::Lifetimes;
