@@ -80,6 +80,10 @@ impl VipcastSpec {
         self
     }
 
+    pub(crate) fn has_flag(&self, name: &str) -> bool {
+        self.flags.contains_key(name)
+    }
+
     /// Removes a flag or switch.
     #[must_use]
     pub fn without(mut self, name: &str) -> Self {
@@ -219,7 +223,7 @@ impl VipcastSpec {
             }
             command.args(self.args()).env_clear().env("PATH", paths::SYSTEM_PATH);
             // All nodes share a file system, so each gets its own control socket by default.
-            if !self.flags.contains_key("controlSocket") {
+            if !self.has_flag("controlSocket") {
                 command.env("control_socket", socket(name, host));
             }
             command.envs(&self.environment);

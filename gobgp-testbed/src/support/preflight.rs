@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use crate::host::Host;
 use crate::json::Lookup as _;
-use crate::parts::vipcast::VipcastSpec;
+use crate::parts::vipcast::{self, VipcastSpec};
 use crate::paths;
 
 // The exit codes of `vipcast check`.
@@ -64,7 +64,12 @@ impl Verdict {
 
 /// Runs `vipcast check` on `node` with the testbed's privileges.
 pub(crate) fn inspect(node: &Host, spec: &VipcastSpec) -> Result<Findings> {
-    run_check(node.command(paths::vipcast()?), spec)
+    let mut command = node.command(paths::vipcast()?);
+    // All workers share a file system, so the process of another scenario could answer at the default socket.
+    if !spec.has_flag("controlSocket") {
+        command.env("control_socket", vipcast::socket("check", node));
+    }
+    run_check(command, spec)
 }
 
 /// Runs `vipcast check` on `node` as the user nobody, without capabilities.

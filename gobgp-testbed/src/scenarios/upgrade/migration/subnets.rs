@@ -41,11 +41,12 @@ fn wait_form(node: &Host, address: IpAddr, fragments: &[&str]) -> Result<()> {
     })
 }
 
-/// Runs kube-vip until it has bound `address` as a /24, and stops it.
-fn leave_behind(node: &Host, environment: Environment, address: IpAddr) -> Result<()> {
+/// Runs kube-vip until it has bound `address` as a /24 and `wait` has returned, and stops it.
+fn leave_behind(node: &Host, environment: Environment, address: IpAddr, wait: impl Fn() -> Result<()>) -> Result<()> {
     let form = ["/24", "deprecated", "valid_lft forever"];
     let kube_vip = kubevip::start(node, &cached("kube-vip")?, environment)?;
     wait_form(node, address, &form)?;
+    wait()?;
     kube_vip.term()?;
     kube_vip.wait_exit(TIMEOUT)?;
     wait_form(node, address, &form)
@@ -71,7 +72,7 @@ pub(crate) fn anycast(cluster: &mut Cluster) -> Result<()> {
     for (number, interface) in [(1, "lo"), (2, Net::Data.device())] {
         let node = cluster.site.node(number)?;
         let environment = environment_of(number, interface, VIP.to_string())?;
-        leave_behind(node, environment.clone(), VIP.into())?;
+        leave_behind(node, environment.clone(), VIP.into(), || Ok(()))?;
         vipcasts.push((node, kubevip::start(node, &paths::vipcast()?, environment)?));
         wait_form(node, VIP.into(), &["/32", "metric"])?;
     }
@@ -165,7 +166,8 @@ pub(crate) fn service(cluster: &mut Cluster) -> Result<()> {
             variable("vip_preserve_on_leadership_loss", "true"),
         ]);
         let node = cluster.site.node(number)?;
-        leave_behind(node, environment, ipv4)?;
+        // kube-vip writes the status only after it has bound the address.
+        leave_behind(node, environment, ipv4, || web.wait_status(&[&ipv4.to_string(), &ipv6.to_string()], TIMEOUT))?;
         // kube-vip leaves an IPv6 address only if it is killed.
         node.ip(&format!("address replace {ipv6}/64 dev data0 nodad preferred_lft 0"))?;
     }
