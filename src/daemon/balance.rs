@@ -1,7 +1,8 @@
 //! A TCP load balancer that proxies connections to healthy backends, typically the cluster's API servers.
 //!
 //! Each CPU has a relay thread, separate from the main runtime, so traffic cannot delay BGP or leader election.
-//! The threads take turns to accept, and a connection stays on its thread.
+//! The threads take turns to accept, and a connection stays on its thread. While clients come and go quickly, each
+//! thread also accepts out of turn.
 
 mod checks;
 mod descriptors;
@@ -99,18 +100,7 @@ pub(crate) fn serve(listeners: Vec<TcpListener>, backends: &Arc<Backends>, redir
 
     let listeners: Arc<[TcpListener]> = listeners.into();
     for (epoll, next_epoll) in epolls.iter().zip(epolls.iter().cycle().skip(1)) {
-        let relay = RelayThread {
-            epoll: epoll.clone(),
-            next_epoll: next_epoll.clone(),
-            listeners: listeners.clone(),
-            redirected_only,
-            is_accept_paused: false,
-            backends: backends.clone(),
-            last_key: LISTENER,
-            attempts: BTreeMap::new(),
-            pairs: Pairs::new(),
-            shortage_throttle: LogThrottle::default(),
-        };
+        let relay = RelayThread::new([epoll, next_epoll], &listeners, backends, redirected_only);
         thread::Builder::new().name("balancer".to_owned()).spawn(move || {
             if let Err(error) = relay.run() {
                 tracing::error!(
@@ -166,6 +156,26 @@ struct RelayThread {
 }
 
 impl RelayThread {
+    fn new(
+        [epoll, next_epoll]: [&Arc<OwnedFd>; 2],
+        listeners: &Arc<[TcpListener]>,
+        backends: &Arc<Backends>,
+        redirected_only: bool,
+    ) -> Self {
+        Self {
+            epoll: epoll.clone(),
+            next_epoll: next_epoll.clone(),
+            listeners: listeners.clone(),
+            redirected_only,
+            is_accept_paused: false,
+            backends: backends.clone(),
+            last_key: LISTENER,
+            attempts: BTreeMap::new(),
+            pairs: Pairs::new(),
+            shortage_throttle: LogThrottle::default(),
+        }
+    }
+
     fn run(mut self) -> io::Result<()> {
         let mut events = Vec::with_capacity(EVENTS_PER_POLL);
         let mut sweep_at = now();
@@ -178,12 +188,18 @@ impl RelayThread {
                 Err(Errno::INTR) => continue,
                 result => result?,
             };
+            let earlier_counts = self.connection_counts();
+            let has_turn = events.iter().any(|event| event.data.u64() == LISTENER);
             for event in events.drain(..) {
                 match event.data.u64() {
                     // An idle thread takes one client, which spreads them evenly. A busy one polls less often.
                     LISTENER => self.accept(count)?,
                     token => self.handle_event(token, event.flags),
                 }
+            }
+
+            if !has_turn && self.connection_counts() != earlier_counts {
+                self.accept_out_of_turn(count);
             }
 
             let now = now();
@@ -198,24 +214,41 @@ impl RelayThread {
         }
     }
 
+    /// The numbers of connections that are being opened, and of open ones.
+    fn connection_counts(&self) -> (usize, usize) {
+        (self.attempts.len(), self.pairs.len())
+    }
+
     /// Accepts up to `limit` clients per listener, and passes the turn on.
     fn accept(&mut self, limit: usize) -> io::Result<()> {
         self.is_accept_paused = false;
-        'listeners: for listener in self.listeners.clone().iter() {
-            for _ in 0..limit {
-                match accept_with(listener, SocketFlags::NONBLOCK | SocketFlags::CLOEXEC) {
-                    Ok(client) => self.admit(client.into()),
-                    Err(Errno::AGAIN) => break,
-                    Err(Errno::CONNABORTED | Errno::INTR | Errno::PROTO) => {}
-                    // Usually the file descriptor limit.
-                    Err(_) => {
-                        self.is_accept_paused = true;
-                        continue 'listeners;
-                    }
-                }
+        for listener in self.listeners.clone().iter() {
+            // The error is usually the file descriptor limit.
+            if self.accept_from(listener, limit).is_err() {
+                self.is_accept_paused = true;
+                continue;
             }
             let flags = EventFlags::ONESHOT | EventFlags::IN;
             epoll::modify(&self.next_epoll, listener, EventData::new_u64(LISTENER), flags)?;
+        }
+        Ok(())
+    }
+
+    /// The thread whose turn it is may be waiting for a CPU, and new clients with it. That thread handles any failure.
+    fn accept_out_of_turn(&mut self, limit: usize) {
+        for listener in self.listeners.clone().iter() {
+            let _ = self.accept_from(listener, limit);
+        }
+    }
+
+    fn accept_from(&mut self, listener: &TcpListener, limit: usize) -> Result<(), Errno> {
+        for _ in 0..limit {
+            match accept_with(listener, SocketFlags::NONBLOCK | SocketFlags::CLOEXEC) {
+                Ok(client) => self.admit(client.into()),
+                Err(Errno::AGAIN) => break,
+                Err(Errno::CONNABORTED | Errno::INTR | Errno::PROTO) => {}
+                Err(error) => return Err(error),
+            }
         }
         Ok(())
     }

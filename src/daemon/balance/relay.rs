@@ -216,6 +216,10 @@ impl Pairs {
         Self { by_key: HashMap::new(), buffers: Buffers::new() }
     }
 
+    pub(super) fn len(&self) -> usize {
+        self.by_key.len()
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.by_key.is_empty()
     }

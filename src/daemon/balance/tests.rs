@@ -1,6 +1,7 @@
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
+use futures::StreamExt as _;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{sleep, timeout};
@@ -66,6 +67,31 @@ async fn a_backend_may_have_a_host_name() {
     let (address, _servers) = balancer_for(vec![backend], ProbeProtocol::Unknown).await;
     let (mut client, mut accepted, _others) = client(address, &server).await;
     assert!(is_served(&mut client, &mut accepted).await);
+}
+
+/// The relay thread never gets a turn, as if the one that has it were waiting for a CPU.
+#[tokio::test]
+async fn a_thread_that_has_opened_a_connection_accepts_out_of_turn() {
+    let server = TcpListener::bind(LOOPBACK).await.unwrap();
+    let (_, servers) = balancer(&server, ProbeProtocol::Unknown).await;
+    let (port, listeners) = listen(LOOPBACK).unwrap();
+    let address = SocketAddr::new(LOOPBACK.ip(), port);
+    let _first = TcpStream::connect(address).await.unwrap();
+    let mut second = TcpStream::connect(address).await.unwrap();
+    second.write_all(b"question").await.unwrap();
+
+    let epoll = Arc::new(epoll::create(CreateFlags::CLOEXEC).unwrap());
+    let mut relay = RelayThread::new([&epoll, &epoll], &listeners.into(), &servers, false);
+    relay.accept_out_of_turn(1);
+    thread::spawn(move || relay.run());
+
+    let accepted = futures::stream::repeat(&server).then(|server| async { server.accept().await.unwrap().0 });
+    let requests = accepted.map(|mut stream| async move {
+        let mut request = [0; 8];
+        stream.read_exact(&mut request).await.is_ok() && request == *b"question"
+    });
+    let is_relayed = requests.buffer_unordered(usize::MAX).any(std::future::ready);
+    assert_eq!(timeout(TIMEOUT, is_relayed).await, Ok(true));
 }
 
 #[tokio::test]
