@@ -15,6 +15,7 @@ use crate::json::Lookup as _;
 use crate::lab::{Cut, Net, node_numbers};
 use crate::nodes::{Fault, Nodes};
 use crate::outcome::timing;
+use crate::parts::api::LEASES;
 use crate::parts::metallb::{Crds, Installation, object};
 use crate::parts::probe::Probe;
 use crate::parts::release;
@@ -114,7 +115,16 @@ fn create_services(cluster: &Cluster, client: &Host) -> Result<[IpAddr; 3]> {
     let [v4, v6, stacked] = [lan_address(WEB_HOST), Net::Data.v6(WEB_HOST).into(), WEB_IP.parse()?];
     let preference = (PREFERRED_NODES, "n1,n2");
     ready_service(&api, "web", v4, &[preference])?;
-    ready_service(&api, "stacked", stacked, &[preference, ("kube-vip.io/serviceInterface", STACKED_LINK)])?;
+    // A member reports a link without a subnet only once a Service names it, and the first to do so gets that Service.
+    let on_stacked_link = ("kube-vip.io/serviceInterface", STACKED_LINK);
+    let herald = ready_service(&api, "herald", [10, 90, 0, 2].into(), &[on_stacked_link])?;
+    wait::until(&format!("all members to report {STACKED_LINK}"), TIMEOUT, || {
+        let count = api.list(LEASES)?.iter().filter(|lease| lease.to_string().contains(STACKED_LINK)).count();
+        ensure!(count == node_numbers().count(), "{count} Leases name it");
+        Ok(())
+    })?;
+    ready_service(&api, "stacked", stacked, &[preference, on_stacked_link])?;
+    herald.delete()?;
     client.ip(&format!("route add {stacked} dev {}", Net::Data.device()))?;
 
     let families = json!({"ipFamilies": ["IPv6"]});
