@@ -39,6 +39,7 @@ Benchmarks (reports go to target/bench/; published results are in docs/reference
   bench weak [--program NAME] [--mode NAME] [--case NAME]
                                 Compare availability on a slow cluster with kube-vip's (50 minutes)
   bench connections             Count the connections that survive planned moves, beside MetalLB and kube-vip (3 minutes)
+  bench ecmp                    Measure how long a router uses a failed node of an ECMP Service, beside both (7 minutes)
   bench balancer                Compare the load balancer with HAProxy (4 minutes)
   bench chart                   Draw docs/failover.svg from the tables in docs/reference/benchmarks.md
   bench bfd                     Measure BFD detection time and overhead (2 minutes)
@@ -98,6 +99,7 @@ fn run_suite_command(args: &[&str]) -> Result<ExitCode> {
         ["bench", "lan", options @ ..] => bench::lan::run(options)?,
         ["bench", "weak", options @ ..] => bench::weak::run(options)?,
         ["bench", "connections"] => bench::connections::run()?,
+        ["bench", "ecmp"] => bench::connections::power_loss::run()?,
         ["bench", "chart"] => bench::chart::run()?,
         ["bench", "balancer"] => bench::balancer::run()?,
         ["bench", "scale", parts @ ..] => bench::scale::run(parts)?,

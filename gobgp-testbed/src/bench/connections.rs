@@ -4,6 +4,8 @@
 //! Each program serves one IPv4 Service with policy Local on three nodes, with kube-proxy. A move is observed from the
 //! client, by the pod that a new connection reaches.
 
+pub mod power_loss;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -20,7 +22,7 @@ use super::{RUNS, TIMEOUT, description, report};
 use crate::cluster::Cluster;
 use crate::lab::{NODE_AS, Net, node_numbers};
 use crate::parts::api::NODES;
-use crate::parts::kubevip::{self, variable};
+use crate::parts::kubevip::{self, Environment, variable};
 use crate::parts::metallb::{self, Crds, Installation, object};
 use crate::parts::pods::{Pod, PodNetwork};
 use crate::parts::router::{Router, RouterConfig, RouterKind};
@@ -54,6 +56,9 @@ enum Mode {
 /// Gives the conditions of a pod on the named node.
 type Conditions = fn(&str) -> Endpoint<'_>;
 
+/// Runs the trials of a benchmark, and returns its tables.
+type Measure = fn(&Fixture<'_>) -> Result<String>;
+
 /// The cells of each row of the report, in the order of the programs.
 #[derive(Default)]
 struct Table(BTreeMap<String, Vec<String>>);
@@ -74,17 +79,25 @@ impl Table {
 /// # Errors
 /// If a program is missing or does not serve the Service.
 pub fn run() -> Result<()> {
+    run_with("connections.md", multipath_bird(), measure)
+}
+
+fn multipath_bird() -> RouterConfig {
+    RouterConfig { multipath: true, ..RouterConfig::new(RouterKind::Bird) }
+}
+
+/// Writes the tables that `measure` returns to the report `file`.
+fn run_with(file: &str, router: RouterConfig, measure: Measure) -> Result<()> {
     check_tools()?;
     let description = description()?;
     let mut cluster = Cluster::start_with(Site::build()?, &API_FLAGS)?;
-    let tables = measure(&mut cluster).inspect_err(|_| cluster.site.lab.run.keep_logs())?;
+    let tables = with_fixture(&mut cluster, router, measure).inspect_err(|_| cluster.site.lab.run.keep_logs())?;
     let text = format!("{description}\n\n{tables}");
     println!("\n{text}");
-    report::write("connections.md", &text)
+    report::write(file, &text)
 }
 
-fn measure(cluster: &mut Cluster) -> Result<String> {
-    let config = RouterConfig { multipath: true, ..RouterConfig::new(RouterKind::Bird) };
+fn with_fixture(cluster: &mut Cluster, config: RouterConfig, measure: Measure) -> Result<String> {
     let router = cluster.site.router(RouterKind::Bird, config)?;
     router.host().sysctl(&["net.ipv4.fib_multipath_hash_policy=1"])?;
     let metallb = Installation::new(cluster, Crds::Metallb)?;
@@ -94,12 +107,15 @@ fn measure(cluster: &mut Cluster) -> Result<String> {
     let pods = node_numbers().map(|node| Ok((node, network.pod(cluster, node, 5)?))).collect::<Result<_>>()?;
     let fixture = Fixture { cluster, router, metallb, pods };
     let _servers = fixture.pods.values().map(|pod| StreamServer::start(&pod.host)).collect::<Result<Vec<_>>>()?;
+    measure(&fixture)
+}
 
+fn measure(fixture: &Fixture<'_>) -> Result<String> {
     let mut survivors = Table::default();
     let mut throughput = Table::default();
     for program in [Program::Vipcast, Program::Metallb, Program::KubeVip] {
         step(&format!("{program:?} with ARP"), || {
-            let mut trial = Trial::start(&fixture, program, Mode::Arp)?;
+            let mut trial = Trial::start(fixture, program, Mode::Arp)?;
             if program == Program::Vipcast {
                 trial.measure_throughput(&mut throughput)?;
             }
@@ -107,7 +123,7 @@ fn measure(cluster: &mut Cluster) -> Result<String> {
             trial.remove()
         })?;
         step(&format!("{program:?} with ECMP"), || {
-            let mut trial = Trial::start(&fixture, program, Mode::Ecmp)?;
+            let mut trial = Trial::start(fixture, program, Mode::Ecmp)?;
             trial.measure_ecmp(&mut survivors)?;
             trial.remove()
         })?;
@@ -158,6 +174,8 @@ struct Trial<'a> {
     service: Service,
     target: SocketAddr,
     processes: BTreeMap<u8, Process>,
+    /// For the processes that start from now on.
+    extra_variables: Environment,
 }
 
 impl<'a> Trial<'a> {
@@ -174,7 +192,15 @@ impl<'a> Trial<'a> {
         let spec = json!({"externalTrafficPolicy": "Local"});
         let service = Service::create(&fixture.metallb.api, &name, &annotations, &spec)?;
 
-        let mut trial = Self { fixture, program, mode, service, target: (vip, 80).into(), processes: BTreeMap::new() };
+        let mut trial = Self {
+            fixture,
+            program,
+            mode,
+            service,
+            target: (vip, 80).into(),
+            processes: BTreeMap::new(),
+            extra_variables: Vec::new(),
+        };
         trial.set_endpoints(&[1], None)?;
         let processes = if program == Program::Metallb {
             fixture.configure_metallb(mode, &trial.service, vip)?;
@@ -207,6 +233,7 @@ impl<'a> Trial<'a> {
             variable("svc_keep_connections", 300),
             variable("control_socket", vipcast::socket("vipcast", node).display()),
         ]);
+        environment.extend(self.extra_variables.clone());
         kubevip::start(node, &binary, environment)
     }
 
