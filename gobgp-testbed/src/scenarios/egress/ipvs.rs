@@ -1,6 +1,7 @@
 //! Egress forwarding beside kube-proxy in IPVS mode, in a virtual machine because the host's kernel may lack IPVS.
 //!
-//! The machine is the Node `vm`, with the pod of an egress Service whose owner is n2.
+//! The machine is the Node `vm`, with the pod of an egress Service whose owner is n2. QEMU's user network passes
+//! no tunnel packets to it, so vipcast reports the tunnel as blocked. That changes none of its rules.
 
 use anyhow::Result;
 use serde_json::json;
@@ -59,9 +60,12 @@ until [ "$(visit $INNER) $(visit $OUTER)" = 'inner outer' ]; do kill -0 $proxy |
 echo "seen: $(grep -c Masq /proc/net/ip_vs | sed 's/^[1-9].*/IPVS has endpoints/')"
 report 'without egress'
 export control_socket=/run/vipcast.sock
-$PROGRAM $ARGS &
+touch /run/vipcast.log
+tail -f /run/vipcast.log &
+$PROGRAM $ARGS >>/run/vipcast.log 2>&1 &
 vipcast=$!
-until ip rule | grep -q 10.244.1.5 && [ "$(nft list tables | grep -c vipcast)" = 2 ]; do sleep 0.5; done
+until grep 'event="egress_changed"' /run/vipcast.log | grep -q 'holder="n2"'; do sleep 0.5; done
+ip rule | grep 10.244.1.5
 report forwarded
 kill -KILL $vipcast
 wait $vipcast || true
