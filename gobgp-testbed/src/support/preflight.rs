@@ -64,12 +64,7 @@ impl Verdict {
 
 /// Runs `vipcast check` on `node` with the testbed's privileges.
 pub(crate) fn inspect(node: &Host, spec: &VipcastSpec) -> Result<Findings> {
-    let mut command = node.command(paths::vipcast()?);
-    // All workers share a file system, so the process of another scenario could answer at the default socket.
-    if !spec.has_flag("controlSocket") {
-        command.env("control_socket", vipcast::socket("check", node));
-    }
-    run_check(command, spec)
+    run_check(node, node.command(paths::vipcast()?), spec)
 }
 
 /// Runs `vipcast check` on `node` as the user nobody, without capabilities.
@@ -78,11 +73,15 @@ pub(crate) fn inspect_unprivileged(node: &Host, spec: &VipcastSpec) -> Result<Fi
     let mut command = node.command("/usr/bin/setpriv");
     command.args(["--reuid=65534", "--regid=65534", "--clear-groups", "--inh-caps=-all", "--bounding-set=-all"]);
     command.arg(&program);
-    run_check(command, spec)
+    run_check(node, command, spec)
 }
 
-/// Runs `vipcast check` through `command`, which names the program.
-pub(crate) fn run_check(mut command: Command, spec: &VipcastSpec) -> Result<Findings> {
+/// Runs `vipcast check` through `command`, which names the program on `node`.
+pub(crate) fn run_check(node: &Host, mut command: Command, spec: &VipcastSpec) -> Result<Findings> {
+    // All workers share a file system, so the process of another scenario could answer at the default socket.
+    if !spec.has_flag("controlSocket") {
+        command.env("control_socket", vipcast::socket("check", node));
+    }
     let output = command.args(spec.clone().check().switch("json").args()).output()?;
     let text = String::from_utf8(output.stdout)?;
     let code = output.status.code().context("vipcast check was killed by a signal")?;

@@ -27,7 +27,7 @@ pub(super) fn check(cluster: &Cluster, fixture: &mut Fixture) -> Result<()> {
     {
         let mut command = node.command(paths::vipcast()?);
         refuse_netfilter(&mut command);
-        let findings = run_check(command, spec)?;
+        let findings = run_check(&node, command, spec)?;
         let finding = findings.checks.get("port filter").context("the port filter was not checked")?;
         ensure!(finding.verdict == verdict && findings.exit_code == exit_code, "check reports {findings:#?}");
     }
