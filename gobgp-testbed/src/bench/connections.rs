@@ -79,11 +79,7 @@ impl Table {
 /// # Errors
 /// If a program is missing or does not serve the Service.
 pub fn run() -> Result<()> {
-    run_with("connections.md", multipath_bird(), measure)
-}
-
-fn multipath_bird() -> RouterConfig {
-    RouterConfig { multipath: true, ..RouterConfig::new(RouterKind::Bird) }
+    run_with("connections.md", RouterConfig::new(RouterKind::Bird).with_multipath(), measure)
 }
 
 /// Writes the tables that `measure` returns to the report `file`.

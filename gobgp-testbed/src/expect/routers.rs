@@ -27,7 +27,7 @@ impl Peering {
 
 /// Starts a router that uses the routes of all nodes at once (ECMP).
 pub(crate) fn start_multipath_router(site: &mut Site, kind: RouterKind) -> Result<Rc<Router>> {
-    site.router(kind, RouterConfig { multipath: true, ..RouterConfig::new(kind) })
+    site.router(kind, RouterConfig::new(kind).with_multipath())
 }
 
 /// Starts a router that requires this TCP-MD5 password from every node.

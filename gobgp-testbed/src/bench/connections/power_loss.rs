@@ -5,16 +5,15 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 
-use super::{Fixture, Mode, Program, Trial, multipath_bird, run_with};
+use super::{Fixture, Mode, Program, Trial, run_with};
 use crate::bench::TIMEOUT;
 use crate::bench::statistics::Summary;
 use crate::clock;
-use crate::lab::{Cut, Net, node_address};
+use crate::lab::{Cut, Net, node_address, node_numbers};
 use crate::parts::kubevip::variable;
-use crate::parts::router::RouterConfig;
+use crate::parts::router::{RouterConfig, RouterKind};
 use crate::site::step;
 
-const NODES: [u8; 3] = [1, 2, 3];
 /// Twice MetalLB's default hold time.
 const LIMIT: Duration = Duration::from_secs(180);
 /// The time in which BFD changes from its slow start to its configured intervals.
@@ -26,8 +25,8 @@ const BFD_SETTLE_TIME: Duration = Duration::from_secs(3);
 /// If a program is missing or does not serve the Service.
 pub fn run() -> Result<()> {
     // BIRD's own timers are longer than those of all programs, and it does not require BFD.
-    let router = RouterConfig { has_ordinary_policy: true, ..multipath_bird() }.with_bfd();
-    run_with("ecmp.md", router, measure)
+    let router = RouterConfig { has_ordinary_policy: true, ..RouterConfig::new(RouterKind::Bird) };
+    run_with("ecmp.md", router.with_multipath().with_bfd(), measure)
 }
 
 fn measure(fixture: &Fixture<'_>) -> Result<String> {
@@ -37,7 +36,7 @@ fn measure(fixture: &Fixture<'_>) -> Result<String> {
     {
         step(name, || {
             let mut trial = Trial::start(fixture, program, Mode::Ecmp)?;
-            trial.set_endpoints(&NODES, None)?;
+            trial.set_endpoints(&Vec::from_iter(node_numbers()), None)?;
             table += &fail_each_node(&trial, name)?;
             if program == Program::Vipcast {
                 enable_bfd(&mut trial)?;
@@ -51,7 +50,7 @@ fn measure(fixture: &Fixture<'_>) -> Result<String> {
 
 fn enable_bfd(trial: &mut Trial<'_>) -> Result<()> {
     trial.extra_variables.push(variable("bgp_peer_options", "*;bfd"));
-    for node in NODES {
+    for node in node_numbers() {
         trial.stop(node)?;
         trial.processes.insert(node, trial.spawn(node)?);
         trial.fixture.router.wait_bfd(node_address(node), "up", TIMEOUT, |session| session.is_up())?;
@@ -64,7 +63,7 @@ fn enable_bfd(trial: &mut Trial<'_>) -> Result<()> {
 fn fail_each_node(trial: &Trial<'_>, name: &str) -> Result<String> {
     let Fixture { cluster, router, .. } = trial.fixture;
     let prefix = format!("{}/32", trial.target.ip());
-    trial.wait_serving(&NODES)?;
+    trial.wait_serving(&Vec::from_iter(node_numbers()))?;
 
     let mut seconds = Vec::new();
     for (node, process) in &trial.processes {

@@ -110,6 +110,12 @@ impl RouterConfig {
         self
     }
 
+    /// Uses the routes of all nodes at once (ECMP).
+    pub(crate) const fn with_multipath(mut self) -> Self {
+        self.multipath = true;
+        self
+    }
+
     /// The keepalive interval.
     #[must_use]
     pub fn keepalive(&self) -> u16 {
