@@ -77,3 +77,46 @@ fn log_bind_failure(address: SocketAddr, purpose: &str, kind: ErrorKind, reason:
         "failed to listen for {purpose}; {remedy}; retrying every second"
     );
 }
+
+#[cfg(test)]
+mod tests {
+    use std::cell::RefCell;
+    use std::net::TcpListener;
+
+    use super::*;
+    use crate::namespace::{expect, isolate};
+    use vipcast_runtime::captured_log::CapturedLog;
+
+    #[tokio::test]
+    async fn only_the_wildcard_falls_back_to_ipv4_and_not_if_its_port_is_in_use() {
+        let loopback = SocketAddr::from((Ipv6Addr::LOCALHOST, 80));
+        let log = CapturedLog::start();
+        // Returns the address of the second attempt.
+        let after = async |address, error: ErrorKind| {
+            let error = RefCell::new(Some(error));
+            bind_with_retry(address, "tests", async |address| error.take().map_or(Ok(address), |kind| Err(kind.into())))
+                .await
+        };
+        let attempts = async {
+            tokio::join!(
+                after(wildcard(80), ErrorKind::Unsupported),
+                after(wildcard(80), ErrorKind::AddrInUse),
+                after(loopback, ErrorKind::AddrNotAvailable),
+            )
+        };
+        assert_eq!(expect("the retries", attempts).await, ((Ipv4Addr::UNSPECIFIED, 80).into(), wildcard(80), loopback));
+        assert_eq!(log.values("listen_failed", "address"), ["[::]:80", "[::1]:80"]);
+    }
+
+    #[test]
+    #[ignore = "needs root"]
+    fn a_listener_is_found_for_an_address_that_this_node_does_not_have() {
+        isolate();
+        let _listener = TcpListener::bind(wildcard(80)).unwrap();
+        let addresses = ["10.0.0.40:80", "[fd00::40]:80", "10.0.0.40:81", "[fd00::40]:81"];
+        assert_eq!(
+            addresses.map(|address| has_listener(address.parse().unwrap()).unwrap()),
+            [true, true, false, false]
+        );
+    }
+}

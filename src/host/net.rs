@@ -40,6 +40,8 @@ mod routing;
 pub(crate) mod slow_calls;
 mod step;
 pub mod tcp_sockets;
+#[cfg(test)]
+mod testing;
 pub mod vlan;
 pub mod vxlan;
 

@@ -82,6 +82,7 @@ fn reply(request: Packet, mac: Mac) -> Option<Packet> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::namespace::{isolate, sysctl};
 
     #[test]
     fn requests_and_probes_are_answered_but_announcements_are_not() {
@@ -94,5 +95,16 @@ mod tests {
             assert_eq!([reply(request, own), reply(expected, own)], [Some(expected), None]);
         }
         assert_eq!(reply(Packet::announcement(Operation::Request, other, vip), own), None);
+    }
+
+    #[test]
+    #[ignore = "needs root"]
+    fn the_greater_arp_ignore_decides_whether_a_responder_is_needed() {
+        isolate();
+        for (all, own, expected) in [("0", "0", false), ("1", "0", true), ("0", "3", true), ("1", "8", false)] {
+            sysctl("ipv4/conf/all/arp_ignore", all);
+            sysctl("ipv4/conf/lo/arp_ignore", own);
+            assert_eq!(ArpResponder::is_needed("lo"), expected, "{all} {own}");
+        }
     }
 }

@@ -107,3 +107,33 @@ fn port_filter(port: u16, family: IpVersion) -> Vec<SockFilter> {
         ]
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::net::{SocketAddr, UdpSocket};
+
+    use super::*;
+    use crate::namespace::{expect, isolate};
+    use crate::net::testing::{index, lan, parse};
+
+    #[tokio::test]
+    #[ignore = "needs root"]
+    async fn only_the_datagrams_to_the_port_are_received_in_both_families() {
+        isolate();
+        let server = lan(0).await;
+        for (family, node) in [(IpVersion::V4, "10.0.0.1"), (IpVersion::V6, "fd00::1")] {
+            let datagrams = Datagrams::open(index("eth0"), family, 68).unwrap();
+            let sender = server.enter(|| UdpSocket::bind((family.unspecified(), 0))).unwrap();
+            for port in [67_u16, 68] {
+                sender.send_to(&port.to_be_bytes(), SocketAddr::new(parse(node), port)).unwrap();
+            }
+            assert_eq!(expect("the datagram", datagrams.received()).await.unwrap(), [[0, 68]]);
+        }
+    }
+
+    #[test]
+    fn a_datagram_goes_to_the_broadcast_or_the_multicast_mac_address() {
+        let macs = ["255.255.255.255", "ff02::1:2"].map(|address| destination_mac(parse(address)));
+        assert_eq!(macs, [Mac::BROADCAST, Mac([0x33, 0x33, 0, 1, 0, 2])]);
+    }
+}

@@ -103,6 +103,7 @@ impl DestinationFilter {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::namespace::{TIMEOUT, ip, isolate};
 
     #[test]
     fn loopback_link_local_and_listed_addresses_are_allowed_in_either_notation() {
@@ -119,5 +120,31 @@ mod tests {
     fn the_links_of_pods_do_not_change_the_filter() {
         let link_local = (1..500).map(|pod| IpAddr::from([0xfe80, 0, 0, 0, 0, 0, 0, pod]));
         assert_eq!(DestinationFilter::new(link_local), DestinationFilter::new([]));
+    }
+
+    #[test]
+    #[ignore = "needs root"]
+    fn the_kernel_drops_the_packets_to_other_addresses() {
+        isolate();
+        let others = ["10.0.0.2", "fd00::2", "fd00::1:0:1", "fd00:0:1::1", "fd01::1", "fec0::1"];
+        let allowed = ["10.0.0.1", "fd00::1", "127.0.0.2", "::1"];
+        for address in others.iter().chain(&allowed[..2]) {
+            ip(&format!("route add local {address} dev lo"));
+        }
+        let receiver = std::net::UdpSocket::bind("[::]:80").unwrap();
+        receiver.set_read_timeout(Some(TIMEOUT)).unwrap();
+        let filter = DestinationFilter::new(allowed[..2].iter().map(|address| address.parse().unwrap()));
+        filter.attach(&SockRef::from(&receiver)).unwrap();
+
+        let sender = std::net::UdpSocket::bind("[::]:0").unwrap();
+        for address in others.iter().chain(&allowed) {
+            sender.send_to(address.as_bytes(), (*address, 80)).unwrap();
+        }
+        let received = allowed.map(|_| {
+            let mut buffer = [0; 64];
+            let length = receiver.recv(&mut buffer).unwrap();
+            String::from_utf8_lossy(&buffer[..length]).into_owned()
+        });
+        assert_eq!(BTreeSet::from(received), allowed.map(str::to_owned).into());
     }
 }

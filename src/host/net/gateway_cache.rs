@@ -78,3 +78,33 @@ fn subscribe() -> io::Result<Socket> {
     socket.add_membership(RTNLGRP_IPV6_ROUTE)?;
     Ok(socket)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::namespace::{ip, isolate};
+    use crate::net::links;
+    use crate::net::testing::{lan, parse};
+
+    #[tokio::test]
+    #[ignore = "needs root"]
+    async fn the_gateways_follow_default_routes_and_their_links() {
+        isolate();
+        let _router = lan(0).await;
+        let mut cache = GatewayCache::default();
+        let cases: [(&str, &[&str]); 6] = [
+            ("route add 10.9.0.0/16 via 10.0.0.9", &[]),
+            ("route add default nexthop via 10.0.0.2 nexthop via 10.0.0.3", &["10.0.0.2", "10.0.0.3"]),
+            ("-6 route add default via fd00::2 table 7", &["10.0.0.2", "10.0.0.3", "fd00::2"]),
+            ("route replace default via 10.0.0.4", &["10.0.0.4", "fd00::2"]),
+            ("-6 route del default table 7", &["10.0.0.4"]),
+            // The kernel does not report the IPv4 routes that go with a link.
+            ("link set eth0 down", &[]),
+        ];
+        for (change, expected) in cases {
+            ip(change);
+            let gateways = cache.get(&links::list().await.unwrap()).await.unwrap();
+            assert_eq!(gateways, expected.iter().map(|gateway| parse(gateway)).collect(), "{change}");
+        }
+    }
+}

@@ -100,6 +100,7 @@ pub(super) fn is_global(address: IpAddr) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::namespace::{self, isolate};
 
     fn ip(text: &str) -> IpAddr {
         text.parse().unwrap()
@@ -139,5 +140,16 @@ mod tests {
         assert_eq!(router_id(Identity { v4, v6 }), v4);
         assert_eq!(router_id(Identity { v4: None, v6 }), Some(Ipv4Addr::new(108, 91, 1, 206)));
         assert_eq!(router_id(Identity::default()), None);
+    }
+
+    #[test]
+    #[ignore = "needs root"]
+    fn the_kernel_names_the_source_for_a_peer_without_a_port() {
+        isolate();
+        namespace::ip("link add eth0 up type bridge");
+        namespace::ip("address add 10.0.7.1/24 dev eth0");
+        let identity = Identity::find(&[ip("10.0.7.2")], &[ip("10.0.0.1")].into(), &[]);
+        assert_eq!(identity, Identity { v4: Some(Ipv4Addr::new(10, 0, 7, 1)), v6: None });
+        assert_eq!(source_towards((ip("10.0.7.2"), 53).into()), Some((ip("10.0.7.1"), 0).into()));
     }
 }

@@ -92,3 +92,18 @@ pub(super) fn link_name(link: &LinkMessage) -> Option<&String> {
         _ => None,
     })
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::namespace::{ip, isolate};
+
+    #[test]
+    #[ignore = "needs root"]
+    fn a_short_or_a_long_altname_resolves_to_the_name_of_its_link() {
+        isolate();
+        ip("link property add dev lo altname local altname longer-than-a-link-name");
+        let names = ["local", "longer-than-a-link-name", "lo", "missing0"];
+        assert_eq!(names.map(primary_name), ["lo", "lo", "lo", "missing0"]);
+    }
+}

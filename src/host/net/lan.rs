@@ -293,6 +293,8 @@ fn sender_filter(addresses: &[IpAddr]) -> Vec<SockFilter> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::namespace::{expect, isolate};
+    use crate::net::testing::{NEIGHBOR_MAC, index, lan, parse};
 
     #[test]
     fn the_range_filter_includes_both_ends() {
@@ -323,5 +325,29 @@ mod tests {
             let broadcast = Packet { operation, target: (Mac::BROADCAST, address), ..announcement };
             assert_eq!(claim(broadcast), expected(ClaimKind::AnnouncedByKubeVip));
         }
+    }
+
+    #[tokio::test]
+    #[ignore = "needs root"]
+    async fn an_advertisement_counts_only_from_another_host_and_with_the_full_hop_limit() {
+        const OWN_MAC: Mac = Mac([2, 0, 0, 0, 0, 1]);
+        isolate();
+        let neighbor = lan(0).await;
+        let own = Lan::on_link(index("eth0"), OWN_MAC).unwrap();
+        for (address, mac, hops) in
+            [("fd00::41", NEIGHBOR_MAC, 254), ("fd00::42", OWN_MAC, 255), ("fd00::43", NEIGHBOR_MAC, 255)]
+        {
+            let other = neighbor.enter(|| Lan::on_link(index("eth0"), mac)).unwrap();
+            other.ndp.as_ref().unwrap().get_ref().set_multicast_hops_v6(hops).unwrap();
+            other.announce(parse(address)).unwrap();
+        }
+        let mut claims = Vec::new();
+        while claims.is_empty() {
+            claims = expect("a claim", own.receive_claims()).await.unwrap();
+        }
+        assert_eq!(
+            claims,
+            [ObservedClaim { address: parse("fd00::43"), mac: NEIGHBOR_MAC, claim: ClaimKind::Announced }]
+        );
     }
 }

@@ -373,6 +373,7 @@ fn is_own_rule(payload: &[u8]) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::namespace::{expect, ip, isolate, run};
 
     #[test]
     fn a_burst_is_immediate_and_a_contest_is_slowed_until_it_ends() {
@@ -386,5 +387,63 @@ mod tests {
         }
         assert_eq!(times, [100, 100, 100, 100, 100, 100, 100, 100, 101, 102, 103].map(at));
         assert_eq!([0; 8].map(|_| limit.reserve(at(111))), [at(111); 8]);
+    }
+
+    #[tokio::test]
+    #[ignore = "needs root"]
+    async fn each_subject_notices_the_changes_of_its_own_state_only() {
+        use Subject::{Egress, ReturnPath, Routes, Vlans};
+        const TABLE: Subject = Routes { protocol: 248 };
+        isolate();
+        ip("link add eth0 up type bridge");
+        ip("link add vipcast-egress up type bridge");
+        run("nft", "add table inet vipcast-egress ; add table inet other");
+        let cases: [(&str, &str, &[Subject]); 20] = [
+            ("ip", "route add default dev eth0", &[ReturnPath]),
+            ("ip", "route del default", &[ReturnPath]),
+            ("ip", "rule add table 7", &[]),
+            ("ip", "rule del table 7", &[]),
+            ("ip", "-6 rule add table 7 proto 118", &[]),
+            ("ip", "-6 rule del table 7", &[ReturnPath, Egress]),
+            ("ip", "route add 10.0.0.1 dev eth0 proto 248", &[]),
+            ("ip", "route del 10.0.0.1", &[TABLE]),
+            ("ip", "route add 10.0.0.1 dev eth0 proto 118", &[]),
+            ("ip", "route del 10.0.0.1", &[Egress]),
+            ("ip", "route add local 10.0.0.1 dev eth0 proto 118", &[]),
+            ("ip", "route del local 10.0.0.1", &[]),
+            ("ip", "address add 127.118.0.2/32 dev vipcast-egress", &[]),
+            ("ip", "address del 127.118.0.2/32 dev vipcast-egress", &[Egress]),
+            ("ip", "link set vipcast-egress mtu 1400", &[]),
+            ("ip", "link del eth0", &[]),
+            ("ip", "link set vipcast-egress down", &[Egress]),
+            ("ip", "link del vipcast-egress", &[Egress]),
+            ("nft", "delete table inet other", &[]),
+            ("nft", "delete table inet vipcast-egress", &[Egress]),
+        ];
+        // The kernel queues a notification before it acknowledges the change.
+        let has_news = |listener: &Listener| {
+            std::iter::from_fn(|| listener.read().ok()).any(|datagram| listener.is_relevant(&datagram))
+        };
+        for (program, change, expected) in cases {
+            let monitors = [ReturnPath, Egress, Vlans, TABLE].map(Monitor::open);
+            run(program, change);
+            let notified = monitors.iter().filter(|monitor| monitor.listeners.iter().any(has_news));
+            assert_eq!(Vec::from_iter(notified.filter_map(|monitor| monitor.subject)), expected, "{change}");
+        }
+    }
+
+    #[tokio::test]
+    #[ignore = "needs root"]
+    async fn a_change_is_reported_once_although_the_subject_is_set_again() {
+        isolate();
+        let mut monitor = Monitor::default();
+        monitor.watch(Some(Subject::ReturnPath));
+        ip("route add default dev lo");
+        ip("route del default");
+        monitor.watch(Some(Subject::ReturnPath));
+        expect("the report", monitor.changed()).await;
+        assert_eq!((monitor.report_at, monitor.listeners[0].read().ok()), (None, None));
+        monitor.watch(None);
+        assert_eq!(monitor.listeners.len(), 0);
     }
 }

@@ -123,7 +123,9 @@ impl NdpResponder {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::namespace::{ip, isolate};
     use crate::net::packet_socket::register;
+    use crate::net::testing::{index, parse};
 
     #[tokio::test]
     async fn failed_join_keeps_existing_groups() {
@@ -142,5 +144,22 @@ mod tests {
 
         let remaining: Vec<_> = responder.memberships.iter().map(|memberships| &memberships.groups).collect();
         assert_eq!(remaining, [&groups]);
+    }
+
+    #[tokio::test]
+    #[ignore = "needs root"]
+    async fn a_group_is_left_with_the_last_address_that_needs_it() {
+        isolate();
+        ip("link add eth0 up type bridge");
+        let mut responder = NdpResponder::open(index("eth0"), Mac::UNKNOWN).unwrap();
+        let is_member = || ip("-6 maddress show dev eth0").contains("ff02::1:ff00:40");
+        let targets = ["fd00::40", "fd01::40"].map(parse);
+        for target in targets {
+            responder.join(target).unwrap();
+        }
+        for (target, expected) in targets.into_iter().zip([true, false]) {
+            responder.leave(target).unwrap();
+            assert_eq!(is_member(), expected);
+        }
     }
 }

@@ -159,3 +159,70 @@ pub fn probe(neighbors: BTreeSet<NextHop>, timeout: Duration, is_urgent: bool) -
     }
     Ok(answers)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::namespace::{TIMEOUT, ip, isolate};
+    use crate::net::testing::{NEIGHBOR_MAC, index, lan, parse};
+
+    fn on_lan(address: &str) -> NextHop {
+        NextHop { link: index("eth0"), address: parse(address) }
+    }
+
+    #[tokio::test]
+    #[ignore = "needs root"]
+    async fn the_next_hop_is_the_gateway_or_the_destination_and_never_this_host() {
+        isolate();
+        let _router = lan(0).await;
+        ip("route add 10.8.0.0/16 via 10.0.0.2");
+        ip("route add 10.9.0.0/16 via inet6 fd00::2");
+        ip("route add fd09::/64 via fd00::2");
+        for (destination, expected) in [
+            ("10.0.0.7", Some("10.0.0.7")),
+            ("10.8.0.1", Some("10.0.0.2")),
+            ("10.9.0.1", Some("fd00::2")),
+            ("fd09::1", Some("fd00::2")),
+            ("10.0.0.1", None),
+            ("10.7.0.1", None),
+        ] {
+            assert_eq!(NextHop::towards(parse(destination)), expected.map(on_lan), "{destination}");
+        }
+    }
+
+    #[tokio::test]
+    #[ignore = "needs root"]
+    async fn a_probe_needs_a_new_answer_and_leaves_static_entries_alone() {
+        isolate();
+        let _router = lan(0).await;
+        let present = ["10.0.0.2", "fd00::2"].map(on_lan);
+        for is_urgent in [false, true] {
+            assert_eq!(probe(present.into(), TIMEOUT, is_urgent).unwrap(), present.map(|hop| (hop, true)).into());
+        }
+
+        for (host, state) in [(3, "nud reachable"), (4, "nud permanent"), (5, "nud stale extern_learn")] {
+            ip(&format!("neighbor add 10.0.0.{host} dev eth0 lladdr {NEIGHBOR_MAC} {state}"));
+        }
+        let absent = ["10.0.0.3", "10.0.0.4", "10.0.0.5", "10.0.0.6"].map(on_lan);
+        let answers = probe(absent.into(), POLL_INTERVAL * 5, true).unwrap();
+        assert_eq!(answers, [(absent[0], false), (absent[3], false)].into());
+        assert!(ip("neighbor show 10.0.0.4").contains("PERMANENT"));
+    }
+
+    #[tokio::test]
+    #[ignore = "needs root"]
+    async fn the_resolved_neighbors_of_a_link_are_listed_with_recent_ones_and_routers_first() {
+        isolate();
+        let _neighbors = (lan(0).await, lan(1).await);
+        for entry in [
+            "10.0.0.2 dev eth0 nud stale",
+            "10.0.0.3 dev eth0 nud reachable",
+            "fd00::4 dev eth0 nud reachable router",
+            "10.0.0.5 dev eth0 nud permanent",
+            "10.0.0.6 dev eth1 nud reachable",
+        ] {
+            ip(&format!("neighbor add {entry} lladdr {NEIGHBOR_MAC}"));
+        }
+        assert_eq!(known(index("eth0")).unwrap(), ["fd00::4", "10.0.0.3", "10.0.0.2"].map(parse::<IpAddr>));
+    }
+}

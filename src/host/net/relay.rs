@@ -164,3 +164,6 @@ impl Drop for Relay {
 fn nftables_error(source: io::Error) -> StepError {
     StepError::of("install the nftables rules that forward open connections", NFTABLES)(source)
 }
+
+#[cfg(test)]
+mod tests;

@@ -77,3 +77,33 @@ fn classify_notification(payload: NetlinkPayload<RouteNetlinkMessage>) -> Option
         _ => None,
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::namespace::{expect, ip, isolate};
+    use crate::net::testing::parse;
+
+    #[tokio::test]
+    #[ignore = "needs root"]
+    async fn a_removed_vip_is_named_and_a_change_that_may_affect_others_has_all_verified() {
+        isolate();
+        let mut removals = removals().unwrap();
+        let cases = [
+            ("address", "10.0.0.40/32 dev lo preferred_lft 0", vec![Some("10.0.0.40")]),
+            ("address", "fd00::40/128 dev lo preferred_lft 0", vec![Some("fd00::40")]),
+            ("route", "local 10.0.0.41 dev lo metric 7", vec![]),
+            ("route", "local 10.0.0.42 dev lo metric 7 proto 118", vec![Some("10.0.0.42")]),
+            ("address", "10.0.0.1/24 dev lo", vec![None, None]),
+            ("address", "127.118.0.1/32 dev lo", vec![None]),
+            ("route", "local fd00::42 dev lo metric 7 proto 118", vec![Some("fd00::42")]),
+        ];
+        for (kind, object, expected) in cases {
+            ip(&format!("{kind} add {object}"));
+            ip(&format!("{kind} del {object}"));
+            for address in expected {
+                assert_eq!(expect(object, removals.next()).await, Some(address.map(parse)), "{object}");
+            }
+        }
+    }
+}

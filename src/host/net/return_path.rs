@@ -142,3 +142,6 @@ struct Marking {
     networks: Vec<(Slot, Network)>,
     vips: BTreeSet<IpAddr>,
 }
+
+#[cfg(test)]
+mod tests;

@@ -194,3 +194,26 @@ async fn default_route_link() -> Result<Option<u32>, Error> {
     }
     Ok(None)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::namespace::{ip, isolate};
+    use crate::net::testing::{index, lan, parse};
+
+    #[tokio::test]
+    #[ignore = "needs root"]
+    async fn the_uplinks_are_all_links_of_the_default_routes() {
+        isolate();
+        let _routers = (lan(0).await, lan(1).await, lan(2).await);
+        let [eth0, eth1, eth2] = ["eth0", "eth1", "eth2"].map(index);
+        // This route covers the first address that is looked up.
+        ip("route add 240.0.0.0/4 via 10.0.2.2");
+        assert_eq!(uplinks().await, [].into());
+        assert_eq!(links_towards(&["10.0.1.7", "fd02::7", "10.9.0.1"].map(parse)).await, [eth1, eth2].into());
+        ip("route add default nexthop via 10.0.0.2 nexthop via 10.0.1.2");
+        assert_eq!(uplinks().await, [eth0, eth1].into());
+        ip("-6 route add default via fd02::2");
+        assert_eq!(uplinks().await, [eth0, eth1, eth2].into());
+    }
+}

@@ -52,3 +52,18 @@ pub(super) fn ignore_existing(result: io::Result<()>) -> io::Result<()> {
         result => result,
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_expected_errors_are_ignored() {
+        let ignored = |ignore: fn(io::Result<()>) -> io::Result<()>| {
+            let codes = [libc::ENOENT, libc::ESRCH, libc::ENODEV, libc::EEXIST, libc::EPERM, libc::EINVAL];
+            Vec::from_iter(codes.into_iter().filter(|code| ignore(Err(io::Error::from_raw_os_error(*code))).is_ok()))
+        };
+        assert_eq!(ignored(ignore_missing), [libc::ENOENT, libc::ESRCH, libc::ENODEV]);
+        assert_eq!(ignored(ignore_existing), [libc::EEXIST]);
+    }
+}

@@ -219,3 +219,17 @@ fn to_ipv6(address: IpAddr) -> Ipv6Addr {
         IpAddr::V6(v6) => v6,
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::net::testing::parse;
+
+    #[test]
+    fn a_hop_leads_to_the_first_destination_whose_family_this_node_has() {
+        let [v4, v6, other_v4, other_v6] = ["10.0.0.1", "fd00::1", "10.0.0.2", "fd00::2"].map(parse);
+        assert_eq!(Hop::between([v4, v6].iter(), &[other_v6, other_v4]), Some(Hop { from: v6, to: other_v6 }));
+        assert_eq!(Hop::between([v4].iter(), &[other_v6, other_v4]), Some(Hop { from: v4, to: other_v4 }));
+        assert_eq!(Hop::between([v4].iter(), &[other_v6]), None);
+    }
+}

@@ -118,3 +118,19 @@ fn real_time_priority_is_not_inherited() {
     });
     assert_ne!(parent.join().unwrap(), libc::SCHED_RR.to_string());
 }
+
+#[test]
+fn a_segment_below_the_minimum_ttl_is_dropped_in_both_families() {
+    for address in ["127.0.0.1:0", "[::1]:0"] {
+        let listener = TcpListener::bind(address).unwrap();
+        let end = listener.local_addr().unwrap();
+        set_min_ttl(&listener, end.ip(), 254).unwrap();
+        let connects = |ttl, millis| {
+            let socket = socket2::Socket::new(socket2::Domain::for_address(end), socket2::Type::STREAM, None).unwrap();
+            let result = if end.is_ipv4() { socket.set_ttl_v4(ttl) } else { socket.set_unicast_hops_v6(ttl) };
+            result.unwrap();
+            socket.connect_timeout(&end.into(), std::time::Duration::from_millis(millis)).is_ok()
+        };
+        assert_eq!([connects(254, 20_000), connects(253, 100)], [true, false], "{address}");
+    }
+}

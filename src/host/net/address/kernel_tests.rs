@@ -1,9 +1,13 @@
-//! What kube-vip leaves in a real kernel, and the node's addresses beside it.
+//! What kube-vip leaves in a real kernel, and the node's addresses beside it. The submodules share its host.
+
+mod binding;
+mod owners;
 
 use std::time::Duration;
 
 use super::*;
 use crate::namespace::{ip, isolate, sysctl, until};
+use crate::net::testing::parse;
 use vipcast_runtime::clock::now;
 
 const VIP: &str = "10.0.0.40";
@@ -11,10 +15,6 @@ const OTHER_VIP: &str = "10.0.0.41";
 const NODE: &str = "10.0.0.1";
 const PROMOTION: &str = "ipv4/conf/eth0/promote_secondaries";
 const ARP: Form = Form { lengths: (24, 64), uses_arp: true };
-
-fn parse(address: &str) -> IpAddr {
-    address.parse().unwrap()
-}
 
 fn shown(address: &str) -> String {
     ip(&format!("-o address show to {address}"))

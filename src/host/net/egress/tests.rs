@@ -1,5 +1,7 @@
 //! The source address with which the packets of a pod reach a server.
 
+mod forwarding;
+
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 

@@ -187,6 +187,7 @@ fn log_failure(rules: &Ruleset, error: &io::Error, finding: &Finding) {
 mod tests {
     use super::*;
     use vipcast_base::keyed::Set;
+    use vipcast_runtime::captured_log::CapturedLog;
 
     #[tokio::test]
     async fn a_failure_is_a_finding_until_a_retry_succeeds() {
@@ -201,6 +202,30 @@ mod tests {
             tokio::time::timeout(MAX_RETRY_DELAY, findings.changed()).await.unwrap().unwrap();
             let remedies: Vec<String> = findings.get().iter().map(|finding| finding.remedy.clone()).collect();
             assert_eq!(remedies, expected);
+        }
+    }
+
+    #[test]
+    fn a_failure_is_an_error_only_if_connections_depend_on_the_table() {
+        use Severity::{Error, Warning};
+        let filter = |severity| Ruleset::PortFilter { allowed: Set::new(), severity };
+        for (rules, severity, event) in [
+            (filter(Error), Error, "service_firewall_failed"),
+            (filter(Warning), Warning, "service_firewall_failed"),
+            (Ruleset::TunnelGuard { nodes: [].into(), port: 7481 }, Warning, "service_firewall_failed"),
+            (Ruleset::Redirect { addresses: Set::new(), from: 1, to: 2 }, Error, "balancer_redirect_failed"),
+            (Ruleset::OriginalPort { from: 1, to: 2 }, Warning, "balancer_firewall_rule_needed"),
+        ] {
+            let log = CapturedLog::start();
+            let list = publish::Sender::new(Findings::new());
+            let mut failures = Failures::new(Publisher::new(&list));
+            let delays = [(); 7].map(|()| {
+                failures.record(Some(&rules), Err(io::Error::from_raw_os_error(libc::EPERM)));
+                failures.retry_delay.unwrap().as_secs()
+            });
+            assert_eq!(delays, [1, 2, 4, 8, 16, 30, 30]);
+            assert_eq!(Vec::from_iter(list.get().iter().map(|finding| finding.severity)), [severity], "{rules:?}");
+            assert_eq!(log.values(event, "level"), [if severity == Error { "ERROR" } else { "WARN" }], "{rules:?}");
         }
     }
 }

@@ -1,5 +1,7 @@
 //! Decodes the batches and compares them with the expected bytecode. Numbers are spelled out, so a wrong constant fails.
 
+mod installed;
+
 use std::collections::BTreeSet;
 use std::net::Ipv6Addr;
 

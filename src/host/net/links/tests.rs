@@ -273,3 +273,41 @@ fn a_deprecated_address_of_the_node_is_not_taken_for_one_of_kube_vip() {
         assert!(!is_leftover(InfoKind::Veth, &masks(&[24, 64]), addresses), "{addresses:?}");
     }
 }
+
+#[test]
+fn each_view_of_a_link_selects_its_kind_of_address() {
+    let addresses = [
+        ("10.0.0.1/24", PREFERRED),
+        ("10.0.0.75/24", LEFT),
+        ("10.0.0.80/32", PREFERRED),
+        ("10.0.0.81/32", LEFT),
+        ("169.254.0.1/16", PREFERRED),
+        ("fe80::1/64", PREFERRED),
+        ("fd00::80/128", PREFERRED),
+    ];
+    let text = |ips: Vec<IpAddr>| ips.iter().map(ToString::to_string).collect::<Vec<_>>().join(" ");
+    let (link, _) = link_with(InfoKind::Veth, &addresses);
+    assert_eq!(text(link.own().collect()), "10.0.0.1 10.0.0.75 10.0.0.80 169.254.0.1 fe80::1 fd00::80");
+    assert_eq!(text(link.without_vips(&masks(&[24]))), "10.0.0.1 10.0.0.80 169.254.0.1 fe80::1 fd00::80");
+    assert_eq!(text(link.floating().collect()), "10.0.0.80 10.0.0.81");
+    assert_eq!(text(link.subnet_addresses().map(|network| network.ip()).collect()), "10.0.0.1 10.0.0.75");
+    assert_eq!(text(link.loopback_addresses().collect()), "");
+    let (dummy, _) = link_with(InfoKind::Dummy, &addresses);
+    assert_eq!(text(dummy.loopback_addresses().collect()), "10.0.0.80 fd00::80");
+}
+
+#[test]
+fn a_link_is_on_a_lan_with_carrier_and_arp_and_as_a_port_only_with_a_subnet() {
+    let lan = Link { mac: Some(Mac::UNKNOWN), ..Link::new("eth0", true, &["10.0.0.1/24".parse().unwrap()]) };
+    for (link, expected) in [
+        (lan.clone(), true),
+        (Link { has_carrier: false, ..lan.clone() }, false),
+        (Link { has_arp: false, ..lan.clone() }, false),
+        (Link { mac: None, ..lan.clone() }, false),
+        (Link { is_port: true, ..lan.clone() }, true),
+        (Link { is_port: true, addresses: Arc::default(), ..lan.clone() }, false),
+        (Link { addresses: Arc::default(), ..lan }, true),
+    ] {
+        assert_eq!(link.is_on_a_lan(), expected, "{link:?}");
+    }
+}
