@@ -257,6 +257,8 @@ async fn resolves_to(name: Option<&str>, address: IpAddr) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use vipcast_host::namespace::{Neighbor, TIMEOUT, ip, isolate};
+    use vipcast_wire::dhcp::message::Request;
 
     /// Existing leases and reservations depend on these values.
     #[test]
@@ -264,5 +266,83 @@ mod tests {
         let Client { name, mac } =
             DhcpClient::new(None, "api.cluster.example", "api.cluster.example", IpVersion::V4, None).client;
         assert_eq!((&*name, &*mac.to_string()), ("api", "46:77:d0:65:7e:48"));
+    }
+
+    #[test]
+    fn the_client_has_a_valid_host_name_the_given_mac_address_and_no_loopback_interface() {
+        let new = |interface| DhcpClient::new(Some(interface), "a", "my_api-1.example", IpVersion::V4, None);
+        assert_eq!((new("lo").interface, new("eth0").interface.as_deref()), (None, Some("eth0")));
+        assert_eq!(new("eth0").client.name, "myapi-1");
+        let macs = [Some([2, 0, 0, 0, 0, 1]), None].map(|mac| new("eth0").with_mac(mac).client.mac);
+        assert_eq!(macs, [Mac([2, 0, 0, 0, 0, 1]), derive_mac("a")]);
+        // Each is unicast and locally administered.
+        assert!((0..64).all(|number| derive_mac(&number.to_string()).0[0] & 3 == 2));
+    }
+
+    #[test]
+    fn only_an_answer_of_the_server_revokes_the_address() {
+        let failures = [
+            Failure::Timeout,
+            Failure::Unstable,
+            Failure::Refused(String::new()),
+            Failure::Declined([10, 0, 0, 9].into()),
+        ];
+        assert_eq!(
+            failures.map(|failure| Error::from_failure(failure, "eth0").revokes_address()),
+            [false, true, true, true]
+        );
+        assert!(!Error::NoIpv6("eth0".to_owned()).revokes_address());
+    }
+
+    /// The node is 10.0.0.1 on eth0 and has the VIP 10.0.0.40. The server is 10.0.0.2.
+    async fn lan() -> Neighbor {
+        isolate();
+        let server = Neighbor::new();
+        server.cable("eth0").await;
+        server.ip("address add 10.0.0.2/24 dev eth0");
+        ip("address add 10.0.0.1/24 dev eth0");
+        ip("address add 10.0.0.40/32 dev eth0 preferred_lft 0");
+        server
+    }
+
+    #[tokio::test]
+    #[ignore = "needs root"]
+    async fn an_address_of_the_node_or_of_another_host_is_a_conflict_unless_the_name_of_the_vip_has_it() {
+        let _server = lan().await;
+        let transport = Transport::open(Some("eth0"), IpVersion::V4).await.unwrap();
+        for (host, name, expected) in [
+            (1, None, Probe::Conflict),
+            (2, None, Probe::Conflict),
+            (2, Some("10.0.0.3"), Probe::Conflict),
+            (2, Some("10.0.0.2"), Probe::Available),
+            (3, None, Probe::Available),
+        ] {
+            let probe = probe_address(&transport, [10, 0, 0, host].into(), name, &|_| Probe::Conflict).await;
+            assert_eq!(probe.unwrap(), expected, "{host} {name:?}");
+        }
+        ip("address del fe80::1/64 dev eth0");
+        assert!(matches!(Transport::open(Some("eth0"), IpVersion::V6).await, Err(Error::NoIpv6(_))));
+    }
+
+    #[tokio::test]
+    #[ignore = "needs root"]
+    async fn only_the_node_that_has_the_vip_renews_from_it_and_by_unicast() {
+        let server = lan().await;
+        let [unicast, broadcast] = ["10.0.0.2:67", "255.255.255.255:67"].map(|address| {
+            let socket = server.enter(|| std::net::UdpSocket::bind(address)).unwrap();
+            socket.set_read_timeout(Some(TIMEOUT)).unwrap();
+            socket
+        });
+        let transport = Transport::open(Some("eth0"), IpVersion::V4).await.unwrap();
+        let [bound, elsewhere] = [40, 41].map(|host| IpAddr::from([10, 0, 0, host]));
+        for (request, receiver, source) in [
+            (Request::Renew(bound, vec![10, 0, 0, 2]), &unicast, "10.0.0.40:68"),
+            (Request::Renew(elsewhere, vec![10, 0, 0, 2]), &broadcast, "0.0.0.0:68"),
+            (Request::Rebind(bound), &broadcast, "10.0.0.40:68"),
+            (Request::Reboot(bound), &broadcast, "0.0.0.0:68"),
+        ] {
+            transport.send(&request, b"x").await.unwrap();
+            assert_eq!(receiver.recv_from(&mut [0]).unwrap().1.to_string(), source, "{request:?}");
+        }
     }
 }

@@ -315,6 +315,7 @@ struct Answer {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use vipcast_host::namespace::{ip, isolate};
 
     #[test]
     fn each_outage_starts_with_the_first_retry_delay() {
@@ -379,6 +380,51 @@ mod tests {
         for name in ["notlocalhost", "localhost.example", "n1.localdomain", ""] {
             assert!(!is_localhost(name), "{name}");
         }
+    }
+
+    fn ips<const N: usize>(texts: [&str; N]) -> Vec<IpAddr> {
+        texts.map(|text| text.parse().unwrap()).into()
+    }
+
+    #[tokio::test]
+    async fn addresses_and_the_localhost_domain_need_no_name_server() {
+        assert_eq!(lookup("[fd00::1]").await.unwrap(), ips(["fd00::1"]));
+        assert_eq!(lookup("api.localhost").await.unwrap(), LOOPBACK);
+        assert_eq!(socket_addrs("10.0.0.1", 80).await.unwrap(), [SocketAddr::from(([10, 0, 0, 1], 80))]);
+        for target in ["api.localhost", "api.localhost:http"] {
+            assert_eq!(connect(target).await.unwrap_err().kind(), ErrorKind::InvalidInput, "{target}");
+        }
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let end = listener.local_addr().unwrap();
+        assert_eq!(connect(&format!("api.localhost:{}", end.port())).await.unwrap().peer_addr().unwrap(), end);
+    }
+
+    #[test]
+    fn a_directory_keeps_the_last_addresses_that_other_hosts_can_reach() {
+        let directory = Directory::default();
+        for (answer, expected) in [
+            (ips(["127.0.1.1"]), ips([])),
+            (ips(["::1", "::ffff:10.0.0.1"]), ips(["10.0.0.1"])),
+            (ips([]), ips(["10.0.0.1"])),
+            (ips(["10.0.0.2"]), ips(["10.0.0.2"])),
+        ] {
+            directory.store("n1", answer);
+            assert_eq!(directory.of("n1"), expected);
+        }
+        assert_eq!(directory.of("::ffff:10.0.0.3"), ips(["10.0.0.3"]));
+    }
+
+    #[tokio::test]
+    #[ignore = "needs root"]
+    async fn the_own_name_has_the_addresses_of_the_node_only_if_dns_does_not_know_it() {
+        isolate();
+        ip("link add eth0 up type bridge");
+        ip("address add 10.0.0.1/24 dev eth0");
+        ip("route add default via 10.0.0.254");
+        let name = std::fs::read_to_string(HOST_NAME_FILE).unwrap().trim().to_uppercase();
+        assert_eq!(lookup_own_name(&name, &ErrorKind::NotFound.into()).await, Some(ips(["10.0.0.1"])));
+        assert_eq!(lookup_own_name(&name, &ErrorKind::Other.into()).await, Some(LOOPBACK.into()));
+        assert_eq!(lookup_own_name(&format!("x{name}"), &ErrorKind::NotFound.into()).await, None);
     }
 
     /// The TTL of the mock servers' records, in seconds.

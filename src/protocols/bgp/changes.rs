@@ -161,7 +161,7 @@ mod tests {
 
     use super::*;
     use crate::bgp::PeerHost;
-    use vipcast_base::peer::{BfdSettings, Connect, Hops};
+    use vipcast_base::peer::{BfdSettings, Connect, Hops, LocalEnd};
     use vipcast_base::vip::Attributes;
 
     fn peer(last_octet: u8) -> PeerSettings {
@@ -246,5 +246,27 @@ mod tests {
         assert_eq!(Changes::compare(&before, &after), restarted);
         let after = SpeakerConfig { listen_port: 1179, ..before.clone() };
         assert_eq!(Changes::compare(&before, &after), Changes::default());
+    }
+
+    #[test]
+    fn a_change_of_the_connection_the_open_or_the_next_hop_resets_the_session() {
+        let changes: [fn(&mut PeerSettings); 8] = [
+            |peer| peer.source = LocalEnd::Address([10, 0, 0, 7].into()),
+            |peer| peer.families = [peer.transport()].into(),
+            |peer| peer.has_default_families ^= true,
+            |peer| peer.require_families ^= true,
+            |peer| peer.extended_next_hop ^= true,
+            |peer| peer.next_hop_v4 = Some([10, 0, 0, 7].into()),
+            |peer| peer.next_hop_v6 = "fd00::7".parse().ok(),
+            |peer| peer.loopback_next_hop ^= true,
+        ];
+        assert_eq!(changes.map(effect_of), [Effect::Restarted; 8]);
+
+        let before = config(vec![peer(1)]);
+        let keepalive = SpeakerConfig { keepalive: Duration::from_secs(1), ..before.clone() };
+        let patience = SpeakerConfig { patience: Some(Duration::from_secs(30)), ..before.clone() };
+        for after in [keepalive, patience] {
+            assert_eq!(Changes::compare(&before, &after).restarted, [peer(1).key()]);
+        }
     }
 }

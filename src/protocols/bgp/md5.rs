@@ -234,4 +234,17 @@ mod tests {
         let silent = Diagnosis { counters: NONE, unsigned: Some(ProbeResult::Silence), ..evidence };
         assert_eq!(silent.to_string(), diagnose(true, NONE, Some(ProbeResult::Silence)));
     }
+
+    #[test]
+    fn only_silence_with_and_without_a_signature_suggests_a_wrong_password() {
+        use ProbeResult::{Accepted, Refused, Silence};
+        let failure = |(has_password, unsigned)| {
+            Diagnosis { has_password, counters: NONE, unsigned, others: Vec::new() }.auth_failure()
+        };
+        assert_eq!(failure((true, Some(Silence))), Some(AuthFailure::BgpPassword));
+        assert_eq!(
+            [(true, Some(Accepted)), (true, Some(Refused)), (true, None), (false, Some(Silence))].map(failure),
+            [None; 4]
+        );
+    }
 }

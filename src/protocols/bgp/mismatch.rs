@@ -212,4 +212,29 @@ mod tests {
         assert_eq!(remedy([].into()), "set --localAS (bgp_as) to the router's remote-as for this node");
         assert_eq!(remedy(["tor".into()].into()), "set myASN of BGPPeer tor to the router's remote-as for this node");
     }
+
+    #[test]
+    fn each_mismatch_has_its_code_and_names_the_setting_to_change() {
+        for (mismatch, code, cause, setting) in [
+            (Mismatch::LocalAs(1), WRONG_LOCAL_AS, "does not expect this node in AS 1", "--localAS"),
+            (
+                Mismatch::PeerAs { actual: 2, expected: Some(3) },
+                WRONG_PEER_AS,
+                "is in AS 2, not 3",
+                "--bgppeers, to 2,",
+            ),
+            (Mismatch::RouterId, OPEN_REJECTED, "rejects this node's router ID", "--bgpRouterID"),
+            (Mismatch::HoldTime(HOLD * 10), OPEN_REJECTED, "rejects this node's hold time of 90 s", "--bgpHoldTimer"),
+            (
+                Mismatch::PrefixLimit(None),
+                PREFIX_LIMIT,
+                "ends the session, because this node exceeds its prefix limit",
+                "raise",
+            ),
+        ] {
+            let finding = mismatch.finding("r", &[].into());
+            assert!(finding.remedy.contains(setting), "{finding}");
+            assert_eq!(finding, Finding::error(code, Kind::Peer.named("r"), cause, &finding.remedy));
+        }
+    }
 }

@@ -247,4 +247,21 @@ mod tests {
             assert!(!obstacle.remedy(true).contains("password"), "{obstacle:?}");
         }
     }
+
+    #[test]
+    fn a_shutdown_or_a_rejected_open_explains_only_the_refusals_that_follow() {
+        use Obstacle::{Closed, Lost, Received, Refused, Sent, TimedOut};
+        let explained = |earlier: Obstacle| [Refused, Closed, TimedOut].map(|later| earlier.explains(later));
+        assert_eq!([Received((6, 2)), Received((2, 2)), Sent((2, 2))].map(explained), [[true, true, false]; 3]);
+        assert_eq!([Received((6, 4)), Sent((4, 0)), Lost].map(explained), [[false; 3]; 3]);
+    }
+
+    #[test]
+    fn a_router_that_has_spoken_or_a_local_fault_suggests_no_absent_router() {
+        use Obstacle::*;
+        let absent = [BfdDown, NotDiscovered, OutOfReach, Unreachable, Refused, TimedOut, Closed, Received((6, 5))];
+        assert_eq!(absent.map(Obstacle::suggests_absent_router), [true; 8]);
+        let present = [OtherSpeaker, Socket, Lost, Stalled, Received((2, 2)), Sent((4, 0))];
+        assert_eq!(present.map(Obstacle::suggests_absent_router), [false; 6]);
+    }
 }

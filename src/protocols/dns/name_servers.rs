@@ -246,4 +246,15 @@ mod tests {
     async fn a_timeout_names_the_server() {
         assert_eq!(query(&[Drops], "cp_1").await.unwrap_err(), "name server 127.0.0.1: request timed out");
     }
+
+    #[test]
+    fn three_servers_are_used_from_ports_of_the_kernel_and_a_search_list_replaces_the_domain() {
+        let servers = NameServers::parse(&("nameserver 10.0.0.1\n".repeat(4) + "domain a.test\n")).unwrap();
+        assert_eq!((servers.servers.len(), servers.options.os_port_selection), (3, true));
+        let search = |servers: NameServers| {
+            Vec::from_iter(servers.search.iter().map(|name| name.to_ascii().trim_end_matches('.').to_owned()))
+        };
+        assert_eq!(search(servers), ["a.test"]);
+        assert_eq!(search(NameServers::parse("domain a.test\nsearch b.test\n").unwrap()), ["b.test"]);
+    }
 }

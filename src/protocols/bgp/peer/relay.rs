@@ -120,3 +120,54 @@ fn password_digest(peer: &PeerSettings, passwords: &Passwords) -> Option<Vec<u8>
     let text = format!("vipcast relay {}", password.expose_secret());
     Some(digest(&SHA256, text.as_bytes()).as_ref().to_vec())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::bgp::PeerHost;
+
+    pub(super) fn peer(port: u16) -> PeerSettings {
+        PeerSettings::new(PeerHost::Address([127, 0, 0, 1].into()), port, Some(65000))
+    }
+
+    #[tokio::test]
+    #[ignore = "needs root"]
+    async fn only_a_process_of_root_or_of_the_same_user_is_accepted() {
+        for (user, expected) in [(0, None), (1000, Some("the other process runs as user 1000"))] {
+            // A socket has the credentials of the thread that has created it.
+            let thread = std::thread::spawn(move || {
+                rustix::thread::set_thread_uid(rustix::process::Uid::from_raw(user)).unwrap();
+                std::os::unix::net::UnixStream::pair().unwrap()
+            });
+            let (stream, _other) = thread.join().unwrap();
+            stream.set_nonblocking(true).unwrap();
+            let error = open(UnixStream::from_std(stream).unwrap()).err();
+            assert_eq!(error.map(|error| error.to_string()).as_deref(), expected);
+        }
+    }
+
+    #[test]
+    fn the_digest_hides_the_password_and_follows_its_rotation() {
+        let with = |password: &str| PeerSettings { password: Some(password.into()), ..peer(179) };
+        let rotated = Passwords::from([(peer(179).key(), "new".into())]);
+        let of_new = digest(&SHA256, b"vipcast relay new").as_ref().to_vec();
+        assert_eq!(password_digest(&with("new"), &Passwords::new()), Some(of_new.clone()));
+        assert_eq!(password_digest(&with("old"), &rotated), Some(of_new));
+        assert_eq!(password_digest(&peer(179), &rotated), None);
+    }
+
+    #[test]
+    fn a_guest_listens_only_for_the_peers_that_it_does_not_share() {
+        let mut config = SpeakerConfig {
+            local_as: 65001,
+            router_id: [10, 0, 0, 1].into(),
+            hold_time: Duration::ZERO,
+            keepalive: Duration::ZERO,
+            patience: None,
+            listen_port: 179,
+            peers: [1, 2].map(|port| PeerSettings { connect: Connect::Passive, ..peer(port) }).into(),
+        };
+        Relay::Guest([peer(1).key()].into()).restrict(&mut config);
+        assert_eq!([0, 1].map(|index| config.peers[index].connect), [Connect::Active, Connect::Passive]);
+    }
+}

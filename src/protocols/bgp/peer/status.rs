@@ -286,3 +286,30 @@ impl Traffic {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use vipcast_runtime::clock::now;
+
+    #[test]
+    fn sessions_differ_in_anything_but_their_routes() {
+        type Edit = fn(&mut PeerStatus);
+        let key = PeerKey::from(SocketAddr::from(([192, 0, 2, 1], 179)));
+        let before = BTreeMap::from([(key, PeerStatus::unknown(now(), false))]);
+        let cases: [(Edit, bool); 4] = [
+            (|status| status.outstanding = ["10.0.0.1/32".parse().unwrap()].into(), false),
+            (|status| status.state = StateName::Established, true),
+            (|status| status.routes_lost_at = Some(now()), true),
+            (|status| status.is_deferring = true, true),
+        ];
+        for (edit, expected) in cases {
+            let mut after = before.clone();
+            after.values_mut().for_each(edit);
+            assert_eq!(PeerStatus::sessions_differ(&before, &after), expected, "{after:?}");
+        }
+        let other_key = PeerKey::from(SocketAddr::from(([192, 0, 2, 2], 179)));
+        let replaced = [other_key].into_iter().zip(before.values().cloned()).collect();
+        assert!(PeerStatus::sessions_differ(&before, &replaced));
+    }
+}

@@ -207,6 +207,42 @@ fn a_server_that_keeps_changing_the_address_ends_the_attempt() {
     assert_eq!(results, ["Probe(1)", "Probe(2)", "Probe(3)", "Probe(4)", "Probe(5)", "Err(Unstable)"]);
 }
 
+#[test]
+fn only_a_lease_is_released_and_ipv6_waits_for_the_reply() {
+    for (family, expected) in [(IpVersion::V4, "Release(9, [1]) Ok(9)"), (IpVersion::V6, "Release(9, [1])")] {
+        assert!(!Script::probing(family).machine.release(START));
+        for mut s in [Script::bound(family), Script::renewing(family)] {
+            assert!(s.machine.release(s.now));
+            assert_eq!(s.actions(), expected);
+        }
+    }
+}
+
+#[test]
+fn a_lease_is_renewed_within_a_day_and_a_new_one_within_ten_seconds() {
+    for (known, t1, expected) in [(Some(9), 200_000, 86_400), (Some(9), 0, 1), (None, 200_000, 10)] {
+        let machine = Script::new(IpVersion::V4, known).machine;
+        let grant = Grant { t1: Duration::from_secs(t1), ..Grant::new(ip(9), 100, 300_000, 400_000) };
+        assert_eq!(machine.lease_from(vec![1], grant, START).t1, START + Duration::from_secs(expected));
+    }
+}
+
+#[test]
+fn a_check_does_not_postpone_the_renewal() {
+    let mut s = Script::bound(IpVersion::V4);
+    assert_eq!([s.now, s.machine.deadline()].map(|at| s.machine.idle_address(at)), [Some(ip(9)), None]);
+    assert_eq!([s.wait(), s.reply(1, ack(9))], ["Reboot(9)", "Ok(9)"]);
+    assert_eq!((&*s.wait(), s.seconds()), ("Renew(9, [1])", 100));
+}
+
+#[test]
+fn a_second_refusal_of_a_request_ends_the_attempt() {
+    let mut s = Script::probing(IpVersion::V4);
+    assert_eq!([s.probe(Probe::Available), s.reply(1, nak()), s.wait()], ["Select(9, [1])", "", "Discover(None)"]);
+    assert_eq!([s.reply(1, offer(9)), s.wait(), s.probe(Probe::Available)], ["", "Probe(9)", "Select(9, [1])"]);
+    assert_eq!([s.reply(1, nak()), s.wait()], ["", "Err(Refused(\"no\"))"]);
+}
+
 proptest! {
     /// Address 2 is occupied by another host.
     #[test]

@@ -399,3 +399,108 @@ fn copy_session(status: &mut PeerStatus, session: &Session) {
         Message::new(cause, "follow that process's finding for this router")
     });
 }
+
+#[cfg(test)]
+mod tests {
+    use std::num::NonZeroU32;
+
+    use serde_json::json;
+
+    use super::*;
+    use crate::bgp::adj_out::Advertised;
+    use crate::bgp::peer::relay::messages::RouteState;
+    use crate::bgp::peer::relay::tests::peer;
+    use vipcast_base::vip::{Attributes, Preference};
+
+    const SINCE: Instant = Instant::from_boot(Duration::from_secs(5));
+
+    fn policy(is_draining: bool) -> Policy {
+        Policy { settings: peer(179), is_draining }
+    }
+
+    fn session(state: StateName) -> Session {
+        Session {
+            state,
+            since: SINCE,
+            found: None,
+            local: None,
+            negotiated: None,
+            is_deferring: false,
+            families: BTreeSet::new(),
+            router: None,
+            bfd: None,
+            last_error: None,
+        }
+    }
+
+    #[test]
+    fn a_route_is_passed_with_all_attributes_and_yields_while_draining() {
+        let communities = ["65000:1".parse().unwrap()].into_iter().collect();
+        let attributes = Attributes { communities, med: Some(1), local_pref: Some(2), prepend: Some(3), peers: None };
+        let preference = Preference { prepend: 4, ..Preference::default() };
+        let weight = NonZeroU32::new(5);
+        let announcement =
+            Announcement { term: Some(6), preference, attributes, weight, ..Announcement::new(Until::Forever) };
+        let passed = |is_draining| serde_json::to_value(policy(is_draining).route(&announcement)).unwrap();
+        let mut expected = json!({
+            "deadline": null, "term": 6, "preference": preference, "communities": ["65000:1"],
+            "med": 1, "local_pref": 2, "prepend": 3, "weight": 5,
+        });
+        assert_eq!(passed(false), expected);
+        expected["communities"] = json!(["65000:1", Community::GRACEFUL_SHUTDOWN.to_string()]);
+        expected["local_pref"] = json!(0);
+        assert_eq!(passed(true), expected);
+    }
+
+    #[test]
+    fn a_route_is_outstanding_from_its_update_until_the_host_has_reported_its_withdrawal() {
+        let prefix: IpNetwork = "192.0.2.1/32".parse().unwrap();
+        let mut ledger = Ledger::default();
+        let mut status = PeerStatus::unknown(SINCE, false);
+        let report = |serial, is_outstanding: Option<bool>| {
+            let state = |is_outstanding: bool| {
+                let announced = is_outstanding.then_some(Advertised { since: SINCE, term: None });
+                (Prefix(prefix), RouteState { is_outstanding, announced, unsendable: None, path: None })
+            };
+            let routes = Vec::from_iter(is_outstanding.map(state));
+            Report { serial, session: session(StateName::Established), routes, paths: Vec::new() }
+        };
+        ledger.accept(report(0, None), &mut status);
+        let routes = RouteSet::from_iter([(prefix, Announcement::new(Until::At(SINCE)))]);
+        let update = ledger.update(&routes, policy(false), &mut status);
+        assert_eq!(Vec::from_iter(update.deadlines.into_values()), [Until::At(SINCE)]);
+        assert!(status.outstanding.contains(&prefix));
+
+        ledger.update(&RouteSet::default(), policy(false), &mut status);
+        for (serial, in_session, expected) in [(1, None, true), (2, Some(true), true), (2, Some(false), false)] {
+            ledger.accept(report(serial, in_session), &mut status);
+            assert_eq!((status.outstanding.contains(&prefix), ledger.is_settled()), (expected, !expected), "{serial}");
+        }
+    }
+
+    #[test]
+    fn the_status_mirrors_the_session_of_the_host_and_routes_count_as_lost_with_it() {
+        let established = Session {
+            local: Some("10.0.0.1:50000".parse().unwrap()),
+            is_deferring: true,
+            router: Some((65000, [10, 0, 0, 254].into())),
+            bfd: Some((SINCE, Some(KEEPALIVE))),
+            ..session(StateName::Established)
+        };
+        let ends: [fn(&mut PeerStatus); 2] =
+            [end_session, |status| change_state(status, &session(StateName::Idle), SINCE)];
+        for end in ends {
+            let mut status = PeerStatus::unknown(SINCE, false);
+            change_state(&mut status, &established, SINCE);
+            copy_session(&mut status, &established);
+            let bfd = status.bfd.as_ref().map(|bfd| (bfd.view.state, bfd.view.detection_time));
+            assert_eq!(
+                (status.local, status.is_deferring, bfd),
+                (established.local, true, Some((State::Up, Some(KEEPALIVE))))
+            );
+            status.outstanding.insert("192.0.2.1/32".parse().unwrap());
+            end(&mut status);
+            assert_eq!((status.state, status.routes_lost_at.is_some()), (StateName::Idle, true));
+        }
+    }
+}

@@ -269,3 +269,88 @@ fn changed_routes(old: &Delivery, new: &Delivery) -> (Vec<(Prefix, RouteState)>,
     }
     (routes, paths)
 }
+
+#[cfg(test)]
+mod tests {
+    use std::num::NonZeroU32;
+
+    use super::*;
+    use crate::bfd::SessionStatus;
+    use crate::bgp::adj_out::Path;
+    use vipcast_base::vip::Preference;
+    use vipcast_wire::bgp::{NextHop, Origin};
+
+    const END: Instant = Instant::from_boot(Duration::from_secs(100));
+
+    fn route(deadline: Option<&str>) -> Route {
+        Route {
+            deadline: deadline.map(str::to_owned),
+            term: Some(6),
+            preference: Preference { prepend: 4, ..Preference::default() },
+            communities: vec!["65000:1".to_owned()],
+            med: Some(1),
+            local_pref: Some(2),
+            prepend: Some(3),
+            weight: NonZeroU32::new(5),
+        }
+    }
+
+    #[test]
+    fn a_relayed_route_keeps_all_attributes_and_an_invalid_one_is_an_error() {
+        let communities = ["65000:1".parse().unwrap()].into_iter().collect();
+        let expected = Announcement {
+            deadline: Deadline::Shared(grant_key("lease")),
+            term: Some(6),
+            preference: route(None).preference,
+            attributes: Attributes { communities, med: Some(1), local_pref: Some(2), prepend: Some(3), peers: None },
+            weight: NonZeroU32::new(5),
+            is_relayed: true,
+            ..Announcement::new(Until::Forever)
+        };
+        assert_eq!(to_announcement(route(Some("lease"))).unwrap(), expected);
+        to_announcement(Route { communities: vec!["x".to_owned()], ..route(None) }).unwrap_err();
+    }
+
+    #[test]
+    fn a_leased_route_is_withdrawn_ahead_of_its_deadline_and_the_others_stay() {
+        let prefixes = ["192.0.2.1/32", "192.0.2.2/32", "192.0.2.3/32"].map(|text| text.parse::<IpNetwork>().unwrap());
+        let passed = [Some("short"), Some("long"), None].map(|deadline| Some(route(deadline)));
+        let deadlines = [("short".to_owned(), Until::At(END)), ("long".to_owned(), Until::At(END + WITHDRAW_LEAD))];
+        let update = Update {
+            serial: 1,
+            routes: prefixes.map(Prefix).into_iter().zip(passed).collect(),
+            deadlines: deadlines.into(),
+        };
+        let mut routes = GuestRoutes::default();
+        apply(&mut routes, update).unwrap();
+        let remaining =
+            |lead| Vec::from_iter(without_expiring(&routes, END.saturating_sub(lead)).set.routes.keys().copied());
+        assert_eq!(remaining(WITHDRAW_LEAD + Duration::from_millis(1)), prefixes);
+        assert_eq!(remaining(WITHDRAW_LEAD), prefixes[1..]);
+    }
+
+    #[test]
+    fn the_guest_learns_of_bfd_only_while_it_is_up() {
+        for (state, expected) in [(State::Up, Some((END, None))), (State::Down, None)] {
+            let mut bfd = SessionStatus::new(END);
+            bfd.view.state = state;
+            let session =
+                describe_session(&PeerStatus { bfd: Some(bfd), is_deferring: true, ..PeerStatus::unknown(END, false) });
+            assert_eq!((session.bfd, session.is_deferring), (expected, true));
+        }
+    }
+
+    #[test]
+    fn a_reported_path_keeps_all_attributes() {
+        let path = Path {
+            origin: Origin::Egp,
+            next_hop: NextHop::V4([10, 0, 0, 1].into()),
+            as_path: vec![65001, 65001],
+            med: Some(1),
+            local_pref: Some(2),
+            communities: ["65000:1".parse().unwrap()].into_iter().collect(),
+        };
+        let text = serde_json::to_string(&SentPath::from(&path)).unwrap();
+        assert_eq!(Path::from(serde_json::from_str::<SentPath>(&text).unwrap()), path);
+    }
+}

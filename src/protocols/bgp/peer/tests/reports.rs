@@ -72,3 +72,24 @@ fn only_other_peers_that_may_have_caused_the_same_drops_are_named() {
     let writer = StatusWriter::new(Statuses::new((0..).map(key).zip(statuses).collect()), key(0));
     assert_eq!(writer.unresponsive_since(at(10), true), [key(1), key(2)]);
 }
+
+#[tokio::test]
+async fn the_note_of_a_shutdown_is_shown_until_the_next_session() {
+    let mut session = Connected::open("127.0.0.1", Side::Outgoing, |_| ()).await;
+    let cease = vipcast_wire::bgp::Message::Notification(Notification::administrative_shutdown("maintenance"));
+    session.peer.reporter.record_received(clock::now(), &Input::Received(cease), &session.peer.settings);
+    assert_eq!(session.status().shutdown_note.as_deref(), Some("maintenance"));
+    assert_eq!(session.status().traffic.counts().notifications, [((Direction::Received, (6, 2)), 1)].into());
+    session.establish(0).await;
+    assert_eq!(session.status().shutdown_note, None);
+}
+
+#[tokio::test]
+async fn a_router_with_the_id_of_this_node_is_named_as_the_cause() {
+    let mut session = Connected::open("127.0.0.1", Side::Outgoing, |peer| peer.asn = Some(LOCAL_AS)).await;
+    let id = Ipv4Addr::new(10, 0, 0, 1);
+    let open = Outgoing::Open(Open { id, ..router_open(LOCAL_AS, 0) });
+    session.router.write_all(&encode(&open, &Session::default())).unwrap();
+    run_until(&mut session.peer, |peer| peer.fsm.state().name() == StateName::Idle).await;
+    assert_eq!(session.status().mismatch, Some(Mismatch::SameRouterId(id)));
+}

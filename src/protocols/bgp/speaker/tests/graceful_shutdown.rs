@@ -117,3 +117,11 @@ fn the_last_notification_in_each_direction_is_reported() {
     drop(script);
     running.stop("maintenance");
 }
+
+#[test]
+fn a_shutdown_allows_for_the_longest_period_of_any_peer() {
+    let listeners = [listen(), listen(), listen()];
+    let peers = vec![graceful(&listeners[0], TIMEOUT), graceful(&listeners[1], TIMEOUT * 2), settings(&listeners[2])];
+    let (_speaker, handle) = Speaker::new(config(peers)).unwrap();
+    assert_eq!(handle.graceful_shutdown(), TIMEOUT * 2);
+}

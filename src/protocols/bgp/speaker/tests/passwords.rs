@@ -102,3 +102,19 @@ fn a_session_lost_during_a_change_comes_back_with_whichever_password_the_peer_ha
     drop((script, listener));
     running.stop("");
 }
+
+#[test]
+fn the_handle_knows_the_current_passwords_and_no_debug_output_shows_them() {
+    let listeners = [listen(), listen()];
+    let signed = PeerSettings { password: Some("first secret".into()), ..settings(&listeners[0]) };
+    let config = config(vec![signed, settings(&listeners[1])]);
+    let (speaker, handle) = Speaker::new(config.clone()).unwrap();
+    for peer in &config.peers {
+        handle.change_password(&peer.key(), "second secret".into());
+    }
+    let current = handle.with_current_passwords(config);
+    let passwords = current.peers.iter().map(|peer| peer.password.as_ref().map(secrecy::ExposeSecret::expose_secret));
+    assert_eq!(Vec::from_iter(passwords), [Some("second secret"), None]);
+    let output = format!("{speaker:?} {handle:?} {:?}", current.target(&current.peers[0]));
+    assert!(!output.contains("t secret") && !output.contains("d secret"), "{output}");
+}

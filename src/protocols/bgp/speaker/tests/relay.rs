@@ -1,5 +1,6 @@
 //! A guest's routes in the session of its host.
 
+use super::graceful_shutdown::marked;
 use super::*;
 use crate::bgp::adj_out::Unsendable;
 use crate::bgp::{Obstacle, SessionProbe};
@@ -13,6 +14,22 @@ fn start(peer: &PeerSettings, relay: Relay, wanted: RouteSet) -> Running {
 
 fn start_guest(peer: &PeerSettings, wanted: RouteSet) -> Running {
     start(peer, Relay::Guest([peer.key()].into()), wanted)
+}
+
+/// A guest with one route. Dropping it ends its tasks without a shutdown.
+struct KillableGuest {
+    // This is dropped first, so that the guest does not see its channels close.
+    _runtime: tokio::runtime::Runtime,
+    handle: SpeakerHandle,
+    routes: publish::Sender<RouteSet>,
+}
+
+fn spawn_guest(peer: &PeerSettings) -> KillableGuest {
+    let (speaker, handle) = Speaker::with_relay(config(vec![peer.clone()]), Relay::Guest([peer.key()].into())).unwrap();
+    let (routes, receiver) = publish::channel(routes(Until::Forever));
+    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
+    runtime.spawn(speaker.run(receiver, publish::constant(HostAddresses::new())));
+    KillableGuest { _runtime: runtime, handle, routes }
 }
 
 /// A host without routes, and its router.
@@ -169,5 +186,62 @@ async fn a_session_from_another_address_is_not_the_host_s() {
     let (host, script) = tokio::task::block_in_place(|| start_host(&listener, &peer));
     assert_eq!(SessionProbe { peer: &peer, config: &config }.is_hosted().await, Some(true));
     assert_eq!(SessionProbe { peer: &other_source, config: &config }.is_hosted().await, Some(false));
+    stop_host(host, script);
+}
+
+#[test]
+fn a_guest_marks_its_route_while_it_is_drained_and_before_it_stops() {
+    let listener = listen();
+    let peer = settings(&listener);
+    let (host, script) = start_host(&listener, &peer);
+    let graceful = PeerSettings { graceful_shutdown: Some(TIMEOUT * 10), ..peer };
+    let guest = spawn_guest(&graceful);
+    script.expect(&announced());
+    guest.handle.set_draining(true);
+    script.expect(&marked());
+    guest.handle.set_draining(false);
+    script.expect(&announced());
+    guest.handle.stop("unused", clock::now() + TIMEOUT);
+    script.expect(&marked());
+
+    drop(guest);
+    script.expect(&withdrawn());
+    stop_host(host, script);
+}
+
+#[test]
+fn the_route_of_a_guest_ends_with_its_channel_or_with_its_process() {
+    let listener = listen();
+    let peer = settings(&listener);
+    let (host, script) = start_host(&listener, &peer);
+    let killed = spawn_guest(&peer);
+    script.expect(&announced());
+    drop(killed);
+    script.expect(&withdrawn());
+
+    let KillableGuest { routes, _runtime, handle: _handle } = spawn_guest(&peer);
+    script.expect(&announced());
+    drop(routes);
+    script.expect(&withdrawn());
+    stop_host(host, script);
+}
+
+#[test]
+fn the_route_of_the_host_takes_precedence_and_that_of_the_guest_replaces_it() {
+    let listener = listen();
+    let peer = settings(&listener);
+    let (host, script) = start_host(&listener, &peer);
+    let graceful = PeerSettings { graceful_shutdown: Some(TIMEOUT * 10), ..peer };
+    let guest = spawn_guest(&graceful);
+    script.expect(&announced());
+    guest.handle.set_draining(true);
+    script.expect(&marked());
+    host.routes.send(routes(Until::Forever));
+    script.expect(&announced());
+    host.routes.send(RouteSet::default());
+    script.expect(&marked());
+
+    drop(guest);
+    script.expect(&withdrawn());
     stop_host(host, script);
 }
