@@ -102,6 +102,9 @@ fn bind_failure(error: net::Error) -> BindFailure {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use vipcast_base::observed::BindCause;
+    use vipcast_host::namespace::{ip, isolate};
+    use vipcast_settings::testing::config;
 
     #[test]
     fn a_kernel_error_keeps_its_remedy_and_a_foreign_text_gets_none() {
@@ -110,5 +113,34 @@ mod tests {
         assert_eq!(conflict, BindFailure::everywhere((cause, "choose another VIP")));
         let foreign = bind_failure(std::io::Error::other("a; b").into());
         assert_eq!(foreign, BindFailure::local("open a netlink socket: a; b"));
+    }
+
+    #[test]
+    fn only_an_address_conflict_would_fail_on_every_node() {
+        use BindCause::{Everywhere, Local};
+        let address = [192, 0, 2, 1].into();
+        let errors = [
+            net::Error::Taken(address, net::Mac::UNKNOWN),
+            net::Error::TooLate(address),
+            net::Error::NotThere(address),
+        ];
+        assert_eq!(errors.map(|error| bind_failure(error).cause), [Everywhere, Local, Local]);
+    }
+
+    #[tokio::test]
+    #[ignore = "needs root"]
+    async fn a_probe_binds_nothing_and_the_flags_decide_which_addresses_are_leftovers() {
+        isolate();
+        ip("link add eth0 up type bridge");
+        for address in ["10.0.0.1/24", "10.0.0.40/24 preferred_lft 0"] {
+            ip(&format!("address add dev eth0 {address}"));
+        }
+        let mut config = config(&[("interface", "eth0")], &[]);
+        config.kube_vip_masks.lengths = [24].into();
+        let binder = crate::backends::addresses(&config).await.unwrap();
+        let [left, free] = [40, 41].map(|host| IpAddr::from([10, 0, 0, host]));
+        let binding = Binding { address: free, interface: None, until: Until::Forever, gives_way: true };
+        assert_eq!(Binder::probe(&binder, &[binding]).await, Ok(vec![Ok(false)]));
+        assert_eq!(binder.left(&[left, free]).await, Ok(vec![Ok(true), Ok(false)]));
     }
 }

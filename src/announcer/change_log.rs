@@ -72,3 +72,39 @@ fn log_change(operation: Operation, vip: Option<Vip>, count: Option<usize>) {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::operation::JobError;
+    use vipcast_runtime::captured_log::CapturedLog;
+
+    fn vip(last: u8) -> Vip {
+        Vip::new([192, 0, 2, last].into())
+    }
+
+    #[test]
+    fn only_the_addresses_that_a_job_has_changed_are_logged() {
+        for (operation, event) in [
+            (Operation::Bind, "address_bound"),
+            (Operation::Unbind, "address_unbound"),
+            (Operation::Retain, "address_retained"),
+            (Operation::Check, "address_leftover"),
+        ] {
+            let log = CapturedLog::start();
+            let outcomes = vec![Ok(true), Ok(true), Ok(false), Err(JobError::Refused(BindFailure::local("bind")))];
+            log_changes(&FinishedJob { operation, vips: vec![Vip::new(ANCHOR), vip(1), vip(2), vip(3)], outcomes });
+            assert_eq!(log.values(event, "vip"), ["192.0.2.1/32"]);
+        }
+    }
+
+    #[test]
+    fn a_failure_is_logged_once_and_a_flood_is_counted() {
+        let log = CapturedLog::start();
+        let failures = |count| (0..count).map(|last| (vip(last), BindFailure::local("bind"))).collect();
+        log_failures(Operation::Bind, &failures(1), &failures(2));
+        assert_eq!(log.values("address_change_failed", "vip"), ["192.0.2.1/32"]);
+        log_failures(Operation::Bind, &failures(2), &failures(200));
+        assert_eq!(log.values("address_change_failed", "level"), ["ERROR"; 1 + MAX_LINES + 1]);
+    }
+}

@@ -268,4 +268,16 @@ mod tests {
         let reloadable = Config { has_file: true, ..vipcast_settings::testing::config(&[], &[]) };
         assert_eq!(settings(&reloadable, Ipv4Addr::LOCALHOST).peers[0].families, [V4, V6].into());
     }
+
+    #[test]
+    fn the_speaker_has_the_timers_and_the_port_of_the_flags() {
+        let mut config = vipcast_settings::testing::config(&[], &[]);
+        let seconds = Duration::from_secs;
+        config.bgp.hold_time = seconds(20);
+        config.bgp.keepalive = seconds(4);
+        config.bgp.patience = Some(seconds(60));
+        config.bgp.listen_port = 1179;
+        let SpeakerConfig { hold_time, keepalive, patience, listen_port, .. } = settings(&config, Ipv4Addr::LOCALHOST);
+        assert_eq!((hold_time, keepalive, patience, listen_port), (seconds(20), seconds(4), Some(seconds(60)), 1179));
+    }
 }

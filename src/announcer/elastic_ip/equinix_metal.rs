@@ -104,15 +104,24 @@ impl ElasticIpApi for Equinix {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
+    use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
+    use tokio::net::{TcpListener, TcpStream};
+
     use super::*;
+    use vipcast_host::namespace::expect;
     use vipcast_settings::{MetalDevice, MetalProject};
+
+    fn api(url: &str) -> Equinix {
+        let project = MetalProject::Id("p".to_owned());
+        let device = MetalDevice::Id("d".to_owned());
+        Equinix::new(MetalConfig { api: url.to_owned(), token: "t".into(), project, device, authority: None })
+    }
 
     #[test]
     fn other_requests_do_not_reset_the_backoff_of_an_assignment() {
-        let project = MetalProject::Id("p".to_owned());
-        let device = MetalDevice::Id("d".to_owned());
-        let mut api =
-            Equinix::new(MetalConfig { api: String::new(), token: "t".into(), project, device, authority: None });
+        let mut api = api("");
         let [refused, accepted] = [1, 2].map(|last| Request::Assign(IpAddr::from([192, 0, 2, last])));
 
         let delays = [(); 7].map(|()| {
@@ -127,5 +136,69 @@ mod tests {
         api.track_failures(refused, Ok(())).unwrap();
         let error = MetalError::from_status("assign", 422, None, b"", "");
         assert_eq!(api.track_failures::<()>(refused, Err(error)).unwrap_err().retry_delay.as_secs(), 1);
+    }
+
+    #[test]
+    fn only_a_delay_that_the_api_names_counts_as_requested() {
+        let delay = Duration::from_secs(7);
+        for (status, retry_after) in [(429, Some(delay)), (500, None)] {
+            let error = MetalError::from_status("look up", status, retry_after, b"", "");
+            let failure = api("").track_failures::<()>(Request::LookUp, Err(error)).unwrap_err();
+            assert_eq!(failure.is_delay_requested.then_some(failure.retry_delay), retry_after);
+        }
+    }
+
+    const RESERVATIONS: &str = r#"{"ip_addresses": [{"id": "r", "network": "192.0.2.0", "cidr": 30, "assignments": [
+        {"id": "own", "address": "192.0.2.1", "assigned_to": {"href": "/devices/d"}},
+        {"id": "other", "address": "192.0.2.2", "assigned_to": {"href": "/devices/e"}}
+    ]}]}"#;
+
+    /// Answers one request. Returns its first line and its body.
+    async fn answer(stream: TcpStream) -> String {
+        let mut stream = BufReader::new(stream);
+        let mut head = String::new();
+        while !head.ends_with("\r\n\r\n") {
+            assert_ne!(stream.read_line(&mut head).await.unwrap(), 0);
+        }
+        let length = head.lines().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
+        let mut body = vec![0; length.unwrap_or(0)];
+        stream.read_exact(&mut body).await.unwrap();
+        let reply = if head.starts_with("GET /projects/p/ips") { RESERVATIONS } else { r#"{"id": "d"}"# };
+        let response =
+            format!("HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-length: {}\r\n\r\n{reply}", reply.len());
+        stream.write_all(response.as_bytes()).await.unwrap();
+        format!("{} {}", head.lines().next().unwrap(), String::from_utf8(body).unwrap())
+    }
+
+    #[tokio::test]
+    async fn assignments_are_told_apart_by_device_and_changed_by_address_and_id() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let mut api = api(&format!("http://{}", listener.local_addr().unwrap()));
+        let requests = publish::Sender::<Vec<String>>::default();
+        let mut received = requests.subscribe();
+        tokio::spawn(async move {
+            loop {
+                let request = answer(listener.accept().await.unwrap().0).await;
+                requests.update(|requests| requests.push(request));
+            }
+        });
+
+        let addresses = [1, 2, 3, 9].map(|last| IpAddr::from([192, 0, 2, last]));
+        let assignees = Vec::from_iter(api.look_up(&addresses).await.unwrap().into_values().map(Result::ok));
+        let expected = [
+            Some(Assignee::ThisDevice { id: "own".to_owned() }),
+            Some(Assignee::OtherDevice { id: "other".to_owned(), device: "e".to_owned() }),
+            Some(Assignee::Unassigned),
+            None,
+        ];
+        assert_eq!(assignees, expected);
+
+        api.unassign("other").await.unwrap();
+        api.assign(addresses[1]).await.unwrap();
+        let requests = expect("the requests", received.wait_for(|requests| requests.len() == 4)).await.unwrap();
+        assert_eq!(
+            requests[2..],
+            ["DELETE /ips/other HTTP/1.1 ", r#"POST /devices/d/ips HTTP/1.1 {"address":"192.0.2.2"}"#]
+        );
     }
 }

@@ -413,4 +413,19 @@ mod tests {
             assert_eq!(vips.by_interface, fresh.by_interface, "step {step}");
         }
     }
+
+    #[test]
+    fn established_peers_come_first_and_an_unnumbered_one_counts_once_it_is_discovered() {
+        let down = PeerStatus::unknown(vipcast_runtime::clock::now(), false);
+        let up = PeerStatus { state: vipcast_protocols::bgp::fsm::StateName::Established, ..down.clone() };
+        let peers = [
+            (PeerHost::Address(ip("10.0.0.1")), down.clone()),
+            (PeerHost::Address(ip("10.0.0.2")), up),
+            (PeerHost::Interface("eth1".to_owned()), PeerStatus { found: "fe80::1".parse().ok(), ..down.clone() }),
+            (PeerHost::Interface("eth2".to_owned()), down),
+        ];
+        let routers = routers(&peers.map(|(host, status)| (PeerKey { host, port: 179 }, status)).into());
+        let routers = Vec::from_iter(routers.iter().map(|router| (router.address, router.interface.as_deref())));
+        assert_eq!(routers, [(ip("10.0.0.2"), None), (ip("10.0.0.1"), None), (ip("fe80::1"), Some("eth1"))]);
+    }
 }
