@@ -115,4 +115,13 @@ mod tests {
         assert_eq!(read_to_string(path, text.len() as u64).unwrap(), text);
         assert_eq!(read(path, text.len() as u64 - 1).unwrap_err().kind(), io::ErrorKind::FileTooLarge);
     }
+
+    #[test]
+    fn a_decoding_error_has_the_line_or_the_encoding() {
+        let cases: [(&[u8], _); 2] =
+            [(b"a\nb\ncaf\xe9\n", Undecodable::Utf8 { line: 3 }), (b"\xff\xfea", Undecodable::Utf16)];
+        for (bytes, expected) in cases {
+            assert_eq!(decode(bytes).unwrap_err().downcast::<Undecodable>().unwrap(), expected);
+        }
+    }
 }

@@ -25,3 +25,22 @@ impl Publisher {
         self.published = findings;
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use vipcast_base::findings::{Code, Finding, Kind};
+
+    #[test]
+    fn a_publisher_replaces_only_its_own_findings() {
+        let [old, new, foreign] = ["old", "new", "foreign"]
+            .map(|cause| Finding::warning(Code::new("test"), Kind::Other.named("a"), cause, ""));
+        let list = publish::Sender::new(Findings::from([foreign.clone()]));
+        let mut publisher = Publisher::new(&list);
+        publisher.set([old].into());
+        publisher.set([new.clone()].into());
+        assert_eq!(*list.get(), Findings::from([new, foreign.clone()]));
+        publisher.set(Findings::new());
+        assert_eq!(*list.get(), Findings::from([foreign]));
+    }
+}

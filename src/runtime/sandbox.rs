@@ -275,4 +275,28 @@ mod tests {
         assert_eq!(sandbox.explain_access(Path::new("/etc/key"), ErrorKind::PermissionDenied), None);
         assert_eq!(sandbox.restriction_in("kill: Operation not permitted"), None);
     }
+
+    #[test]
+    fn the_advice_for_a_command_never_quotes_its_output() {
+        for output in ["token=s3cret", "cat: /root/s3cret: Permission denied", "s3cret: Read-only file system"] {
+            let advice = unit().explain_command(output);
+            assert!(advice.contains(GUIDE) && !advice.contains("s3cret"), "{advice}");
+        }
+    }
+
+    #[test]
+    #[ignore = "needs root"]
+    fn root_may_run_a_file_only_with_the_execute_bit_of_its_class() {
+        use std::os::unix::fs::{PermissionsExt as _, chown};
+        for (user, group, bit) in [(0, 4321, 0o100), (4321, 0, 0o010), (4321, 4321, 0o001)] {
+            let restrictions = crate::files::testing::with_file(b"", |path| {
+                chown(path, Some(user), Some(group)).unwrap();
+                [bit, 0o111 ^ bit].map(|mode| {
+                    fs::set_permissions(path, fs::Permissions::from_mode(mode)).unwrap();
+                    unit().forbidding_execution(&fs::metadata(path).unwrap())
+                })
+            });
+            assert_eq!(restrictions, [None, Some(PrivateFiles)], "{user}:{group}");
+        }
+    }
 }
