@@ -170,3 +170,36 @@ fn classify(response: Result<StatusCode, ProbeError>) -> CheckResult {
         Err(ProbeError::Failed(reason) | ProbeError::Fault(reason)) => CheckResult::Failed(reason),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::daemon::balance::Backends;
+    use crate::daemon::balance::silence::Responsiveness;
+
+    #[test]
+    fn only_a_server_error_fails_a_backend_that_answers() {
+        let is_good = |code| matches!(classify(Ok(StatusCode::from_u16(code).unwrap())), CheckResult::Good);
+        assert_eq!([200, 401, 403, 500, 503].map(is_good), [true, true, true, false, false]);
+    }
+
+    #[test]
+    fn an_answer_clears_a_failed_connection_and_a_removal_keeps_the_connections() {
+        let backend = Arc::new(Backend::new("192.0.2.1:6443".to_owned(), publish::constant(Health::UNKNOWN)));
+        let checker = Checker {
+            backend: backend.clone(),
+            protocol: ProbeProtocol::ApiServer,
+            prober: Err(ProbeError::Fault("unused".into())),
+            answers: Answers::default(),
+            speaks_http: Arc::default(),
+        };
+        Backends::default().round_robin().record_failure(&backend);
+        backend.responsiveness.send(Responsiveness::Unresponsive);
+        checker.record_answer(now());
+        assert!(backend.is_ready());
+
+        backend.responsiveness.send(Responsiveness::Unresponsive);
+        drop(checker);
+        assert!(backend.is_ready());
+    }
+}

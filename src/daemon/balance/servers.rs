@@ -249,6 +249,7 @@ pub(crate) async fn follow(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use vipcast_host::namespace::{closed_port, until};
 
     #[test]
     fn a_refusal_leads_to_the_next_address_and_a_timeout_to_the_next_backend() {
@@ -267,5 +268,48 @@ mod tests {
         candidates.record_failure(&named);
         assert_eq!(candidates.pop().unwrap().1.to_string(), "192.0.2.9:6443");
         assert!(!named.is_ready());
+    }
+
+    /// The ports that each of three clients would try.
+    fn orders(backends: &Backends) -> [Vec<u16>; 3] {
+        [(); 3].map(|()| backends.round_robin().0.iter().map(|(_, address)| address.port()).collect())
+    }
+
+    #[test]
+    fn ready_backends_take_turns_before_late_and_unready_ones() {
+        let backend = |port| Arc::new(Backend::new(format!("192.0.2.1:{port}"), publish::constant(Health::UNKNOWN)));
+        let [unresponsive, unready, late, first, second] = [1, 2, 3, 4, 5].map(backend);
+        unresponsive.responsiveness.send(Responsiveness::Unresponsive);
+        Candidates(VecDeque::new()).record_failure(&unready);
+        late.responsiveness.send(Responsiveness::PendingSince(now().saturating_sub(LATE_AFTER)));
+        // A later probe does not hide the unanswered one.
+        late.mark_probe_pending();
+        let backends = Backends::default();
+        *backends.all.write().unwrap() = [unresponsive, unready.clone(), late, first, second].into();
+        assert_eq!(orders(&backends), [[4, 5, 3, 2], [5, 4, 3, 2], [4, 5, 3, 2]]);
+
+        unready.clear_failure();
+        assert_eq!(orders(&backends), [[2, 4, 5, 3], [4, 5, 2, 3], [5, 2, 4, 3]]);
+    }
+
+    #[tokio::test]
+    async fn a_removed_backend_is_no_longer_checked_and_the_others_keep_their_state() {
+        let ports = [(); 2].map(|()| closed_port());
+        let [kept, removed] = ports.each_ref().map(|(_, address)| address.to_string());
+        let addresses = publish::Sender::new(vec![kept.clone(), removed]);
+        let backends = Arc::new(Backends::default());
+        tokio::spawn(follow(
+            backends.clone(),
+            addresses.subscribe(),
+            ProbeProtocol::Http,
+            publish::constant(Vec::new()),
+        ));
+        until("both backends", || backends.all().len() == 2).await;
+        let before = backends.all();
+
+        addresses.send(vec![kept]);
+        until("the removal", || backends.all().len() == 1).await;
+        assert!(Arc::ptr_eq(&backends.all()[0], &before[0]));
+        until("the end of the health check", || Arc::strong_count(&before[1]) == 1).await;
     }
 }

@@ -1,3 +1,5 @@
+mod accepting;
+
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
