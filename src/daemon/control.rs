@@ -17,3 +17,6 @@ mod socket;
 pub(crate) mod starting;
 
 pub(crate) use server::{CommandError, ControlServer, Controllable};
+
+#[cfg(test)]
+mod tests;

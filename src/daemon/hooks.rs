@@ -71,3 +71,6 @@ pub(crate) fn inspect(hooks: &Hooks, hook: &Hook) -> Result<(), SetupError> {
     }
     Ok(())
 }
+
+#[cfg(test)]
+mod tests;

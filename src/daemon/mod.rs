@@ -11,3 +11,5 @@ pub(crate) mod reload;
 pub(crate) mod shutdown;
 pub(crate) mod status;
 pub(crate) mod telemetry;
+#[cfg(test)]
+pub(crate) mod testing;

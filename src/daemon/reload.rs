@@ -249,26 +249,4 @@ fn is_retry_due(now: Instant, file: Option<&WatchedFile>, retry_at: Option<Insta
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_retry_never_reads_a_half_written_file() {
-        let path = std::env::temp_dir().join(format!("vipcast-retry-{}", std::process::id()));
-        std::fs::write(&path, "invalid").unwrap();
-        let mut file = WatchedFile::new(path.clone());
-        let now = Instant::from_boot(Duration::from_secs(100));
-        let retry_at = Some(now);
-        assert!(is_retry_due(now, Some(&file), retry_at));
-
-        // A poll sees the first half of an edit. The overdue retry must not bring the second read forward.
-        std::fs::write(&path, "half").unwrap();
-        assert!(!file.poll_change());
-        std::fs::remove_file(&path).unwrap();
-        assert!(!is_retry_due(now, Some(&file), retry_at));
-        assert_eq!(next_poll(now, Some(&file), retry_at), Some(now + POLL_INTERVAL));
-
-        // Without a file there is no regular poll to wait for.
-        assert_eq!(next_poll(now, None, retry_at), retry_at);
-    }
-}
+mod tests;

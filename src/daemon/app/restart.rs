@@ -76,3 +76,56 @@ impl Restart {
         Err(own_command.exec())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::daemon::reload::{Rejection, ReloadStatus};
+    use crate::daemon::status::snapshot::tests::idle_sources;
+    use vipcast_base::time::Until;
+    use vipcast_base::vip::{Facts, Nodes, Preference};
+    use vipcast_ownership::drain::{DrainState, ManualDrain};
+    use vipcast_runtime::clock::now;
+
+    #[test]
+    fn a_restart_is_harmless_only_if_the_next_process_can_continue() {
+        let reload = |edit: fn(&mut ReloadStatus)| {
+            let mut status = ReloadStatus::initial(now());
+            edit(&mut status);
+            Sources { reload: publish::constant(status), ..idle_sources() }
+        };
+        let drained = |persistent| {
+            let drains = DrainState { manual: Some(ManualDrain { persistent }), ..DrainState::default() };
+            Sources { drains: publish::constant(drains), ..idle_sources() }
+        };
+        let leading = |tenure| {
+            let grant =
+                Grant::Advertise { until: Until::Forever, term: Some(7), tenure, preference: Preference::default() };
+            let facts = Facts { grants: [(Nodes::Healthy, grant)].into(), ..Facts::default() };
+            Sources { facts: publish::constant(facts), ..idle_sources() }
+        };
+        let harmless = [idle_sources(), drained(true), leading(Tenure::Settled)];
+        assert_eq!(harmless.each_ref().map(is_harmless), [true; 3]);
+
+        let harmful = [
+            reload(|it| {
+                it.rejected = Some(Rejection { since: now(), errors: Vec::new(), provider_errors: Vec::new() })
+            }),
+            reload(|it| it.needs_restart.push("--interface".to_owned())),
+            reload(|it| it.kept_endpoints = [([192, 0, 2, 40].into(), [].into())].into()),
+            drained(false),
+            leading(Tenure::Holdover),
+        ];
+        assert_eq!(harmful.each_ref().map(is_harmless), [false; 5]);
+    }
+
+    #[test]
+    fn a_cancelled_restart_executes_nothing() {
+        let finish = |is_cancelled| {
+            let restart = Restart { is_cancelled: publish::constant(is_cancelled) };
+            // The NUL byte makes the attempt fail before it changes this process.
+            restart.finish(Command::new("\0"))
+        };
+        assert_eq!([true, false].map(|is_cancelled| finish(is_cancelled).is_ok()), [true, false]);
+    }
+}

@@ -251,3 +251,6 @@ async fn serve_status(
     let ((), never) = futures::future::join(link_watch.run(), endpoints).await;
     Ok(never)
 }
+
+#[cfg(test)]
+mod tests;

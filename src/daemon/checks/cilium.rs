@@ -151,3 +151,29 @@ async fn check_node(checks: &Checks, settings: Option<Settings>) -> Option<Vec<F
     };
     Some(conflicts::check_all(settings, &node))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::daemon::testing::{api_failure, api_server};
+
+    #[tokio::test]
+    async fn the_settings_come_only_from_the_namespaces_of_cilium_and_a_denial_is_no_failure() {
+        for (namespace, code, expected) in [
+            ("kube-system", 404, Some(Some(true))),
+            ("cilium-system", 403, Some(Some(true))),
+            ("default", 404, Some(None)),
+            ("default", 403, Some(None)),
+            ("default", 500, None),
+        ] {
+            let (endpoint, _) = api_server(move |request| {
+                if request.line != format!("GET /api/v1/namespaces/{namespace}/configmaps/cilium-config") {
+                    return api_failure(code, "");
+                }
+                (200, serde_json::json!({"metadata": {}, "data": {"kube-proxy-replacement": "true"}}))
+            });
+            let settings = read_settings(&mut Endpoints::fixed(vec![endpoint]).background_route("test")).await.ok();
+            assert_eq!(settings.map(|found| found.map(|it| it.replaces_kube_proxy)), expected, "{namespace} {code}");
+        }
+    }
+}

@@ -167,6 +167,7 @@ mod tests {
 
     use super::*;
     use vipcast_host::namespace::set_capability;
+    use vipcast_settings::testing::config;
 
     #[test]
     fn a_capability_has_the_bit_of_its_number() {
@@ -182,6 +183,50 @@ mod tests {
         assert_eq!(
             ["6.1.0-18-amd64", "5.18", "5.4.0", "six"].map(parse_kernel_version),
             [Some((6, 1)), Some((5, 18)), Some((5, 4)), None]
+        );
+    }
+
+    #[test]
+    fn only_a_kernel_before_5_18_is_too_old() {
+        let releases = ["4.19.0", "5.17.9", "5.18.0", "6.1.0", "six"];
+        assert_eq!(releases.map(|release| check_kernel(release).is_some()), [true, true, false, false, false]);
+    }
+
+    #[test]
+    fn each_missing_capability_is_reported_by_its_importance() {
+        let config = config(&[("arp", "true"), ("leaderElection", "true"), ("bgpPeerOptions", "*;bfd")], &[]);
+        assert_eq!(check_capabilities(&config, u64::MAX), None);
+        for (capability, expected) in
+            [(CapabilitySet::NET_ADMIN, Severity::Error), (CapabilitySet::SYS_NICE, Severity::Warning)]
+        {
+            let finding = check_capabilities(&config, !capability.bits()).unwrap();
+            assert_eq!(finding.severity, expected, "{finding}");
+        }
+    }
+
+    #[test]
+    fn a_certificate_is_reported_from_30_days_before_it_expires() {
+        let config = Config { kubeconfig: "/no/such/admin.conf".into(), ..config(&[], &[]) };
+        let days = |count: u64| Duration::from_secs(count * 86400);
+        for (validity, expected) in [
+            (Validity::Valid { left: days(30) }, None),
+            (Validity::Valid { left: days(29) }, Some((Severity::Warning, "expires in 29 days"))),
+            (Validity::Expired { ago: days(1) }, Some((Severity::Error, "expired 1 day ago"))),
+            (Validity::NotYet { until: days(1) / 2 }, Some((Severity::Error, "becomes valid in 12 hours"))),
+        ] {
+            let finding = check_certificate(&config, &validity).map(|finding| (finding.severity, finding.cause));
+            let describe = |state| format!("the client certificate of /no/such/admin.conf {state}");
+            assert_eq!(finding, expected.map(|(severity, state)| (severity, describe(state))));
+        }
+    }
+
+    #[test]
+    fn a_missing_kubeconfig_and_a_missing_hook_are_reported_before_a_failover() {
+        let config = config(&[("leaderElection", "true"), ("lossHookCommand", "/no/such/hook")], &[]);
+        let findings = check_files(&Config { kubeconfig: "/no/such/admin.conf".into(), ..config });
+        assert_eq!(
+            Vec::from_iter(findings.into_iter().map(|finding| finding.code)),
+            [CREDENTIALS_INVALID, HOOK_INVALID]
         );
     }
 }

@@ -194,22 +194,14 @@ async fn api_rejection(endpoints: &[Endpoint], lease: Option<&LeaseConfig>) -> O
 
 #[cfg(test)]
 mod tests {
-    use std::convert::Infallible;
-
-    use kube::client::Body;
-
     use super::*;
+    use crate::daemon::testing::{api_failure, api_server};
     use vipcast_settings::testing::config;
 
     /// A server that answers every request with this status.
     fn server(code: u16) -> Endpoint {
-        let service = tower::service_fn(move |_: http::Request<Body>| async move {
-            let reason = if code == 404 { "NotFound" } else { "" };
-            let status = serde_json::json!({"status": "Failure", "code": code, "reason": reason, "message": ""});
-            let body = Body::from(status.to_string().into_bytes());
-            Ok::<_, Infallible>(http::Response::builder().status(code).body(body).unwrap())
-        });
-        Endpoint { name: code.to_string(), client: kube::Client::new(service, "default"), is_on_other_node: false }
+        let reason = if code == 404 { "NotFound" } else { "" };
+        api_server(move |_| api_failure(code, reason)).0
     }
 
     #[tokio::test]

@@ -292,15 +292,4 @@ pub(crate) fn grant_command(config: &Config) -> String {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_missing_watch_on_leases_only_slows_the_election() {
-        let leases = Requirement::new(LEASES, ELECTION_VERBS, None, "leader election fails");
-        let polled = Impact { severity: Some(Severity::Warning), text: "they are polled, so failover is slower" };
-        assert_eq!(leases.impact_of(&["watch"]), polled);
-        let fails = Impact { severity: Some(Severity::Error), text: "leader election fails" };
-        assert_eq!(leases.impact_of(&["watch", "update"]), fails);
-    }
-}
+mod tests;

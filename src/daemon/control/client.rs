@@ -256,3 +256,6 @@ fn classify_io_error(path: &Path, error: io::Error) -> Error {
         _ => Error::Io(path, error),
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -83,3 +83,38 @@ fn attach(filter: &DestinationFilter, listener: &TcpListener) {
         );
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use vipcast_host::namespace::{expect, ip, isolate};
+    use vipcast_host::net::LinkWatch;
+
+    #[tokio::test]
+    #[ignore = "needs root"]
+    async fn only_the_addresses_of_the_node_are_served_and_a_new_vip_is_excluded() {
+        isolate();
+        let [own, vip, reserved] = [1, 2, 3].map(|last| IpAddr::from([192, 0, 2, last]));
+        ip("link add lan type veth peer name other");
+        for address in [own, vip, reserved] {
+            ip(&format!("address add {address}/24 dev lan"));
+        }
+        let (_watch, links) = LinkWatch::new().await.unwrap();
+        let vips = publish::Sender::new(Vec::new());
+        let mut config = vipcast_settings::testing::config(&[("services", "true")], &[]);
+        config.services.as_mut().unwrap().reserved.extend([reserved]);
+        let listener = TcpListener::bind("0.0.0.0:0").await.unwrap();
+        let mut restriction = Restriction::new(&listener, NodeAddresses::new(&config, links, vips.subscribe()));
+        let allowed =
+            |restriction: &Restriction| [own, vip, reserved].map(|address| restriction.filter.allows(address));
+        assert_eq!(allowed(&restriction), [true, true, false]);
+
+        let _client = TcpStream::connect((vip, listener.local_addr().unwrap().port())).await.unwrap();
+        let (accepted, _) = listener.accept().await.unwrap();
+        assert!(restriction.allows(&accepted));
+        vips.send(vec![vip]);
+        expect("the new filter", restriction.update(&listener)).await;
+        assert_eq!(allowed(&restriction), [true, false, false]);
+        assert!(!restriction.allows(&accepted));
+    }
+}

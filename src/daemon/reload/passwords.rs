@@ -250,4 +250,19 @@ mod tests {
         std::fs::write(&file.path, b"old").unwrap();
         assert_eq!(poll_change(&mut file).as_deref(), Some("old"));
     }
+
+    #[test]
+    fn a_new_password_goes_to_each_peer_of_its_file_and_to_no_other() {
+        let dir = Dir::new("peers");
+        let mut config =
+            vipcast_settings::testing::config(&[("bgppeers", "10.0.0.1:1:a,10.0.0.2:1:a,10.0.0.3:1:a")], &[]);
+        for (peer, name) in config.bgp.peers.iter_mut().zip(["changed", "same", "changed"]) {
+            peer.password_file = Some(dir.file(name));
+        }
+        std::fs::write(dir.file("same"), "a").unwrap();
+        std::fs::write(dir.file("changed"), "b").unwrap();
+        let changes = PasswordFiles::from_config(&config).poll_changes();
+        let changes = changes.iter().map(|(peer, password)| format!("{peer} {}", password.expose_secret()));
+        assert_eq!(Vec::from_iter(changes), ["10.0.0.1:179 b", "10.0.0.3:179 b"]);
+    }
 }

@@ -122,6 +122,7 @@ mod tests {
 
     use super::*;
     use vipcast_settings::options::{NODE_PRIORITY, named};
+    use vipcast_settings::testing;
     use vipcast_settings::{Command, HostFacts, RawConfig, RuntimeInputs, check};
 
     /// A source with this node priority, which is unreadable after its first read.
@@ -175,5 +176,18 @@ mod tests {
         // The same text waits for `LOG_INTERVAL`.
         assert!(!should_log(164, "b"));
         assert!(should_log(165, "b"));
+    }
+
+    #[test]
+    fn the_start_waits_for_the_provider_and_gives_its_errors_as_the_reason() {
+        let loader =
+            ConfigLoader::new(|_| testing::checked(&[("address", "10.88.0.40,vip.invalid")], &[], &testing::facts()));
+        let reason = |reported: &Reported| try_load(&loader, reported).err().map(|reason| reason.to_string());
+        let mut reported = Reported::default();
+        assert_eq!(reason(&reported).as_deref(), Some("no response from the configuration provider yet"));
+        reported.errors.insert("DNS".to_owned(), vec![Message::plain("no answer")]);
+        assert_eq!(reason(&reported).as_deref(), Some("no answer"));
+        reported.learned.names.insert("vip.invalid".to_owned(), Vec::new());
+        assert_eq!(reason(&reported), None);
     }
 }

@@ -278,10 +278,17 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
+    use crate::daemon::status::history;
+    use crate::daemon::status::snapshot::Sources;
+    use crate::daemon::status::snapshot::tests::idle_sources;
     use vipcast_base::vip::{Condition, FenceAttributes};
+    use vipcast_host::namespace::expect;
     use vipcast_integrations::kube::events::Subject;
+    use vipcast_ownership::drain::DrainState;
     use vipcast_ownership::election::groups::Elections;
+    use vipcast_ownership::liveness::Summary;
     use vipcast_ownership_core::election::history::History;
+    use vipcast_runtime::publish;
 
     fn at(seconds: u64) -> Instant {
         Instant::from_boot(Duration::from_secs(seconds))
@@ -350,5 +357,30 @@ mod tests {
         assert_eq!(limiter.admit(at(601), Topic::Health, notice(10)), Some(notice(10)));
         assert_eq!(limiter.take_due(at(1201)), []);
         assert!(limiter.windows.is_empty() && limiter.ends.is_empty() && limiter.deferred.is_empty());
+    }
+
+    #[tokio::test]
+    async fn a_drain_and_an_incident_reach_the_history_and_the_event_queue_once() {
+        let drains = publish::Sender::new(DrainState::default());
+        let incidents = [(Incident::SelfFenced, (1, "a/lock".to_owned()))].into();
+        let failover = publish::constant(Summary { incidents, ..Summary::default() });
+        let sources = Sources { drains: drains.subscribe(), failover, ..idle_sources() };
+        let (queue, mut notices) = mpsc::channel(8);
+        let (log, mut history) = history::channel();
+        tokio::spawn(history::record_events(sources, log, Some(EventRecorder::new("n1".to_owned(), queue))));
+
+        let text = format!("lease a/lock: {}", Incident::SelfFenced.describe());
+        let subject = || Subject::node("n1");
+        for (cordoned, expected) in [
+            (false, Notice::warning(subject(), "SelfFenced", text)),
+            (true, Notice::normal(subject(), "Drained", "drained because the node is cordoned".to_owned())),
+            (false, Notice::normal(subject(), "Undrained", "undrained".to_owned())),
+        ] {
+            drains.send(DrainState { cordoned, ..DrainState::default() });
+            let notice = expect("the Event", notices.recv()).await.unwrap();
+            assert_ne!(notice.occasion, 0, "a recurrence would be rejected as a duplicate");
+            assert_eq!(notice, Notice { occasion: notice.occasion, ..expected });
+        }
+        expect("the history", history.changed()).await.unwrap();
     }
 }

@@ -298,7 +298,10 @@ mod tests {
     use rand::{RngExt as _, SeedableRng as _};
 
     use super::*;
+    use crate::daemon::testing::{ApiRequest, api_server};
     use vipcast_base::vip::{Interface, Nodes};
+    use vipcast_host::namespace::expect;
+    use vipcast_integrations::kube::Endpoints;
 
     /// The labels of an instance that sees all inputs at once.
     fn fresh_labels(bound: &Set<Vip>, vips: &[IpAddr], verdicts: &Verdicts) -> Labels {
@@ -418,5 +421,48 @@ mod tests {
         assert_eq!(labels(&[v4, v6], &[v4, v6]), has_ip(both));
         // The third does not fit.
         assert_eq!(labels(&[v4, v6, second_v6], &[v4, v6, second_v6]), has_ip(both));
+    }
+
+    /// Starts a labeller for the control plane. The Node has the labels of an earlier process and of other programs.
+    fn start_labeller(
+        tasks: &mut Tasks,
+        announcer: &publish::Sender<AnnouncerState>,
+    ) -> (publish::Receiver<bool>, publish::Receiver<Vec<ApiRequest>>) {
+        let labels = json!({HAS_IP: "10.0.0.9", "team": "net", "service-provided.kube-vip.io/web.a": "10.0.0.8"});
+        let (endpoint, requests) = api_server(move |_| (200, json!({"metadata": {"labels": labels}})));
+        let (notices, _) = tokio::sync::mpsc::channel(1);
+        let kubernetes = Kubernetes { api: Endpoints::fixed(vec![endpoint]), notices };
+        let subscriptions = || Subscriptions {
+            announcer: announcer.subscribe(),
+            vips: publish::constant(vec![address(1)]),
+            services: publish::constant(DesiredServices::default()),
+        };
+        let config = vipcast_settings::testing::config(&[], &[]);
+        assert!(watch(tasks, &config, Some(&kubernetes), subscriptions()).is_none());
+        let config = Config { labels_node: true, ..config };
+        (watch(tasks, &config, Some(&kubernetes), subscriptions()).unwrap(), requests)
+    }
+
+    #[tokio::test]
+    async fn only_the_labels_of_this_process_are_patched_and_removed() {
+        let bound = [Vip::new(address(1))].into();
+        let announcer = publish::Sender::new(AnnouncerState { bound, ..AnnouncerState::default() });
+        let mut tasks = Tasks::default();
+        let (mut all_removed, requests) = start_labeller(&mut tasks, &announcer);
+        expect("the label", all_removed.wait_for(|is_removed| !is_removed)).await.unwrap();
+        announcer.send(AnnouncerState::default());
+        expect("the removal", all_removed.wait_for(|is_removed| *is_removed)).await.unwrap();
+
+        let requests = requests.get();
+        let patches = requests.iter().filter(|request| request.line.starts_with("PATCH /api/v1/nodes/node-1"));
+        let expected = [json!("10.0.0.1"), json!(null)].map(|value| json!({"metadata": {"labels": {HAS_IP: value}}}));
+        assert_eq!(Vec::from_iter(patches.map(|request| request.body.clone())), expected);
+    }
+
+    #[test]
+    fn a_process_for_services_leaves_the_label_of_the_control_plane() {
+        let managed = ManagedLabels { control_plane: false, services: true };
+        let names = [HAS_IP, "service-provided.kube-vip.io/web.a", "team"];
+        assert_eq!(names.map(|name| managed.contains(name)), [false, true, false]);
     }
 }

@@ -251,7 +251,7 @@ impl Snapshot {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use std::sync::mpsc::sync_channel;
     use std::thread;
     use std::time::Duration;
@@ -265,11 +265,9 @@ mod tests {
         publish::channel(T::default()).1
     }
 
-    /// On a node that serves only Services, both conditions come from one channel.
-    #[test]
-    fn a_snapshot_does_not_deadlock_with_the_publisher_of_a_shared_condition() {
-        let (publisher, condition) = publish::channel(Condition::default());
-        let sources = Sources {
+    /// The sources of a node on which nothing happens.
+    pub(crate) fn idle_sources() -> Sources {
+        Sources {
             facts: closed(),
             announcer: closed(),
             peers: closed(),
@@ -282,8 +280,8 @@ mod tests {
             balancers: Arc::default(),
             services: closed(),
             placements: closed(),
-            for_services: condition.clone(),
-            condition,
+            for_services: closed(),
+            condition: closed(),
             health: publish::channel(Health::OFF).1,
             elastic_ips: None,
             drains: closed(),
@@ -295,7 +293,14 @@ mod tests {
             findings: closed(),
             data_plane: closed(),
             hooks: None,
-        };
+        }
+    }
+
+    /// On a node that serves only Services, both conditions come from one channel.
+    #[test]
+    fn a_snapshot_does_not_deadlock_with_the_publisher_of_a_shared_condition() {
+        let (publisher, condition) = publish::channel(Condition::default());
+        let sources = Sources { for_services: condition.clone(), condition, ..idle_sources() };
         thread::spawn(move || {
             while publisher.closed().now_or_never().is_none() {
                 publisher.send(Condition::default());
@@ -309,5 +314,24 @@ mod tests {
             done.send(())
         });
         assert_eq!(result.recv_timeout(Duration::from_secs(60)), Ok(()));
+    }
+
+    #[test]
+    fn each_source_of_events_wakes_their_reader() {
+        let changes: [fn(&mut Sources); 7] = [
+            |sources| sources.announcer.mark_changed(),
+            |sources| sources.elections.mark_changed(),
+            |sources| sources.condition.mark_changed(),
+            |sources| sources.peers.mark_changed(),
+            |sources| sources.drains.mark_changed(),
+            |sources| sources.reload.mark_changed(),
+            |sources| sources.failover.mark_changed(),
+        ];
+        for (index, change) in changes.into_iter().enumerate() {
+            let mut sources = idle_sources();
+            change(&mut sources);
+            assert_eq!(sources.changed().now_or_never(), Some(true), "{index}");
+            assert_eq!(sources.changed().now_or_never(), Some(false), "{index}");
+        }
     }
 }

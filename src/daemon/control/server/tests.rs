@@ -242,3 +242,13 @@ fn a_probe_gets_the_readiness_without_the_status() {
         assert!(running.send(request.as_bytes()).starts_with(r#"{"error":"#), "{request}");
     }
 }
+
+#[test]
+fn a_socket_that_has_been_replaced_leaves_the_file_of_its_successor() {
+    let dir = Dir::new("replaced");
+    let first = BoundSocket::new(&dir.socket()).unwrap();
+    fs::remove_file(dir.socket()).unwrap();
+    let second = BoundSocket::new(&dir.socket()).unwrap();
+    drop(first);
+    assert!(second.is_in_place());
+}
