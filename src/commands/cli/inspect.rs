@@ -241,7 +241,8 @@ mod tests {
 
     use super::*;
     use crate::commands::cli::args::{Action, parse};
-    use crate::commands::cli::processes::tests::Dir;
+    use crate::daemon::control::protocol::Response;
+    use crate::daemon::testing::{Dir, respond, serve, status};
 
     fn parsed(line: &str) -> Result<InspectRequest, String> {
         match parse(line.split(' ').map(OsString::from)) {
@@ -290,5 +291,27 @@ mod tests {
         create_file(&path, "first").unwrap();
         assert_eq!(create_file(&path, "second").unwrap_err().kind(), ErrorKind::AlreadyExists);
         assert_eq!(std::fs::read_to_string(&path).unwrap(), "first");
+    }
+
+    #[test]
+    fn the_report_of_a_node_omits_foreign_log_lines_and_names_what_it_lacks() {
+        let dir = Dir::new("node-report");
+        let socket = serve(&dir, "a.sock", 2, |request, stream| {
+            let log = Response::RecentLog(vec!["vipcast: own line".to_owned(), "password=Sesame".to_owned()]);
+            let wants_log = request.unwrap().command == Command::RecentLog;
+            respond(stream, &if wants_log { log } else { Response::Error("read".to_owned()) });
+        });
+        let file = dir.0.join("report.txt");
+        let reading = Reading {
+            responses: vec![(socket, status("fit"))],
+            notes: Vec::new(),
+            errors: vec!["b is hung".to_owned()],
+        };
+        assert_eq!(save_node_report(reading, Some(file.clone())), ExitCode::SUCCESS);
+
+        let text = std::fs::read_to_string(&file).unwrap();
+        let parts = ["b is hung\nno settings: failed to read\n", "vipcast: own line", "status of n1", "Sesame"];
+        assert_eq!(parts.map(|part| text.contains(part)), [true, true, true, false], "{text}");
+        assert_eq!(save_report(&BugReport::default(), "n1", Some(file)), ExitCode::FAILURE);
     }
 }

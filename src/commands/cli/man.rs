@@ -52,7 +52,7 @@ fn page(mut command: Clap) -> Man {
 mod tests {
     use super::*;
     use crate::commands::cli::args;
-    use crate::commands::cli::processes::tests::Dir;
+    use crate::daemon::testing::Dir;
     use vipcast_settings::options::OPTIONS;
 
     #[test]

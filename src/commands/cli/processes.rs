@@ -75,25 +75,9 @@ fn entries(directory: &Path) -> impl Iterator<Item = PathBuf> + use<> {
 }
 
 #[cfg(test)]
-pub(super) mod tests {
+mod tests {
     use super::*;
-
-    /// A temporary directory.
-    pub(in crate::commands::cli) struct Dir(pub(crate) PathBuf);
-
-    impl Dir {
-        pub(in crate::commands::cli) fn new(name: &str) -> Self {
-            let path = std::env::temp_dir().join(format!("vipcast-cli-{name}-{}", std::process::id()));
-            fs::create_dir(&path).unwrap();
-            Self(path)
-        }
-    }
-
-    impl Drop for Dir {
-        fn drop(&mut self) {
-            let _ = fs::remove_dir_all(&self.0);
-        }
-    }
+    use crate::daemon::testing::Dir;
 
     #[test]
     fn only_other_sockets_in_the_default_directory_are_found() {

@@ -5,6 +5,9 @@ use super::args::parse;
 use super::control::Operation;
 use super::invocation::variables;
 use super::*;
+use crate::daemon::control::protocol::{self, Response};
+use crate::daemon::status::document::NodeStatus;
+use crate::daemon::testing::{Dir, respond, serve, status};
 use vipcast_settings::options::OPTIONS;
 use vipcast_settings::{Command, RawConfig};
 
@@ -316,4 +319,33 @@ fn only_the_status_table_at_the_error_level_is_a_probe() {
     assert_eq!(["vipcast --log=8 status", "vipcast --log 8 status --ready"].map(is_probe), [true; 2]);
     let others = ["vipcast status", "vipcast --log=4 status", "vipcast --log=8 status --json", "vipcast --log=8 drain"];
     assert_eq!(others.map(is_probe), [false; 4]);
+}
+
+#[test]
+fn the_exit_status_of_a_control_command_follows_the_daemon() {
+    let dir = Dir::new("exit-status");
+    let mut unhealthy = NodeStatus { drain_losses: vec!["10.88.0.40".to_owned()], ..status("unfit") };
+    unhealthy.drain.done = true;
+    let socket = serve(&dir, "a.sock", usize::MAX, move |request, stream| {
+        let readiness = Response::Readiness { unready_reason: unhealthy.unready_reason() };
+        let is_probe = request.unwrap().command == protocol::Command::Readiness;
+        respond(stream, &if is_probe { readiness } else { Response::Status(Box::new(unhealthy.clone())) });
+    });
+    for (line, expected) in [
+        ("--log=8 status", ExitCode::SUCCESS),
+        ("--log=8 status --ready", ExitCode::FAILURE),
+        ("status --ready", ExitCode::FAILURE),
+        ("drain", ExitCode::FAILURE),
+        ("drain --force", ExitCode::SUCCESS),
+        // The status shows no drain, as if it had been cancelled.
+        ("drain --force --wait", ExitCode::FAILURE),
+    ] {
+        let words = format!("vipcast {line} --controlSocket {}", socket.display());
+        let code = match parse(words.split(' ').map(OsString::from)) {
+            Ok(Action::Probe(request)) => run_probe(&request),
+            Ok(Action::Control(request, flags)) => run_control(&request, flags),
+            _ => panic!("{line}"),
+        };
+        assert_eq!(code, expected, "{line}");
+    }
 }

@@ -1,3 +1,5 @@
+pub(super) mod reading;
+
 use std::future::{pending, ready};
 
 use futures::FutureExt as _;

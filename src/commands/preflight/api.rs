@@ -111,3 +111,37 @@ async fn check_permissions(config: &Config, endpoint: &Endpoint) -> Check {
             .unless(missing.finding(config)),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::commands::preflight::Verdict;
+    use crate::daemon::testing::{api_failure, api_server};
+    use vipcast_settings::testing::config;
+
+    #[tokio::test]
+    async fn a_missing_permission_fails_the_check_and_a_failed_review_is_unknown() {
+        let config = config(&[("leaderElection", "true")], &[]);
+        let review = |allowed| (200, json!({"metadata": {}, "spec": {}, "status": {"allowed": allowed}}));
+        for (response, expected) in
+            [(review(true), Verdict::Pass), (review(false), Verdict::Error), (api_failure(500, ""), Verdict::Unknown)]
+        {
+            let (endpoint, _) = api_server(move |_| response.clone());
+            assert_eq!(check_permissions(&config, &endpoint).await.verdict, expected);
+        }
+    }
+
+    #[tokio::test]
+    async fn both_leases_are_checked_and_only_that_of_the_control_plane_gives_the_state() {
+        let config = config(&[("leaderElection", "true"), ("services", "true"), ("arp", "true")], &[]);
+        let (endpoint, _) = api_server(|request| {
+            let holder = if request.line.contains("plndr-cp-lock") { "n2" } else { "" };
+            (200, json!({"metadata": {}, "spec": {"holderIdentity": holder}}))
+        });
+        let mut checks = Vec::new();
+        assert_eq!(check_leases(&config, &endpoint, &mut checks).await, LeaseState::Held);
+        assert_eq!(checks.len(), 2, "{checks:?}");
+    }
+}

@@ -108,6 +108,7 @@ async fn check_vip_port(config: &Config, target: &HealthTarget, running: Option<
 #[cfg(test)]
 mod tests {
     use super::*;
+    use vipcast_settings::options::HEALTH_COMMAND;
 
     #[test]
     fn only_a_running_worker_may_lack_an_api_server() {
@@ -119,6 +120,18 @@ mod tests {
             let mut status = NodeStatus::default();
             status.health.state = state.to_owned();
             assert_eq!(unless_worker(warning.clone(), Some(&status)).verdict, expected);
+        }
+    }
+
+    #[tokio::test]
+    async fn a_failing_check_is_a_warning_and_one_that_cannot_run_is_an_error() {
+        for (command, expected) in
+            [("/bin/true", Verdict::Pass), ("/bin/false", Verdict::Warning), ("/no/such/program", Verdict::Error)]
+        {
+            let mut config = vipcast_settings::testing::config(&[(HEALTH_COMMAND.flag, command)], &[]);
+            config.health.as_mut().unwrap().timeout = vipcast_host::namespace::TIMEOUT;
+            let check = run_check(&config, None).await.unwrap();
+            assert_eq!(check.verdict, expected, "{check:?}");
         }
     }
 }

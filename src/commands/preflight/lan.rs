@@ -130,3 +130,29 @@ async fn probe(interface: &str, addresses: &[IpAddr]) -> Result<BTreeMap<IpAddr,
     }
     Ok(lan.collect_claims(PROBE_TIMEOUT).await)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::commands::preflight::Verdict;
+
+    #[test]
+    fn only_the_leader_may_answer_for_a_vip() {
+        for (host_count, is_local, lease, expected) in [
+            (0, true, LeaseState::Vacant, Verdict::Pass),
+            (1, false, LeaseState::Held, Verdict::Pass),
+            (1, false, LeaseState::Unknown, Verdict::Pass),
+            (1, false, LeaseState::Vacant, Verdict::Warning),
+            (1, true, LeaseState::Held, Verdict::Error),
+            (2, false, LeaseState::Held, Verdict::Error),
+        ] {
+            let hosts = Vec::from_iter((0..host_count).map(|last| Mac([2, 0, 0, 0, 0, last])));
+            let check = conflict_result([192, 0, 2, 40].into(), &hosts, is_local, lease);
+            assert_eq!(check.verdict, expected, "{check:?}");
+            assert_eq!(
+                check.command.as_deref(),
+                (host_count == 2).then_some("ip address del 192.0.2.40/32 dev INTERFACE")
+            );
+        }
+    }
+}

@@ -223,3 +223,6 @@ fn describe_probe(subject: String, peer: &PeerSettings, outcome: Result<Reach, E
         Err(error) => Check::fail(subject, error.sentence()),
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -62,3 +62,34 @@ fn check_content(subject: String, pool_name: &PoolName, pool: Option<&Pool>) -> 
         if pool.is_strict() { "strict mode is on" } else { "strict: \"false\" lets any Service request any address" };
     vec![Check::pass(subject, format!("ConfigMap found; {strictness}"))]
 }
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::commands::preflight::Verdict;
+    use crate::daemon::testing::{api_failure, api_server};
+
+    #[tokio::test]
+    async fn only_a_readable_and_valid_pool_passes() {
+        let list = |items| (200, json!({"metadata": {}, "items": items}));
+        let pool = |range| list(json!([{"metadata": {}, "data": {"range-global": range}}]));
+        let name = PoolName { namespace: "edge".to_owned(), name: "pool".to_owned() };
+        // The last value tells whether the Services can be checked against the pool.
+        for (response, expected) in [
+            (pool("10.0.0.1-10.0.0.9"), (Verdict::Pass, true)),
+            (pool("10.0.0.1-"), (Verdict::Error, true)),
+            (list(json!([])), (Verdict::Warning, true)),
+            (api_failure(403, "Forbidden"), (Verdict::Error, false)),
+            (api_failure(500, "InternalError"), (Verdict::Unknown, false)),
+        ] {
+            let (endpoint, requests) = api_server(move |_| response.clone());
+            let mut checks = Vec::new();
+            let pools = run_checks(&vipcast_settings::testing::config(&[], &[]), &name, &endpoint, &mut checks).await;
+            assert_eq!((checks[0].verdict, pools.is_some()), expected, "{checks:?}");
+            let line = &requests.get()[0].line;
+            assert!(line.contains("/edge/configmaps?") && line.ends_with("=metadata.name%3Dpool"), "{line}");
+        }
+    }
+}

@@ -41,3 +41,18 @@ fn hook_checks(settings: &Hooks, offline: bool) -> Vec<Check> {
     }
     checks
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_hook_is_examined_unless_the_check_is_offline_and_its_arguments_are_not_shown() {
+        let config = vipcast_settings::testing::config(&[("lossHookCommand", "/no/such/hook Sesame")], &[]);
+        for (offline, exit_code) in [(true, 0), (false, 1)] {
+            let report = PreflightReport::default().with_priority_and_hooks(&config, offline);
+            assert_eq!((report.checks.len(), report.exit_code()), (1, exit_code));
+            assert!(!report.json().contains("Sesame"), "{report:?}");
+        }
+    }
+}

@@ -185,3 +185,6 @@ fn check_holder(config: &LeaseConfig, lease: Option<&Lease>) -> Check {
         }
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -84,6 +84,9 @@ async fn probe_api_port(config: &Config, vip: IpAddr, subject: String) -> Check 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::commands::preflight::Verdict;
+    use vipcast_host::namespace::closed_port;
+    use vipcast_settings::testing::config;
 
     #[test]
     fn the_own_address_is_never_proposed_for_removal() {
@@ -91,5 +94,22 @@ mod tests {
         let expected = Check::fail("addresses", "the VIP 10.0.0.1 is this node's own address, bound on eth0 as /24")
             .remedy("choose an unused address; remove this one only if kube-vip left it behind");
         assert_eq!(describe_error(&error), expected);
+    }
+
+    #[tokio::test]
+    async fn a_host_at_the_vip_is_a_warning_unless_it_may_be_the_leader() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let open = listener.local_addr().unwrap();
+        let (_socket, closed) = closed_port();
+        for (address, has_election, is_local, expected) in [
+            (open, "true", false, Verdict::Pass),
+            (open, "true", true, Verdict::Warning),
+            (open, "false", false, Verdict::Warning),
+            (closed, "true", false, Verdict::Warning),
+        ] {
+            let config = Config { api_port: address.port(), ..config(&[("leaderElection", has_election)], &[]) };
+            let check = check_unused(&config, address.ip(), is_local).await;
+            assert_eq!(check.verdict, expected, "{check:?}");
+        }
     }
 }

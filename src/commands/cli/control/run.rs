@@ -422,27 +422,18 @@ fn undrain_message(status: &NodeStatus) -> String {
 
 #[cfg(test)]
 mod tests {
-    use std::io::{BufRead as _, BufReader, Write as _};
-    use std::os::unix::net::{UnixListener, UnixStream};
     use std::time::Duration;
 
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::commands::cli::processes::tests::Dir;
     use crate::daemon::control::protocol::Response;
-    use crate::daemon::status::document::VERSION;
+    use crate::daemon::testing::{Dir, respond, serve, serve_statuses, status};
     use vipcast_base::findings::{Code, Finding, Kind, Severity};
 
     const DRAIN: Operation = Operation::Drain { persistent: false, timeout: Duration::from_secs(5) };
     const JSON: Operation = Operation::Status { json: true, ready: false };
     const READY: Operation = Operation::Status { json: false, ready: true };
-
-    fn status(state: &str) -> NodeStatus {
-        let mut status = NodeStatus { version: VERSION, node: "n1".to_owned(), ..NodeStatus::default() };
-        status.health.state = state.to_owned();
-        status
-    }
 
     /// A process in this health state, which drains at once. It answers one request.
     fn process(dir: &Dir, name: &str, state: &str) -> PathBuf {
@@ -456,28 +447,6 @@ mod tests {
             }
             respond(stream, &Response::Status(Box::new(status.clone())));
         })
-    }
-
-    /// Listens on a new socket, and passes the first `count` requests to `answer`.
-    fn serve(
-        dir: &Dir,
-        name: &str,
-        count: usize,
-        mut answer: impl FnMut(serde_json::Result<Request>, &mut UnixStream) + Send + 'static,
-    ) -> PathBuf {
-        let socket = dir.0.join(name);
-        let listener = UnixListener::bind(&socket).unwrap();
-        thread::spawn(move || {
-            for mut stream in listener.incoming().take(count).map(Result::unwrap) {
-                let line = BufReader::new(&stream).lines().next().unwrap().unwrap();
-                answer(serde_json::from_str(&line), &mut stream);
-            }
-        });
-        socket
-    }
-
-    fn respond(stream: &mut UnixStream, response: &Response) {
-        stream.write_all(&serde_json::to_vec(response).unwrap()).unwrap();
     }
 
     #[test]
@@ -629,5 +598,53 @@ mod tests {
         assert!(too_large.contains("exceeds 64 MiB"), "{too_large}");
         assert_eq!(run(false, false), Ok(Outcome { notes: vec![too_large], ..Outcome::default() }));
         assert_eq!(run(false, true), Err("unhealthy".to_owned()));
+    }
+
+    #[test]
+    fn only_a_new_drain_that_would_lose_an_address_is_refused() {
+        let undrained = NodeStatus { drain_losses: vec!["10.88.0.40".to_owned()], ..status("fit") };
+        let mut drained = undrained.clone();
+        drained.drain.drained = true;
+        for (status, what, is_refused) in [
+            (undrained.clone(), DRAIN, true),
+            (undrained, Operation::Undrain, false),
+            (drained, DRAIN, false),
+            (status("fit"), DRAIN, false),
+        ] {
+            let dir = Dir::new("drain-losses");
+            let request = ControlRequest { socket: Some(serve_statuses(&dir, "a.sock", vec![status])), what };
+            assert_eq!(check_drain(&request, &Caller::default()).is_err(), is_refused, "{request:?}");
+        }
+    }
+
+    #[test]
+    fn each_operation_sends_its_own_request() {
+        let persistent = Operation::Drain { persistent: true, timeout: Duration::ZERO };
+        let log = Request { level: Some("debug".to_owned()), ..Request::new(Command::Log) };
+        for (what, expected, text) in [
+            (Operation::Undrain, Request::new(Command::Undrain), "n1 is not drained\n"),
+            (Operation::Log("debug".to_owned()), log, "n1: log level set to debug\n"),
+            (
+                persistent,
+                Request { persistent: true, ..Request::new(Command::Drain) },
+                "n1 is draining; see vipcast status for progress\n",
+            ),
+        ] {
+            let dir = Dir::new("operations");
+            let socket = serve(&dir, "a.sock", 1, move |request, stream| {
+                assert_eq!(request.unwrap(), expected);
+                respond(stream, &Response::Status(Box::new(status("fit"))));
+            });
+            // The flag takes precedence over the variable.
+            let caller = Caller { socket_variable: Some(SOCKET_OFF.to_owned()), ..Caller::default() };
+            assert_eq!(send(&ControlRequest { socket: Some(socket), what }, &caller).unwrap().text, text);
+        }
+    }
+
+    #[test]
+    fn an_undrain_does_not_hide_a_cordon() {
+        let mut status = status("drained");
+        status.drain.drained = true;
+        assert_eq!(undrain_message(&status), "n1 stays drained, because the node is cordoned\n");
     }
 }

@@ -72,7 +72,7 @@ pub(super) fn run(
 }
 
 /// The kubelet would wait for a missing file forever.
-fn check_mounts(change: &Change) -> Result<(), Error> {
+pub(super) fn check_mounts(change: &Change) -> Result<(), Error> {
     for mount in change.after.mounts() {
         let path = mount.source();
         let must_exist = matches!(text_at(mount.volume, "/hostPath/type"), "File" | "Directory");

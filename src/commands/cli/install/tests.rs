@@ -1,3 +1,5 @@
+mod applying;
+
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
@@ -14,8 +16,8 @@ use super::watch::Expectation;
 use super::{InstallRequest, comments, diff, preflight};
 use crate::commands::cli::args::{self, Action};
 use crate::commands::cli::manifest::{self, SecretFile};
-use crate::commands::cli::processes::tests::Dir;
 use crate::daemon::status::document::NodeStatus;
+use crate::daemon::testing::Dir;
 use vipcast_runtime::files::testing::saved_forms;
 use vipcast_settings::RawConfig;
 

@@ -2,17 +2,12 @@
 
 use std::net::SocketAddr;
 
-use http_body_util::Full;
-use hyper::body::Bytes;
-use hyper::server::conn::http1;
-use hyper_util::rt::TokioIo;
 use serde_json::json;
-use tokio::net::TcpListener;
 
 use super::*;
 use crate::commands::cluster::Account;
+use crate::commands::cluster::tests::reading::serve_api;
 use vipcast_host::namespace::TIMEOUT;
-use vipcast_integrations::http::Client;
 
 const SECRET: &str = "s3cr3t";
 const PODS: &str = "/api/v1/namespaces/ns/pods";
@@ -58,25 +53,15 @@ fn body(server: SocketAddr, path: &str, query: &str) -> Option<String> {
 
 /// The report of an account that may not read the paths that contain `forbidden`.
 async fn report(forbidden: &'static str) -> BugReport {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let address = listener.local_addr().unwrap();
-    let service = hyper::service::service_fn(move |request: http::Request<_>| {
+    let api = serve_api(move |server, request| {
         let uri = request.uri();
-        let (code, body) = match body(address, uri.path(), uri.query().unwrap_or_default()) {
+        match body(server, uri.path(), uri.query().unwrap_or_default()) {
             _ if uri.path().contains(forbidden) => (403, String::new()),
             Some(body) => (200, body),
             None => (404, String::new()),
-        };
-        std::future::ready(http::Response::builder().status(code).body(Full::new(Bytes::from(body))))
-    });
-    tokio::spawn(async move {
-        while let Ok((stream, _)) = listener.accept().await {
-            tokio::spawn(http1::Builder::new().serve_connection(TokioIo::new(stream), service));
         }
     });
-
-    let server = format!("http://{address}");
-    let api = Api { client: Client::for_origin(&server, None).unwrap(), server, timeout: TIMEOUT };
+    let api = api.await;
     let target = Target::Api { api, namespace: "ns".to_owned() };
     ClusterReader { target, account: Account::User, timeout: TIMEOUT }.report().await.unwrap()
 }
