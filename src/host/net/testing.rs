@@ -9,6 +9,15 @@ use vipcast_wire::arp::Mac;
 /// The MAC address of the other host on a [`lan`].
 pub(super) const NEIGHBOR_MAC: Mac = Mac([2, 0, 0, 0, 0, 2]);
 
+/// What Debian 13's nft prints, and what that of Debian 12 prints for the same rule.
+const NOTATIONS: [(&str, &str); 5] = [
+    ("input priority srcnat - 10;", "input priority 90;"),
+    ("!= original ct original ip6", "!= original meta nfproto ipv6 ct original ip6"),
+    ("icmp code 4 ", "icmp code frag-needed "),
+    ("@th,111,2 != 0x0", "@th,104,8 & 0x5 != 0x0"),
+    ("@th,110,1 != 0x0", "@th,104,8 & 0x2 != 0x0"),
+];
+
 pub(super) fn parse<T: FromStr<Err: Debug>>(text: &str) -> T {
     text.parse().unwrap()
 }
@@ -52,12 +61,12 @@ pub(super) fn routing() -> Vec<String> {
 }
 
 /// All nftables tables, with one line for each rule and set, and without what differs from run to run.
-///
-/// The expected texts have the notation of nft 1.0.6 and iproute2 6.1.
 pub(super) fn ruleset() -> Vec<String> {
     let mut result = Vec::<String>::new();
     let mut continues_set = false;
-    for line in lines(&run("nft", "--stateless list ruleset")) {
+    let output = run("nft", "--stateless list ruleset");
+    let output = NOTATIONS.iter().fold(output, |output, (newer, older)| output.replace(newer, older));
+    for line in lines(&output) {
         match result.last_mut() {
             Some(last) if continues_set || last.ends_with(',') => *last += &format!(" {line}"),
             _ if line == "}" => {}
