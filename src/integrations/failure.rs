@@ -42,3 +42,23 @@ impl Failure {
 pub fn secret_parts(text: &str) -> impl Iterator<Item = String> {
     text.split([' ', '/', '?', '&', '=', ':', '"']).filter(|part| part.len() >= MIN_SECRET_LENGTH).map(str::to_owned)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_secret_is_hidden_whole_even_inside_another_or_at_the_end_of_the_logged_text() {
+        let secrets = ["", "hunter22", "hunter22-admin"].map(str::to_owned);
+        let output = |text: &str| Failure::with_output("failed", text.as_bytes(), &secrets).output;
+        assert_eq!(output(" hunter22-admin hunter22 hunter22\n"), "*** *** ***");
+        let padding = "x".repeat(MAX_LOGGED_CHARS - 4);
+        assert_eq!(output(&format!("{padding}hunter22 and more")), format!("{padding}*** "));
+    }
+
+    #[test]
+    fn each_long_part_of_a_url_a_header_or_a_document_is_a_secret() {
+        let parts = secret_parts(r#"https://h/secret-1?key=secret-2&a Bearer secret-3 user:secret-4 {"k":"secret-5"}"#);
+        assert_eq!(Vec::from_iter(parts), ["secret-1", "secret-2", "secret-3", "secret-4", "secret-5"]);
+    }
+}

@@ -7,7 +7,7 @@
 
 mod auth;
 mod backend_probe;
-mod client;
+pub(crate) mod client;
 pub mod context;
 mod credentials;
 mod discovery;
@@ -25,6 +25,8 @@ pub mod partial;
 pub mod policy;
 pub mod rbac;
 mod route;
+#[cfg(any(test, feature = "testing"))]
+pub mod scripted;
 mod servers;
 mod staleness;
 mod startup;

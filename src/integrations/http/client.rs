@@ -192,3 +192,6 @@ impl Transport {
         IdentifiedPool { identity: identity.cloned(), connections: Arc::new(pool) }
     }
 }
+
+#[cfg(test)]
+mod tests;

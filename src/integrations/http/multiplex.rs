@@ -49,7 +49,7 @@ impl StreamGuard {
 }
 
 /// Identifies a connection. A request with this extension uses no other one.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct ConnectionId(Weak<()>);
 
 impl PartialEq for ConnectionId {

@@ -33,3 +33,20 @@ impl BackendProber {
         Ok(response.status)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::http::tls::testing::acceptor;
+    use crate::kube::client::tests::Server;
+    use vipcast_runtime::publish;
+
+    #[tokio::test]
+    async fn a_backend_with_any_certificate_is_probed_without_credentials() {
+        let server = Server::with_tls(acceptor("kubelet.crt"), |_, _| "503 X").await;
+        let prober = BackendProber::new(&server.url, publish::constant(Vec::new())).unwrap();
+        assert_eq!(prober.status("/readyz").await, Ok(StatusCode::SERVICE_UNAVAILABLE));
+        assert_eq!(server.requests()[0].lines().next(), Some("GET /readyz HTTP/1.1"));
+        assert_eq!([server.headers("authorization"), server.headers("subject")].concat(), [""; 0]);
+    }
+}

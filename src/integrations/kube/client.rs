@@ -160,4 +160,4 @@ async fn probe_startup_phase(client: &Client) -> Result<Phase, BoxError> {
 }
 
 #[cfg(test)]
-pub(super) mod tests;
+pub(crate) mod tests;

@@ -38,3 +38,36 @@ impl Kubernetes {
         Some(Self { api, notices })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::kube::client::tests::{Dir, Server, get, kubeconfig};
+    use vipcast_host::namespace::expect;
+    use vipcast_runtime::publish;
+    use vipcast_settings::testing::config;
+
+    #[tokio::test]
+    async fn the_api_is_used_only_if_needed_and_an_election_can_start_with_super_admin_conf() {
+        for (flag, expected) in [("bgp", None), ("services", Some("admin")), ("leaderElection", Some("super"))] {
+            let dir = Dir::new("context");
+            let server = Server::start(|_, _| "200 OK").await;
+            std::fs::rename(kubeconfig(&dir, &server.url, "token: super"), dir.0.join("super-admin.conf")).unwrap();
+            // A kubeconfig that cannot be loaded counts as denied.
+            let user = if expected == Some("super") { "tokenFile: absent" } else { "token: admin" };
+            let config = Config {
+                kubeconfig: kubeconfig(&dir, &server.url, user),
+                api_port: server.url.rsplit(':').next().unwrap().parse().unwrap(),
+                ..config(&[(flag, "true")], &[])
+            };
+            let mut tasks = Tasks::default();
+            let kubernetes = Kubernetes::connect(&mut tasks, &config, publish::constant(Vec::new()));
+            assert_eq!(kubernetes.is_some(), expected.is_some(), "{flag}");
+            let Some(Kubernetes { mut api, .. }) = kubernetes else { continue };
+
+            let list = expect("the list", api.list.wait_for(|list| !list.is_empty())).await.unwrap();
+            get(&list[0].client).await.unwrap();
+            assert_eq!(server.headers("authorization").pop(), expected.map(|token| format!("Bearer {token}")));
+        }
+    }
+}

@@ -311,6 +311,8 @@ mod tests {
 
     use super::*;
     use crate::kube::mock::{Etcd, REVIEWS, ServerMode};
+    use crate::kube::scripted::{Received, ScriptedApi, failure};
+    use vipcast_host::namespace::expect;
     use vipcast_runtime::publish;
 
     /// The Event writer's cache, with a server at which the account may create Events in some namespaces.
@@ -376,5 +378,57 @@ mod tests {
         let notice = Notice::warning(Subject::service("shop", "web", "u1"), "Refused", "no address".to_owned());
         assert_eq!(notice.event("n1").metadata.name.as_deref(), Some("web.c30a511d33aa95ac"));
         assert_ne!(Notice { occasion: 1, ..notice.clone() }.id(), notice.id());
+    }
+
+    #[test]
+    fn an_event_names_its_object_and_its_node() {
+        let service = Notice::warning(Subject::service("shop", "web", "u1"), "Refused", "text".to_owned());
+        let node = Notice::normal(Subject::node("n2"), "Refused", "text".to_owned());
+        let service_reference =
+            json!({"apiVersion": "v1", "kind": "Service", "namespace": "shop", "name": "web", "uid": "u1"});
+        let node_reference = json!({"apiVersion": "v1", "kind": "Node", "name": "n2", "uid": "n2"});
+        for (notice, namespace, kind, object) in
+            [(service, "shop", "Warning", service_reference), (node, "default", "Normal", node_reference)]
+        {
+            let event = notice.event("n1");
+            assert_eq!(event.metadata.namespace.as_deref(), Some(namespace));
+            assert_eq!(
+                json!([event.type_, event.reason, event.message, event.involved_object, event.source, event.count]),
+                json!([kind, "Refused", "text", object, {"component": "vipcast", "host": "n1"}, 1])
+            );
+        }
+    }
+
+    #[tokio::test]
+    async fn only_a_server_failure_is_retried_and_it_blocks_no_other_namespace() {
+        let mut api = ScriptedApi::new(|request| {
+            if request.uri.contains(REVIEWS) {
+                let namespace = &request.body["spec"]["resourceAttributes"]["namespace"];
+                let is_allowed = namespace.is_string() && namespace != "denied";
+                return (201, json!({"metadata": {}, "spec": {}, "status": {"allowed": is_allowed}}));
+            }
+            match request.body["metadata"]["namespace"].as_str() {
+                Some("broken") => failure(500),
+                Some("duplicate") => failure(409),
+                _ => (201, request.body.clone()),
+            }
+        });
+        let (notices, task) = writer(api.endpoints.clone(), "n1".to_owned());
+        for namespace in ["duplicate", "denied", "broken", "shop"] {
+            notices.try_send(Notice::normal(Subject::service(namespace, "web", "u"), "R", String::new())).unwrap();
+        }
+        tokio::spawn(task);
+
+        // One call may send several copies of its request.
+        let written = |requests: &Vec<Received>| {
+            let namespace = |request: &Received| {
+                Some(request.uri.strip_prefix("/api/v1/namespaces/")?.split('/').next()?.to_owned())
+            };
+            let mut namespaces: Vec<_> = requests.iter().filter_map(namespace).collect();
+            namespaces.dedup();
+            namespaces
+        };
+        let requests = expect("a retry", api.requests.wait_for(|all| written(all).len() >= 4)).await.unwrap();
+        assert_eq!(written(&requests), ["duplicate", "broken", "shop", "broken"]);
     }
 }

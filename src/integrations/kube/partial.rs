@@ -79,3 +79,23 @@ macro_rules! resource {
 }
 
 pub use resource;
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn only_the_bulky_metadata_is_dropped() {
+        let expected = json!({
+            "name": "web", "namespace": "shop", "uid": "u", "resourceVersion": "7", "finalizers": ["f"],
+            "creationTimestamp": "2026-01-01T00:00:00Z", "deletionTimestamp": "2026-01-02T00:00:00Z",
+            "labels": {"a": "b"}, "annotations": {"c": "d"},
+        });
+        let mut sent = expected.clone();
+        sent["managedFields"] = json!([{"manager": "kubectl"}]);
+        sent["annotations"][LAST_APPLIED] = json!("{}");
+        assert_eq!(json!(metadata(sent).unwrap()), expected);
+    }
+}

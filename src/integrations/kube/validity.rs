@@ -82,6 +82,8 @@ fn validity_at(not_before: u64, not_after: u64, now: u64) -> Validity {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::http::tls::testing::testdata;
+    use crate::kube::client::tests::{Dir, kubeconfig};
 
     #[test]
     fn a_certificate_is_valid_between_its_dates() {
@@ -97,5 +99,18 @@ mod tests {
             ]
         );
         assert_eq!(tls::validity_period(&b"no certificate".to_vec().into()), None);
+    }
+
+    #[test]
+    fn the_validity_is_that_of_the_client_certificate_and_a_failing_plugin_is_an_error() {
+        let dir = Dir::new("validity");
+        let of_user = |user: &str| validity(&kubeconfig(&dir, "'https://api.test:6444'", user));
+        let user = format!("client-certificate: {:?}, client-key: {:?}", testdata("client.crt"), testdata("leaf.key"));
+        assert!(matches!(of_user(&user), Ok(Some(Validity::Valid { .. }))));
+        assert!(matches!(of_user("token: T"), Ok(None)));
+        assert!(matches!(of_user("exec: {command: 'false'}"), Err(CredentialsError::Invalid(..))));
+
+        let Location { path, host, port } = locate(&dir.0.join("admin.conf")).unwrap();
+        assert_eq!((path, host.as_deref(), port), (dir.0.join("admin.conf"), Some("api.test"), Some(6444)));
     }
 }

@@ -76,16 +76,21 @@ impl WatchProbes {
         }
         let connection = Arc::new(connection);
         connections.push(Arc::downgrade(&connection));
-        tokio::spawn(probe_while_watched(connection.clone(), self.endpoint.clone()));
+        tokio::spawn(probe_while_watched(connection.clone(), self.endpoint.clone(), INTERVAL, SHARED_FAULT_PAUSE));
         connection
     }
 }
 
 /// Sends one probe per interval, also while all backends fail. Nothing moves then.
-async fn probe_while_watched(mut connection: Arc<WatchedConnection>, endpoint: String) {
+async fn probe_while_watched(
+    mut connection: Arc<WatchedConnection>,
+    endpoint: String,
+    interval: Duration,
+    pause: Duration,
+) {
     let mut has_failed = false;
     loop {
-        sleep(INTERVAL).await;
+        sleep(interval).await;
         // The task's own reference bridges the moment in which all watches are reopened.
         let Err(still_watched) = Arc::try_unwrap(connection) else { return };
         connection = still_watched;
@@ -95,7 +100,7 @@ async fn probe_while_watched(mut connection: Arc<WatchedConnection>, endpoint: S
             if !has_failed {
                 continue;
             }
-            sleep(SHARED_FAULT_PAUSE).await;
+            sleep(pause).await;
         }
         let Some(replacement) = connection.find_replacement().await else { continue };
 
@@ -134,6 +139,8 @@ fn is_failure(result: &Result<StatusCode, BoxError>) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::kube::client::tests::{Server, Status};
+    use vipcast_host::namespace::{expect, until};
 
     #[test]
     fn a_probe_that_is_denied_or_finds_no_free_stream_is_no_failure() {
@@ -141,5 +148,34 @@ mod tests {
         assert_eq!([200, 403, 404, 429, 500, 503].map(fails), [false, false, false, false, true, true]);
         assert!(!is_failure(&Err(ConnectionFull.into())));
         assert!(is_failure(&Err("timed out".into())));
+    }
+
+    #[tokio::test]
+    async fn watches_move_only_if_their_connection_fails_before_and_after_a_new_one_passes() {
+        let cases: [(Status, _); 4] = [
+            (|count, _| if count == 1 { "200 OK" } else { "500 X" }, true),
+            (|count, _| if count == 0 { "500 X" } else { "200 OK" }, false),
+            (|_, _| "500 X", false),
+            (|_, _| "200 OK", false),
+        ];
+        for (case, (status, is_moved)) in cases.into_iter().enumerate() {
+            let server = Server::start(status).await;
+            let current_client = publish::Sender::new(Client::for_origin(&server.url, None).unwrap());
+            let watched = Arc::new(WatchedConnection {
+                id: ConnectionId::default(),
+                client: current_client.get(),
+                current_client,
+                is_for_leases: false,
+                abandoned: CancellationToken::new(),
+            });
+            let task =
+                tokio::spawn(probe_while_watched(watched.clone(), String::new(), Duration::ZERO, Duration::ZERO));
+            until("a verdict", || task.is_finished() || server.requests().len() > 3).await;
+            let is_replaced = !watched.client.shares_connections_with(&watched.current_client.get());
+            assert_eq!([watched.abandoned.is_cancelled(), is_replaced], [is_moved; 2], "case {case}");
+
+            drop(watched);
+            expect("the end of the probes", task).await.unwrap();
+        }
     }
 }

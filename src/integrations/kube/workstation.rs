@@ -164,6 +164,7 @@ fn excludes(entry: &str, host: &str, port: u16) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::kube::client::tests::{Dir, Server, kubeconfig};
 
     #[test]
     fn files_are_merged_and_paths_resolved_against_the_file_that_has_them() {
@@ -245,5 +246,24 @@ mod tests {
         for (server, exceptions) in proxied {
             assert!(!is_direct(server, exceptions), "{server} {exceptions}");
         }
+    }
+
+    #[tokio::test]
+    async fn a_command_connects_to_the_server_that_it_names_with_the_kubeconfigs_token() {
+        let dir = Dir::new("workstation");
+        let [configured, named] = [Server::start(|_, _| "200 OK").await, Server::start(|_, _| "200 OK").await];
+        // A proxy in the kubeconfig makes the test independent of the environment. It also acts as the server.
+        let cluster = format!("{}, proxy-url: '{}'", configured.url, named.url);
+        let selection = |user| Selection {
+            files: vec![dir.0.join("absent"), kubeconfig(&dir, &cluster, user)],
+            context: None,
+            server: Some(named.url.clone()),
+        };
+        let (client, url) = selection("token: T").connect().await.unwrap();
+        client.send(http::Request::new(Vec::new()), 100).await.unwrap();
+        assert_eq!((&url, named.headers("authorization")), (&named.url, vec!["Bearer T".to_owned()]));
+
+        let result = selection("tokenFile: absent").connect().await;
+        assert!(matches!(result, Err(ConnectError::Authentication(_))));
     }
 }

@@ -64,3 +64,18 @@ fn set_address(addresses: &mut Vec<IpAddr>, family: IpVersion, address: IpAddr) 
 fn remove_family(addresses: &mut Vec<IpAddr>, family: IpVersion) {
     addresses.retain(|address| IpVersion::of(*address) != family);
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_lease_changes_only_the_address_of_its_family() {
+        let [old, new, v6] = ["10.0.0.2", "10.0.0.1", "fd00::1"].map(|text| text.parse::<IpAddr>().unwrap());
+        let mut addresses = vec![old, v6];
+        set_address(&mut addresses, IpVersion::V4, new);
+        assert_eq!(addresses, [new, v6]);
+        remove_family(&mut addresses, IpVersion::V6);
+        assert_eq!(addresses, [new]);
+    }
+}

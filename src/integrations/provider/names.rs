@@ -151,4 +151,19 @@ mod tests {
             assert_eq!(addresses.prune_and_list(at(200)), expected, "{mode:?}");
         }
     }
+
+    #[test]
+    fn a_record_that_cannot_be_a_vip_is_never_served() {
+        let loopback = IpAddr::V4(Ipv4Addr::LOCALHOST);
+        for (mode, records, served, problem) in [
+            (DnsMode::Dual, &[loopback, LOW_V4][..], &[LOW_V4][..], None),
+            (DnsMode::Dual, &[loopback], &[], Some("127.0.0.1, which cannot be a VIP")),
+            (DnsMode::Ipv6, &[LOW_V4], &[], Some("selects the other address family")),
+        ] {
+            let mut addresses = NameAddresses::default();
+            let error = apply_lookup("vip.test", &mut addresses, mode, records);
+            assert_eq!((addresses.current.as_slice(), error.is_some()), (served, problem.is_some()));
+            assert!(error.unwrap_or_default().contains(problem.unwrap_or_default()), "{records:?}");
+        }
+    }
 }

@@ -86,3 +86,57 @@ impl NodeDependencies {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::kube::nodes::LocalNode;
+    use vipcast_settings::testing::config;
+
+    fn found(node_asn: &str) -> Lookup {
+        let annotations = json!({
+            "x.io/node-asn": node_asn, "x.io/src-ip": "10.0.0.11", "x.io/peer-asn": "65001", "x.io/peer-ip": "10.0.0.1",
+        });
+        let annotations = serde_json::from_value(annotations).unwrap();
+        let labels = [("rack".to_owned(), "a".to_owned())].into();
+        Lookup::Found(LocalNode { name: "n1".to_owned(), labels, annotations, is_cordoned: false })
+    }
+
+    /// What the provider reads of the Node. It does not run.
+    fn dependencies(prefix: Option<&str>, depends_on_labels: bool) -> Option<NodeDependencies> {
+        let provider = prefix.map(|prefix| ProviderConfig::Annotations { prefix: prefix.to_owned() });
+        let config = Config { provider, depends_on_labels, ..config(&[], &[]) };
+        let (nodes, _task) = NodeWatch::new("n1".to_owned());
+        NodeProvider::new(&config, publish::constant(Vec::new()), &nodes).map(|provider| provider.dependencies)
+    }
+
+    #[test]
+    fn only_the_parts_of_the_node_that_the_configuration_needs_are_published() {
+        let published = |(prefix, depends_on_labels)| {
+            let mut reported = Reported::default();
+            dependencies(prefix, depends_on_labels)?.report(found("65010"), &mut reported);
+            Some((reported.learned.provided.is_some(), reported.learned.node_labels.is_some()))
+        };
+        let cases = [(None, false), (Some("x.io"), false), (None, true)];
+        assert_eq!(cases.map(published), [None, Some((true, false)), Some((false, true))]);
+    }
+
+    #[test]
+    fn the_last_valid_peers_outlast_a_deleted_node_and_an_invalid_annotation() {
+        let dependencies = dependencies(Some("x.io"), true).unwrap();
+        let mut reported = Reported::default();
+        for (lookup, local_as, sources_of_errors) in [
+            (Lookup::Pending("no answer".into()), None, &[NODE][..]),
+            (found("65010"), Some(65010), &[]),
+            (Lookup::Failed("deleted".into()), Some(65010), &[NODE]),
+            (found("x"), Some(65010), &[ANNOTATIONS]),
+            (found("65011"), Some(65011), &[]),
+        ] {
+            dependencies.report(lookup, &mut reported);
+            assert_eq!(reported.learned.provided.as_ref().and_then(|provided| provided.local_as), local_as);
+            assert_eq!(Vec::from_iter(reported.errors.keys()), sources_of_errors);
+        }
+    }
+}

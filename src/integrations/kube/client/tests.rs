@@ -45,7 +45,7 @@ impl Drop for Dir {
 }
 
 /// Gets the number of earlier requests and the request head. Returns the status of the response, and any headers.
-type Status = fn(usize, &str) -> &'static str;
+pub(crate) type Status = fn(usize, &str) -> &'static str;
 
 async fn serve(
     stream: impl AsyncRead + AsyncWrite + Unpin,
@@ -67,7 +67,7 @@ async fn serve(
 }
 
 /// An HTTP server that records request heads. After a CONNECT it also acts as the tunnel's destination.
-pub(in crate::kube) struct Server {
+pub(crate) struct Server {
     pub(crate) url: String,
     requests: publish::Receiver<Vec<String>>,
 }

@@ -46,3 +46,31 @@ impl<T, F: Fn() -> Option<Updates<T>>> Fallback<T, F> {
         (Source::Preferred, update)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use futures::{FutureExt as _, stream};
+    use tokio::sync::mpsc;
+
+    use super::*;
+    use vipcast_base::call::CallError;
+
+    #[test]
+    fn the_alternative_runs_once_from_a_denial_until_the_preferred_watch_works() {
+        let (preferred, mut updates) = mpsc::channel(1);
+        let updates = stream::poll_fn(move |context| updates.poll_recv(context)).boxed();
+        let mut fallback = Fallback::new(updates, || Some(stream::iter([Ok(1)]).chain(stream::pending()).boxed()));
+        let denied = Err(ListError::Denied(CallError::forbidden("no")));
+        let transient = Err(ListError::Transient(CallError::unavailable("down")));
+
+        // What the preferred watch yields, and the first update of an alternative that this starts.
+        for (update, expected) in
+            [(transient, None), (denied.clone(), Some(1)), (denied.clone(), None), (Ok(0), None), (denied, Some(1))]
+        {
+            preferred.try_send(update.clone()).unwrap();
+            assert_eq!(fallback.next().now_or_never(), Some((Source::Preferred, update)));
+            let next = fallback.next().now_or_never();
+            assert_eq!(next, expected.map(|value| (Source::Alternative, Ok(value))));
+        }
+    }
+}

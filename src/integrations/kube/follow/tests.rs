@@ -8,7 +8,9 @@ use serde_json::{Value, json};
 use super::*;
 use crate::kube::follow::stream::STABLE_AFTER;
 use crate::kube::mock::{Etcd, ServerMode};
+use crate::kube::scripted::{ScriptedApi, failure, unchanging};
 use crate::kube::{Endpoint, Endpoints};
+use vipcast_host::namespace::expect;
 use vipcast_runtime::publish;
 
 /// In place of the 90 s of Services.
@@ -86,10 +88,6 @@ fn scripted(delay: Duration, respond: fn(usize, &str) -> (u16, Value)) -> (Watch
 
 fn page(name: &str, next: &str) -> (u16, Value) {
     (200, json!({"metadata": {"resourceVersion": "7", "continue": next}, "items": [{"metadata": {"name": name}}]}))
-}
-
-fn failure(code: u16) -> (u16, Value) {
-    (code, json!({"kind": "Status", "status": "Failure", "code": code}))
 }
 
 #[tokio::test]
@@ -332,4 +330,43 @@ async fn a_watch_leaves_a_frozen_server_for_a_ready_one() {
 #[tokio::test]
 async fn a_watch_stays_if_no_other_server_is_ready() {
     assert!(!moves_with_another_request(ServerMode::Hangs).await);
+}
+
+#[tokio::test]
+async fn the_list_and_the_watch_ask_only_for_their_namespace_and_selector() {
+    for (namespace, select, path, query) in [
+        ("shop", Selector::Named("a".to_owned()), "/v1/namespaces/shop/leases?", "fieldSelector=metadata.name=a"),
+        ("", Selector::Labels("k=v".to_owned()), "/v1/leases?", "labelSelector=k=v"),
+    ] {
+        let mut api = ScriptedApi::listing(json!([]));
+        let scope = WatchScope { namespace: namespace.to_owned(), select };
+        let watcher = Watcher::<Lease>::new(api.endpoints.background_route("test"), scope, LIMIT);
+        tokio::spawn(watcher.into_updates(None).count());
+        let requests = expect("the watch", api.requests.wait_for(|all| all.len() == 2)).await.unwrap();
+        assert!(requests.iter().all(|it| it.uri.contains(path) && it.uri.contains(query)), "{requests:?}");
+        let watch = &requests[1].uri;
+        assert!(watch.contains("allowWatchBookmarks=true") && watch.ends_with("resourceVersion=1"), "{watch}");
+    }
+}
+
+#[tokio::test]
+async fn an_unreadable_event_and_a_denied_watch_are_replaced_by_lists() {
+    let unreadable = (200, json!([{"type": "ADDED", "object": {"spec": 7}}]));
+    for response in [unreadable, failure(403)] {
+        let api = ScriptedApi::new(move |it| if it.is_watch() { response.clone() } else { unchanging(it, &json!([])) });
+        let scope = WatchScope { namespace: String::new(), select: Selector::All };
+        let mut watcher = Watcher::<Lease>::new(api.endpoints.background_route("test"), scope, LIMIT);
+        listed(&mut watcher).await;
+        expect("another list", listed(&mut watcher)).await;
+        // The `kube` crate takes any unreadable JSON object for a Status, after which one resumption is tried.
+        let watches = api.requests.get().iter().filter(|request| request.is_watch()).count();
+        assert!((1..=2).contains(&watches), "{watches}");
+    }
+}
+
+#[tokio::test]
+async fn a_list_whose_later_page_fails_yields_no_objects() {
+    let api = ScriptedApi::new(|it| if it.uri.contains("continue=") { failure(410) } else { page("a", "next") });
+    let result = list_all(&mut api.endpoints.background_route("test"), LIMIT, Api::<Lease>::all).await;
+    assert_eq!(result, Err(vipcast_base::call::CallError::Rejected(vipcast_base::call::Rejection::Expired)));
 }

@@ -5,6 +5,8 @@ use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpListener;
 
 use super::*;
+use crate::http::tls::testing::{acceptor, testdata};
+use crate::kube::client::tests::Dir;
 use crate::kube::local::SERVER_NAME;
 use vipcast_host::namespace::closed_port;
 
@@ -222,4 +224,24 @@ async fn a_name_that_resolves_to_a_vip_is_a_configuration_error() {
         matches!(&result, Err(ProbeError::Fault(text)) if text.cause.contains("resolves to the virtual IP")),
         "{result:?}"
     );
+}
+
+#[tokio::test]
+async fn an_unknown_ca_is_a_configuration_error_that_ends_when_the_file_is_replaced() {
+    let dir = Dir::new("prober-ca");
+    let server = crate::kube::client::tests::Server::with_tls(acceptor("api.crt"), |_, _| "200 OK").await;
+    let ca = dir.0.join("ca.crt");
+    let mut prober = prober(&server.url, None);
+    prober.target.ca = Some(ca.clone());
+
+    std::fs::copy(testdata("ca.crt"), &ca).unwrap();
+    let Err(ProbeError::Fault(message)) = prober.check().await else { panic!("no configuration error") };
+    assert_eq!(message.auth_failure, Some(AuthFailure::UnknownCa));
+    std::fs::copy(testdata("cluster.crt"), &ca).unwrap();
+    assert_eq!(prober.check().await, Ok(()));
+
+    // A file that is being replaced does not make the node unhealthy.
+    std::fs::write(&ca, "").unwrap();
+    prober.reload_at = clock::now();
+    assert_eq!(prober.check().await, Ok(()));
 }

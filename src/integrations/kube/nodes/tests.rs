@@ -5,7 +5,10 @@ use std::task::{Context, Wake, Waker};
 use serde_json::{Value, json};
 
 use super::*;
+use crate::kube::scripted::{Received, ScriptedApi, failure, unchanging};
+use vipcast_base::call::CallError;
 use vipcast_base::inventory::HOSTNAME_LABEL;
+use vipcast_host::namespace::expect;
 
 fn node(name: &str, hostname: &str) -> Node {
     serde_json::from_value(json!({"metadata": {"name": name, "labels": {HOSTNAME_LABEL: hostname}}})).unwrap()
@@ -85,4 +88,109 @@ fn the_inventory_is_published_before_the_addresses_if_nodes_cannot_be_listed() {
 
     nodes.publish_without_other_nodes();
     assert_eq!(reader.was_published.get(), Some(&true));
+}
+
+#[test]
+fn a_node_is_ready_unless_it_reports_otherwise() {
+    let info = |kind: &str, status: &str| {
+        let node = json!({
+            "metadata": {"name": "n1", "uid": "u", "labels": {"rack": "a"}},
+            "spec": {"podCIDRs": ["10.244.1.0/24"]},
+            "status": {"conditions": [{"type": kind, "status": status}]},
+        });
+        serde_json::from_value::<Node>(node).unwrap().info()
+    };
+    for (kind, status, is_ready, is_network_unavailable) in [
+        ("Ready", "True", true, false),
+        ("Ready", "False", false, false),
+        ("Ready", "Unknown", false, false),
+        ("NetworkUnavailable", "False", true, false),
+        ("NetworkUnavailable", "True", false, true),
+    ] {
+        let labels = [("rack".to_owned(), "a".to_owned())].into();
+        let pod_networks = vec!["10.244.1.0/24".parse().unwrap()];
+        let expected = NodeInfo { uid: "u".to_owned(), labels, is_ready, is_network_unavailable, pod_networks };
+        assert_eq!(info(kind, status), expected, "{kind} {status}");
+    }
+}
+
+#[test]
+fn the_inventory_follows_the_nodes_by_their_lowercase_names() {
+    let nodes = AllNodes::default();
+    let after = |change| {
+        nodes.update(&change);
+        let inventory = Option::clone(&nodes.inventory.get()).unwrap();
+        Vec::from_iter(inventory.iter().map(|(name, info)| format!("{name}={}", info.labels[HOSTNAME_LABEL]))).join(" ")
+    };
+    let list = |items| WatchUpdate::Listed { version: String::new(), items };
+    assert_eq!(after(list(vec![node("N1", "a")])), "n1=a");
+    assert_eq!(after(WatchUpdate::Added(node("n2", "b"))), "n1=a n2=b");
+    assert_eq!(after(WatchUpdate::Modified(node("N1", "c"))), "n1=c n2=b");
+    assert_eq!(after(WatchUpdate::Deleted(node("N1", "c"))), "n2=b");
+    assert_eq!(after(list(vec![node("n3", "d")])), "n3=d");
+}
+
+#[test]
+fn an_outage_keeps_the_last_state_of_the_local_node_and_a_denial_does_not() {
+    let mut task = WatchTask::new("n1".to_owned());
+    let outage = ListError::Transient(CallError::unavailable("down"));
+    task.report_error(&outage);
+    assert_eq!(*task.local.get(), Lookup::Pending("failed to read the Node object n1: down".into()));
+
+    let found = task.finder.identify(WatchUpdate::Added(node("n1", "n1")));
+    task.local.send(found.clone());
+    task.report_error(&outage);
+    assert_eq!(*task.local.get(), found);
+    task.report_error(&ListError::Denied(CallError::forbidden("denied")));
+    assert_eq!(*task.local.get(), Lookup::Failed("failed to read the Node object n1: denied".into()));
+}
+
+/// A cluster with the Nodes `n1` and `n2` on the hosts `h1` and `h2`, and the watch of the node `name`.
+fn cluster(name: &str, may_list_all: bool) -> (ScriptedApi, NodeWatch) {
+    let api = ScriptedApi::new(move |request| {
+        let is_by_name = request.uri.contains("metadata.name=");
+        if !is_by_name && !may_list_all {
+            return failure(403);
+        }
+        let is_selected = |number: &u8| !is_by_name || request.uri.contains(&format!("metadata.name=n{number}"));
+        let object = |number| json!({"metadata": {"name": format!("n{number}"), "labels": {HOSTNAME_LABEL: format!("h{number}")}}});
+        unchanging(request, &[1, 2].into_iter().filter(is_selected).map(object).collect())
+    });
+    let (nodes, task) = NodeWatch::new(name.to_owned());
+    tokio::spawn(task);
+    (api, nodes)
+}
+
+async fn found(mut local: publish::Receiver<Lookup>) -> String {
+    let lookup = expect("the Node", local.wait_for(|lookup| !matches!(lookup, Lookup::Pending(_)))).await.unwrap();
+    let Lookup::Found(node) = &*lookup else { panic!("{lookup:?}") };
+    node.name.clone()
+}
+
+#[tokio::test]
+async fn all_nodes_are_listed_only_for_a_subscriber_that_needs_them() {
+    let (api, nodes) = cluster("n1", true);
+    assert_eq!(found(nodes.local(&api.endpoints)).await, "n1");
+    assert!(api.requests.get().iter().all(|request| request.uri.contains("metadata.name=n1")));
+    assert_eq!(*nodes.addresses.get(), None);
+
+    let addresses = expect("all Nodes", nodes.addresses(&api.endpoints).wait_for(Option::is_some)).await.unwrap();
+    assert_eq!(json!(*addresses), json!({"n1": [], "n2": []}));
+}
+
+#[tokio::test]
+async fn a_node_that_is_found_by_its_label_is_then_watched_by_its_name() {
+    let (mut api, nodes) = cluster("h2", true);
+    assert_eq!(found(nodes.local(&api.endpoints)).await, "n2");
+    let is_own_watch = |request: &Received| request.is_watch() && request.uri.contains("metadata.name=n2");
+    expect("the watch", api.requests.wait_for(|all| all.iter().any(is_own_watch))).await.unwrap();
+}
+
+#[tokio::test]
+async fn an_account_that_may_read_only_its_own_node_works_without_the_others() {
+    let (api, nodes) = cluster("n1", false);
+    let inventory = nodes.inventory(&api.endpoints);
+    assert_eq!(found(nodes.local(&api.endpoints)).await, "n1");
+    assert_eq!(*inventory.get(), Some(Arc::default()));
+    assert_eq!(*nodes.addresses.get(), Some(BTreeMap::new()));
 }

@@ -6,7 +6,9 @@ use super::*;
 use crate::http::tls::testing::{acceptor, testdata};
 use crate::kube::client::tests::{Dir, Server, get, kubeconfig};
 use crate::kube::mock::{Etcd, REVIEWS, ServerMode};
-use vipcast_host::namespace::TIMEOUT;
+use crate::kube::scripted::{ScriptedApi, failure};
+use vipcast_host::namespace::{TIMEOUT, expect, until};
+use vipcast_runtime::captured_log::CapturedLog;
 
 /// An updater on the node of the API server at `url`. The kubeconfig has the token `admin`, and `super-admin.conf`
 /// another one.
@@ -100,4 +102,34 @@ async fn a_discovered_server_is_reached_directly_and_must_have_the_certificate_o
         assert_eq!(get(&endpoint.client).await.is_ok(), is_accepted, "{certificate} {ca} {host}");
     }
     assert_eq!(proxy.requests(), [""; 0]);
+}
+
+#[tokio::test]
+async fn the_updater_waits_for_a_kubeconfig_that_is_written_later() {
+    let log = CapturedLog::start();
+    let dir = Dir::new("late-kubeconfig");
+    let server = Server::start(|_, _| "200 OK").await;
+    let updater = updater(&dir, &server.url, None);
+    let mut list = updater.list.subscribe();
+    dir.file("clusters: [");
+    tokio::spawn(updater.run());
+    until("the error", || log.count("api_unavailable") == 1).await;
+
+    kubeconfig(&dir, &server.url, "token: admin");
+    let list = expect("the list", list.wait_for(|list| !list.is_empty())).await.unwrap();
+    assert_eq!(format!("{list:?}"), format!("[{}]", server.url));
+}
+
+#[tokio::test]
+async fn a_discovered_server_joins_the_list_and_stays_while_discovery_fails() {
+    let dir = Dir::new("discovery");
+    let [local, other] = [Server::start(|_, _| "200 OK").await, Server::start(|_, _| "200 OK").await];
+    let port = BaseUrl::server(&other.url, "http").unwrap().port();
+    let slice = json!({"addressType": "IPv4", "endpoints": [{"addresses": ["127.0.0.1"]}], "ports": [{"port": port}]});
+    let mut updater = updater(&dir, &local.url, None);
+    for api in [ScriptedApi::listing(json!([slice])), ScriptedApi::new(|_| failure(400))] {
+        updater.refresh(&mut api.endpoints.background_route("test")).await.unwrap();
+        let names = Vec::from_iter(updater.list.get().iter().map(|endpoint| endpoint.name.clone()));
+        assert_eq!(names, [local.url.as_str(), &other.url]);
+    }
 }
