@@ -29,3 +29,27 @@ pub fn leases(config: &Config) -> Vec<LeaseConfig> {
     let others = names.into_iter().map(|name| LeaseConfig { name: name.clone(), ..main.clone() });
     std::iter::once(main.clone()).chain(others).collect()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use vipcast_settings::testing::config;
+
+    #[test]
+    fn each_vip_is_claimed_with_its_attributes_for_its_lease_or_else_for_all_healthy_nodes() {
+        let vips = ("address", "10.0.0.7,10.0.0.8,10.0.0.9");
+        let options = ("vipOptions", "10.0.0.8;lease=second;prepend=2,10.0.0.9;lease=second");
+        let elected = config(&[vips, options, ("leaderElection", "true"), ("namespace", "ns")], &[]);
+        let summary = |config: &Config| {
+            Vec::from_iter(of_control_plane(config).into_iter().map(|claim| (claim.nodes, claim.attributes.prepend)))
+        };
+        let holder = |name| Nodes::Holder(ObjectName::new("ns", name));
+        let expected = [(holder("plndr-cp-lock"), None), (holder("second"), Some(2)), (holder("second"), None)];
+        assert_eq!(summary(&elected), expected);
+        let main = elected.election.clone().unwrap();
+        assert_eq!(leases(&elected), [main.clone(), LeaseConfig { name: "second".to_owned(), ..main }]);
+
+        let anycast = config(&[], &[]);
+        assert_eq!((summary(&anycast), leases(&anycast)), (vec![(Nodes::Healthy, None)], Vec::new()));
+    }
+}

@@ -164,6 +164,8 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
+    use vipcast_host::namespace::{closed_port, expect};
+    use vipcast_protocols::bgp::{PeerHost, PeerSettings, Speaker, SpeakerConfig};
 
     const PERSISTENT: ManualDrain = ManualDrain { persistent: true };
     const TEMPORARY: ManualDrain = ManualDrain { persistent: false };
@@ -249,5 +251,50 @@ mod tests {
         assert!(!state.update(at(4), |state| state.cordoned = false));
         assert!(state.update(at(5), |state| state.manual = None));
         assert_eq!(state, DrainState::default());
+    }
+
+    #[test]
+    fn a_drain_does_not_end_while_its_marker_would_restore_it() {
+        let dir = SocketDir::new("stuck");
+        // A directory cannot be removed like a file.
+        fs::create_dir(dir.0.join("vipcast.drained")).unwrap();
+        let control = dir.start();
+        assert!(matches!(control.undrain(), Err(MarkerError::Remove(..))));
+        assert_eq!(manual_drain(&control), Some(PERSISTENT));
+    }
+
+    #[test]
+    fn the_timer_of_a_cancelled_drain_does_not_shorten_the_next() {
+        let at = |secs| Some(Instant::from_boot(Duration::from_secs(secs)));
+        let mut state = DrainState { cordoned: true, since: at(2), ..DrainState::default() };
+        assert_eq!((state.take_effect(at(1)), state.is_effective), (false, false));
+        assert_eq!((state.take_effect(at(2)), state.is_effective), (true, true));
+    }
+
+    #[tokio::test]
+    async fn without_routes_a_drain_takes_effect_at_once_and_the_speaker_follows_it() {
+        // The speaker does not run, so it connects to nobody.
+        let (_reservation, router) = closed_port();
+        let peer = PeerSettings::new(PeerHost::Address(router.ip()), router.port(), Some(65001));
+        let config = SpeakerConfig {
+            local_as: 65000,
+            router_id: [192, 0, 2, 1].into(),
+            hold_time: Duration::from_secs(9),
+            keepalive: Duration::from_secs(3),
+            patience: None,
+            listen_port: 0,
+            peers: vec![PeerSettings { graceful_shutdown: Some(Duration::from_secs(3600)), ..peer }],
+        };
+        let (_speaker, handle) = Speaker::new(config).unwrap();
+        let control = DrainControl::new(None);
+        let (drained_tx, mut drained) = publish::channel(false);
+        tokio::spawn(run(control.drains(), handle.clone(), drained_tx));
+
+        control.drain(TEMPORARY.persistent).unwrap();
+        expect("the drain", drained.wait_for(|is_drained| *is_drained)).await.unwrap();
+        assert!(handle.is_draining() && control.state.get().is_temporary());
+        control.undrain().unwrap();
+        expect("its end", drained.wait_for(|is_drained| !*is_drained)).await.unwrap();
+        assert!(!handle.is_draining());
     }
 }

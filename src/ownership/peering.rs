@@ -120,4 +120,21 @@ mod tests {
         assert_eq!(local.map(is_local), [true; 3]);
         assert_eq!([("10.0.0.1", None), ("10.0.0.1", Some("10.0.0.2:9"))].map(is_local), [false; 2]);
     }
+
+    #[tokio::test]
+    async fn the_peering_follows_the_local_as_of_the_sessions() {
+        let mut config = vipcast_settings::testing::config(&[], &[]);
+        let peers = publish::Sender::default();
+        let mut peering = watch_peering(&config, peers.subscribe());
+        let with_as = |local_as| Some(Peering { local_as, ..Peering::default() });
+        assert_eq!(*peering.get(), with_as(65000));
+
+        let status = PeerStatus { local_as: Some(65009), ..PeerStatus::unknown(now(), false) };
+        peers.send([(config.bgp.peers[0].key(), status)].into());
+        vipcast_host::namespace::expect("the change", peering.changed()).await.unwrap();
+        assert_eq!(*peering.get(), with_as(65009));
+
+        config.bgp.is_on = false;
+        assert_eq!(*watch_peering(&config, peers.subscribe()).get(), None);
+    }
 }

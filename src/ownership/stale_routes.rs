@@ -125,7 +125,17 @@ fn hold_times(peers: &BTreeMap<PeerKey, PeerStatus>) -> impl Iterator<Item = Hol
 
 #[cfg(test)]
 mod tests {
+    use std::net::SocketAddr;
+    use std::pin::pin;
+
+    use futures::future::poll_immediate;
+
     use super::*;
+    use vipcast_base::vip::{NodeHealth, Retention};
+    use vipcast_host::namespace::expect;
+    use vipcast_host::net::Link;
+    use vipcast_protocols::bgp::fsm::{Negotiated, StateName};
+    use vipcast_settings::testing::config;
 
     #[test]
     fn the_stale_bound_is_twice_the_hold_time_or_unlimited() {
@@ -137,5 +147,77 @@ mod tests {
     fn a_fence_outlasts_the_default_timers_of_other_routers() {
         let bounds = [9, 240, 400].map(|hold| fence_bound(Some(Duration::from_secs(hold))).as_secs());
         assert_eq!(bounds, [600, 600, 800]);
+    }
+
+    /// One established session with each of these hold times.
+    fn sessions(hold_seconds: &[u64]) -> BTreeMap<PeerKey, PeerStatus> {
+        let session = |(port, seconds): (u16, &u64)| {
+            let negotiated = Negotiated {
+                hold_time: Some(Duration::from_secs(*seconds)),
+                patience: None,
+                rejected_hold_time: None,
+                keepalive: None,
+                families: Default::default(),
+                extended_next_hop: false,
+                session: Default::default(),
+            };
+            let idle = PeerStatus::unknown(now(), false);
+            let status = PeerStatus { state: StateName::Established, negotiated: Some(negotiated), ..idle };
+            (SocketAddr::from(([192, 0, 2, 1], port)).into(), status)
+        };
+        (1..).zip(hold_seconds).map(session).collect()
+    }
+
+    #[tokio::test]
+    async fn the_fence_follows_the_longest_hold_time_and_never_shrinks() {
+        let peers = Sender::default();
+        let bound = Sender::new(Duration::from_secs(1));
+        let mut task = pin!(follow_stale_bound(peers.subscribe(), bound.clone()));
+        for (hold_seconds, expected) in [(&[][..], 1), (&[9, 400], 800), (&[9], 800), (&[], 800), (&[500], 1000)] {
+            peers.send(sessions(hold_seconds));
+            assert_eq!(poll_immediate(&mut task).await, None);
+            assert_eq!(bound.get().as_secs(), expected, "{hold_seconds:?}");
+        }
+    }
+
+    #[tokio::test]
+    async fn retention_and_sync_follow_the_sessions_the_links_and_the_health_of_each_group() {
+        let healthy = || Sender::new(Condition { health: NodeHealth::Healthy, ..Condition::default() });
+        let [for_control_plane, for_services] = [healthy(), healthy()];
+        let peers = Sender::default();
+        let links = Sender::default();
+        let inputs = Subscriptions {
+            for_control_plane: for_control_plane.subscribe(),
+            for_services: for_services.subscribe(),
+            peers: peers.subscribe(),
+            links: links.subscribe(),
+            evidence: publish::constant(Evidence::default()),
+        };
+        let (facts_tx, mut facts) = publish::channel(Facts::default());
+        let mut is_synced = watch(&config(&[], &[]), inputs, facts_tx);
+        let mut expect_policy = async |control_plane, services, subnets| {
+            let policy = RetentionPolicy { control_plane, services, subnets };
+            expect("the policy", facts.wait_for(|facts| facts.retention == policy)).await.unwrap()
+        };
+        expect_policy(Retention::Brief, Retention::Brief, Vec::new()).await;
+        assert!(!*is_synced.get());
+
+        peers.send(sessions(&[9, 90]));
+        expect("the sync", is_synced.wait_for(|is_synced| *is_synced)).await.unwrap();
+        peers.send(sessions(&[9]));
+        for_control_plane.update(|condition| condition.health = NodeHealth::Unhealthy);
+        expect_policy(Retention::Off, Retention::Brief, Vec::new()).await;
+        for_services.update(|condition| condition.health = NodeHealth::Drained);
+        expect_policy(Retention::Off, Retention::Off, Vec::new()).await;
+        let subnet = "192.0.2.9/24".parse().unwrap();
+        links.send([(2, Link::new("eth0", true, &[subnet]))].into());
+        let facts = expect_policy(Retention::Off, Retention::Off, vec![subnet]).await;
+        assert_eq!(facts.longest_hold_time, Some(HoldTime::Limited(Duration::from_secs(90))));
+    }
+
+    #[test]
+    fn no_address_is_retained_where_it_would_answer_arp() {
+        let is_enabled = |arp| retention::is_enabled(&config(&[("arp", arp), ("interface", "eth0")], &[]));
+        assert_eq!(["false", "true"].map(is_enabled), [true, false]);
     }
 }

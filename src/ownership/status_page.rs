@@ -115,4 +115,22 @@ mod tests {
         assert_eq!(StatusKey::of_process(&Config { has_public_status: true, ..services }), None);
         assert_eq!(StatusKey::of_process(&config(&[], &[])), None);
     }
+
+    #[test]
+    fn only_a_page_that_other_hosts_can_reach_is_published() {
+        let url = |http: Option<&str>| {
+            status_page_url(&Config { http: http.map(|address| address.parse().unwrap()), ..config(&[], &[]) })
+        };
+        assert_eq!([None, Some("127.0.0.1:2112"), Some("[::1]:2112")].map(url), [None, None, None]);
+        assert_eq!(url(Some("[2001:db8::1]:9000")).as_deref(), Some("http://[2001:db8::1]:9000/"));
+    }
+
+    #[test]
+    fn a_key_is_published_with_its_node_and_port() {
+        let services = config(&[("services", "true"), ("prometheusHTTPServer", ":9000")], &[]);
+        let key = StatusKey::of_process(&services).unwrap().expose();
+        let expected = serde_json::json!({"node": "node-1", "port": 9000, "key": key});
+        assert_eq!(serde_json::json!(PublishedKey::of_process(&services)), expected);
+        assert_eq!(PublishedKey::of_process(&Config { http: None, ..services }), None);
+    }
 }

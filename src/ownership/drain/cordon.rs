@@ -41,3 +41,43 @@ async fn run(mut node: publish::Receiver<Lookup>, drains: publish::Sender<DrainS
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use futures::future::poll_immediate;
+    use serde_json::json;
+
+    use super::*;
+    use vipcast_host::namespace::expect;
+    use vipcast_integrations::kube::scripted::ScriptedApi;
+    use vipcast_settings::testing::config;
+
+    #[tokio::test]
+    async fn a_cordon_drains_only_on_request_and_lasts_while_the_node_cannot_be_read() {
+        let api = ScriptedApi::listing(json!([{"metadata": {"name": "n1"}, "spec": {"unschedulable": true}}]));
+        let kubernetes = Kubernetes { api: api.endpoints, notices: tokio::sync::mpsc::channel(1).0 };
+        let (nodes, task) = NodeWatch::new("n1".to_owned());
+        tokio::spawn(task);
+        let mut tasks = Tasks::default();
+        let [without_option, drains] = ["false", "true"].map(|is_on| {
+            let drains = publish::Sender::<DrainState>::default();
+            watch(&mut tasks, &config(&[("drainOnCordon", is_on)], &[]), Some(&kubernetes), &nodes, drains.clone());
+            drains
+        });
+        expect("the drain", drains.subscribe().wait_for(DrainState::is_wanted)).await.unwrap();
+        tasks.abort_all().await;
+        assert_eq!(*without_option.get(), DrainState::default());
+
+        let Lookup::Found(mut uncordoned) = Lookup::clone(&nodes.local.get()) else { panic!("no Node") };
+        uncordoned.is_cordoned = false;
+        for (lookup, is_drained) in [
+            (Lookup::Failed("denied".into()), true),
+            (Lookup::Pending("no answer".into()), true),
+            (Lookup::Found(uncordoned), false),
+        ] {
+            let (_sender, node) = publish::channel(lookup);
+            assert_eq!(poll_immediate(run(node, drains.clone())).await, None);
+            assert_eq!(drains.get().is_wanted(), is_drained);
+        }
+    }
+}

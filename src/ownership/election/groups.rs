@@ -239,3 +239,6 @@ fn services_group(
 fn publish_grant(facts: &publish::Sender<Facts>, nodes: Nodes, grant: Grant) {
     facts.update_if(|facts| facts.grants.put(nodes, Some(grant)));
 }
+
+#[cfg(test)]
+mod tests;

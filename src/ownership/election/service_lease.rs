@@ -63,3 +63,45 @@ impl ServiceLease {
         spread.adjust(&condition, &others)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use vipcast_base::vip::NodeHealth;
+    use vipcast_host::namespace::expect;
+    use vipcast_ownership_core::election::Candidate;
+
+    #[tokio::test]
+    async fn each_input_changes_what_the_election_sees() {
+        let only = |node: &str| Some(BTreeSet::from([node.to_owned()]));
+        let eligible = publish::Sender::new(only("n1"));
+        let is_held = publish::Sender::new(false);
+        let own = publish::Sender::<Condition>::default();
+        let all = publish::Sender::<OtherCandidates>::default();
+        let lease = ServiceLease {
+            lease: ObjectName::new("ns", "web"),
+            node: "n1".to_owned(),
+            eligible: eligible.subscribe(),
+            is_held: is_held.subscribe(),
+            condition: own.subscribe(),
+            others: all.subscribe(),
+        };
+        let mut tasks = JoinSet::new();
+        let (mut condition, mut others) = lease.spawn(&mut tasks);
+        let mut expect_health = async |health| {
+            expect(&format!("{health:?}"), condition.wait_for(|it| it.health == health)).await.unwrap();
+        };
+
+        own.update(|own| own.health = NodeHealth::Healthy);
+        expect_health(NodeHealth::Healthy).await;
+        eligible.send(only("n2"));
+        expect_health(NodeHealth::Unknown).await;
+        is_held.send(true);
+        expect_health(NodeHealth::Drained).await;
+
+        let [n2, n3] = ["n2", "n3"].map(|node| Candidate { node: node.to_owned(), instance: format!("{node}/1") });
+        all.update(|all| all.healthy = vec![n3, n2.clone()]);
+        let successors = expect("a successor", others.wait_for(|it| !it.healthy.is_empty())).await.unwrap();
+        assert_eq!(successors.healthy, [n2]);
+    }
+}

@@ -202,6 +202,8 @@ mod tests {
     use tokio::net::{TcpListener, TcpSocket};
 
     use super::*;
+    use vipcast_host::namespace::expect;
+    use vipcast_integrations::kube::mock::{Etcd, ServerMode};
     use vipcast_runtime::publish;
 
     const LOOPBACK: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
@@ -287,5 +289,62 @@ mod tests {
         assert!(tokio::time::timeout(Duration::from_millis(100), check.run()).await.is_err());
         drop(permit);
         assert_eq!(check.run().await, CheckResult::Good);
+    }
+
+    #[test]
+    fn only_the_local_api_server_can_get_the_credentials_of_the_kubeconfig() {
+        for (url, has_kubeconfig) in [
+            ("https://127.0.0.1:6443/livez", true),
+            ("https://127.0.0.1:8443/livez", false),
+            ("http://127.0.0.1:6443/livez", false),
+            ("https://192.0.2.1:6443/livez", false),
+        ] {
+            let config = vipcast_settings::testing::config(&[], &[]);
+            let check = HealthConfig {
+                target: HealthTarget::Url(url.to_owned()),
+                server_name: Some("api.test".to_owned()),
+                ca: Some("/ca.crt".into()),
+                ..config.health.clone().unwrap()
+            };
+            let target = probe_target(&check, &config, publish::constant(Vec::new()));
+            assert_eq!((target.url.as_str(), target.server_name, target.ca), (url, check.server_name, check.ca));
+            assert_eq!(target.kubeconfig, has_kubeconfig.then_some(config.kubeconfig), "{url}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_late_check_is_compared_only_with_a_ready_server_of_another_node() {
+        let server = async |mode, is_on_other_node| Endpoint {
+            is_on_other_node,
+            ..Etcd::empty().serve(publish::constant(mode)).await
+        };
+        let ready = server(ServerMode::Serves, true).await;
+        let unready = server(ServerMode::Unavailable, true).await;
+        assert!(!is_any_ready(vec![unready.clone()]).await);
+        let limited = Timeout::Limited { timeout: Duration::ZERO, lone_silence: Duration::ZERO };
+        expect("an answer", other_server_ready(Some(Endpoints::fixed(vec![unready, ready])), limited)).await;
+
+        // Without another server, the result is known without a request.
+        let alone = Endpoints::fixed(vec![server(ServerMode::Serves, false).await]);
+        let is_assumed = |timeout| other_server_ready(Some(alone.clone()), timeout).now_or_never().is_some();
+        assert_eq!([Timeout::Comparative, limited].map(is_assumed), [true, false]);
+    }
+
+    #[tokio::test]
+    async fn an_http_check_tells_a_failing_server_from_a_stopped_one() {
+        let config = vipcast_settings::testing::config(&[], &[]);
+        let run = async |origin: String| {
+            let target = HealthTarget::Url(format!("{origin}/readyz"));
+            let check = HealthConfig { target, server_name: None, ..config.health.clone().unwrap() };
+            Checker::new(&check, &config, publish::constant(Vec::new())).run().await
+        };
+        let origin = async |mode| Etcd::empty().serve(publish::constant(mode)).await.name;
+        let (_socket, closed) = bound_socket();
+        assert_eq!(run(origin(ServerMode::Serves).await).await, CheckResult::Good);
+        assert_eq!(
+            run(origin(ServerMode::Unavailable).await).await,
+            CheckResult::Failed("503 Service Unavailable".into())
+        );
+        assert!(matches!(run(format!("http://{closed}")).await, CheckResult::Refused(_)));
     }
 }

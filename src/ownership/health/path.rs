@@ -153,6 +153,8 @@ mod tests {
     use vipcast_base::peer::BGP_PORT;
     use vipcast_host::net::Link;
     use vipcast_protocols::bgp::PeerHost;
+    use vipcast_protocols::bgp::fsm::StateName;
+    use vipcast_runtime::clock::now;
 
     // Each peer is reached from a subnet with its number.
     const ETH0_PEER: u8 = 1;
@@ -222,5 +224,32 @@ mod tests {
         assert_eq!(state([(NEW_INDEX, link_without_address(CARRIER))].into()), link_down("the link with index 1"));
         assert_eq!(state([(NEW_INDEX, working_link())].into()), Sessions::Established);
         assert_eq!(state([(NEW_INDEX, link_without_address(NO_CARRIER))].into()), link_down("eth0"));
+    }
+
+    #[test]
+    fn the_lan_needs_its_interface_and_carrier() {
+        let lan_error = |name: &str| {
+            let mut tracker = PathTracker::new(Some(name.to_owned()), false);
+            tracker.set_links(&links(CARRIER));
+            assert_eq!(tracker.state().sessions, None);
+            tracker.state().lan_error.clone().unwrap_or_default()
+        };
+        assert_eq!(
+            ["eth0", "eth1", "eth2"].map(lan_error),
+            ["no carrier on eth0", "", "interface eth2 does not exist"]
+        );
+    }
+
+    #[test]
+    fn only_an_established_session_is_a_path() {
+        let mut tracker = PathTracker::new(None, true);
+        for (state, count, sessions) in
+            [(StateName::Established, 1, Sessions::Established), (StateName::OpenSent, 0, Sessions::None)]
+        {
+            let status = |local| PeerStatus { state, local: Some(local), ..PeerStatus::unknown(now(), false) };
+            let peers = sessions_with(&[ETH1_PEER]).into_iter().map(|(key, local)| (key, status(local))).collect();
+            tracker.set_peers(&peers, &links(CARRIER));
+            assert_eq!((tracker.state().established_sessions, &tracker.state().sessions), (count, &Some(sessions)));
+        }
     }
 }

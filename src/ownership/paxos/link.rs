@@ -330,4 +330,37 @@ mod tests {
         assert_eq!(kind(&[TimedOut, ConnectionRefused]), TimedOut);
         assert_eq!(kind(&[]), NotFound);
     }
+
+    #[test]
+    fn a_clock_that_is_a_minute_off_in_either_direction_is_reported() {
+        let verdict = |member_micros| check_clock_skew(member_micros).map_err(|error| error.to_string());
+        assert_eq!(verdict(wall_micros()), Ok(()));
+        assert!(verdict(wall_micros() + 60_000_000).unwrap_err().contains(" s ahead of this node's"));
+        assert!(verdict(wall_micros() - 60_000_000).unwrap_err().contains(" s behind this node's"));
+    }
+
+    #[tokio::test]
+    async fn a_connection_comes_from_the_members_own_address() {
+        let (link, _stream, listener) = pooled_link().await;
+        let own = MemberConfig { host: "127.0.0.2".to_owned(), ..link.member.clone() };
+        let _connection = Link::new(link.member, own, Directory::default(), None).connect().await.unwrap();
+        assert_eq!(listener.accept().await.unwrap().1.ip().to_string(), "127.0.0.2");
+    }
+
+    /// The survey takes a refusal as proof that no process runs there.
+    #[tokio::test]
+    async fn only_a_closed_port_is_a_refusal_and_an_answer_clears_the_error() {
+        let (link, stream, listener) = pooled_link().await;
+        let (_reservation, closed) = vipcast_host::namespace::closed_port();
+        let absent = MemberConfig { port: closed.port(), ..link.member.clone() };
+        let outcome = Link::new(absent.clone(), absent, Directory::default(), None).greet().await;
+        assert!(matches!(outcome, Outcome::Refused));
+
+        drop(stream);
+        let (outcome, ()) = tokio::join!(link.greet(), async { drop(listener.accept().await) });
+        assert!(matches!(outcome, Outcome::Failed(_)) && link.last_error().is_some());
+        tokio::spawn(abstain_once(listener));
+        link.call(&MemberRequest::Names).await.unwrap();
+        assert_eq!(link.last_error(), None);
+    }
 }

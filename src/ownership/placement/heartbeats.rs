@@ -74,3 +74,25 @@ impl Heartbeats {
         self.own_client.record(incident, Some(&lease));
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use vipcast_settings::testing::config;
+
+    #[test]
+    fn an_early_takeover_counts_once_and_only_if_its_revocation_succeeds() {
+        let services = config(&[("services", "true"), ("servicesElection", "true")], &[]).services.unwrap();
+        let records = Records::new(services.lease.as_ref().unwrap(), &services);
+        let liveness = Liveness::default();
+        let mut heartbeats = Heartbeats::new(&liveness, records, "n1");
+        for (owner, has_succeeded) in [("n2", true), ("n3", false)] {
+            heartbeats.revoking_owner = Some(owner.to_owned());
+            heartbeats.handle_result(has_succeeded);
+            // The result of a later command, which revokes nobody.
+            heartbeats.handle_result(true);
+        }
+        let expected = (Incident::EarlyTakeover, (1, "kube-system/plndr-svcs-lock-member.n2".to_owned()));
+        assert_eq!(liveness.summary.get().incidents, [expected].into());
+    }
+}

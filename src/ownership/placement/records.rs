@@ -527,3 +527,6 @@ mod tests {
 
 #[cfg(test)]
 mod stored_tests;
+
+#[cfg(test)]
+mod request_tests;

@@ -409,4 +409,12 @@ mod tests {
         assert_eq!(update(sync, 20, &[(LEAF, Up)], Reachability::RackOnly), None);
         assert_eq!(update(sync, 1000, &[(LEAF, Up)], Reachability::Full), Some(1120));
     }
+
+    #[test]
+    fn a_dead_path_reaches_nothing_and_an_isolated_node_only_its_rack() {
+        let isolated = Evidence { is_isolated: true, ..Evidence::default() };
+        let dead = Evidence { path: vipcast_ownership_core::liveness::evidence::Path::Dead, ..isolated.clone() };
+        let reach = [Evidence::default(), isolated, dead].each_ref().map(Reachability::of);
+        assert_eq!(reach, [Reachability::Full, Reachability::RackOnly, Reachability::None]);
+    }
 }

@@ -7,13 +7,15 @@ use serde_json::{Value, json};
 
 use super::*;
 use crate::election::store::kubernetes::KubernetesStore;
-use vipcast_base::vip::{FenceAttributes, NodeHealth};
+use vipcast_base::vip::{FenceAttributes, HealthImpairment, NodeHealth};
+use vipcast_host::namespace::until;
 use vipcast_integrations::kube::Endpoints;
 use vipcast_integrations::kube::mock::{Etcd, ServerMode};
 use vipcast_ownership_core::election::candidates::{HEALTH, LEASE, REASON};
 use vipcast_ownership_core::election::record::INSTANCE;
 use vipcast_ownership_core::election::state::ElectionState;
 use vipcast_ownership_core::election::{Candidate, instance};
+use vipcast_runtime::captured_log::CapturedLog;
 
 /// The timeout of each wait. It is shorter than the write period, so any observed write was caused by a change.
 const SOON: Duration = Duration::from_secs(7);
@@ -28,6 +30,21 @@ fn config() -> LeaseConfig {
     }
 }
 
+/// Starts the candidacy of a node, and returns the other candidates that it sees.
+async fn run_with(
+    name: &str,
+    etcd: &Etcd,
+    mode: publish::Receiver<ServerMode>,
+    condition: publish::Receiver<Condition>,
+    configure: impl FnOnce(Candidacy) -> Candidacy,
+) -> publish::Receiver<OtherCandidates> {
+    let store = Arc::new(KubernetesStore::new(Endpoints::fixed(vec![etcd.serve(mode).await])));
+    let candidacy = configure(Candidacy::new(config(), name, instance(name, "1"), store));
+    let (others_tx, others) = publish::channel(OtherCandidates::default());
+    tokio::spawn(candidacy.run(condition, CandidateOutputs { others: others_tx, all: publish::Sender::default() }));
+    others
+}
+
 struct Node {
     condition: publish::Sender<Condition>,
     others: publish::Receiver<OtherCandidates>,
@@ -40,11 +57,7 @@ impl Node {
 
     async fn start_at(name: &str, etcd: &Etcd, mode: publish::Receiver<ServerMode>) -> Self {
         let (condition, own) = publish::channel(Condition::default());
-        let (others_tx, others) = publish::channel(OtherCandidates::default());
-        let outputs = CandidateOutputs { others: others_tx, all: publish::Sender::default() };
-        let endpoints = Endpoints::fixed(vec![etcd.serve(mode).await]);
-        let store = Arc::new(KubernetesStore::new(endpoints));
-        tokio::spawn(Candidacy::new(config(), name, instance(name, "1"), store).run(own, outputs));
+        let others = run_with(name, etcd, mode, own, |candidacy| candidacy).await;
         Self { condition, others }
     }
 
@@ -268,4 +281,74 @@ async fn a_follower_watches_all_candidates_while_few_are_running() {
     // A write shows that a node runs, whatever its clock says.
     put_candidate(&node.etcd, "new", Timestamp::UNIX_EPOCH);
     node.wait_for_only("w0").await;
+}
+
+#[tokio::test]
+async fn sessions_impairment_peering_and_withdrawals_are_written_when_they_change() {
+    let etcd = Etcd::empty();
+    let condition = publish::Sender::<Condition>::default();
+    let peering = publish::Sender::default();
+    let withdrawn = publish::Sender::default();
+    let configure = |it: Candidacy| it.with_peering(peering.subscribe()).with_withdrawn(withdrawn.subscribe());
+    run_with("node-a", &etcd, publish::constant(ServerMode::Serves), condition.subscribe(), configure).await;
+    let expect_annotation = async |key: &str, value: Value| {
+        let stored = etcd.until("plndr-cp-lock.node-a", |lease| lease["metadata"]["annotations"][key] == value);
+        tokio::time::timeout(SOON, stored).await.expect(key);
+    };
+    expect_annotation(SESSIONS, json!("0")).await;
+
+    condition.update(|condition| condition.established_sessions = 2);
+    expect_annotation(SESSIONS, json!("2")).await;
+    condition.update(|condition| condition.impairment = Some(HealthImpairment::Degraded));
+    let degraded = candidates::encode_impairment(HealthImpairment::Degraded);
+    expect_annotation(IMPAIRMENT, json!(json!(["node-a/1", degraded]).to_string())).await;
+    peering.send(Some(Peering::default()));
+    expect_annotation(PEERING, json!(encode_for("node-a/1", Some(&Peering::default())))).await;
+    withdrawn.send([("ns/lock".to_owned(), 7)].into());
+    expect_annotation(WITHDRAWN, json!(r#"["node-a/1",{"ns/lock":7}]"#)).await;
+    withdrawn.send(WithdrawnTerms::new());
+    expect_annotation(WITHDRAWN, Value::Null).await;
+}
+
+#[tokio::test]
+async fn a_withdrawal_counts_as_stored_only_after_a_write_has_succeeded() {
+    let log = CapturedLog::start();
+    let mode = publish::Sender::new(ServerMode::Unavailable);
+    let terms = WithdrawnTerms::from([("ns/lock".to_owned(), 7)]);
+    let stored = publish::Sender::default();
+    let configure = |candidacy: Candidacy| Candidacy {
+        config: LeaseConfig { renew_deadline: SOON / 20, retry_period: SOON / 700, ..config() },
+        stored_withdrawn: stored.clone(),
+        ..candidacy.with_withdrawn(publish::constant(terms.clone()))
+    };
+    run_with("node-a", &Etcd::empty(), mode.subscribe(), publish::constant(Condition::default()), configure).await;
+    until("a failed write", || log.values("api_call_failed", "purpose").contains(&"candidate".to_owned())).await;
+    assert_eq!(*stored.get(), WithdrawnTerms::new());
+
+    mode.send(ServerMode::Serves);
+    until("the stored withdrawal", || *stored.get() == terms).await;
+}
+
+#[tokio::test]
+async fn the_other_candidates_are_forgotten_while_they_are_not_watched() {
+    let etcd = Etcd::empty();
+    put_candidate(&etcd, "node-b", Timestamp::now());
+    let is_watching = publish::Sender::new(true);
+    let configure = |candidacy: Candidacy| candidacy.with_watch_switch(is_watching.subscribe());
+    let condition = publish::Sender::default();
+    let others =
+        run_with("node-a", &etcd, publish::constant(ServerMode::Serves), condition.subscribe(), configure).await;
+    let mut node = Node { condition, others };
+
+    node.wait_for_candidates(&["node-b"]).await;
+    is_watching.send(false);
+    node.wait_for_candidates(&[]).await;
+    is_watching.send(true);
+    node.wait_for_candidates(&["node-b"]).await;
+}
+
+#[test]
+fn an_annotation_of_an_earlier_process_is_ignored() {
+    let text = encode_for("n1/a", Some(&7));
+    assert_eq!(["n1/a", "n1/b"].map(|instance| decode_for(instance, text.as_ref())), [Some(7), None]);
 }

@@ -48,3 +48,33 @@ fn read_host_identity() -> Option<String> {
     let namespace = std::fs::read_link("/proc/self/ns/net").ok()?;
     Some(format!("{boot_id}{}", namespace.display()))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use vipcast_settings::testing::config;
+
+    /// The node with the nonce, the host and the workload.
+    fn parts(id: &str) -> [String; 3] {
+        Vec::from_iter(id.split('.').map(str::to_owned)).try_into().unwrap()
+    }
+
+    #[test]
+    fn a_restart_changes_only_the_nonce_and_other_vips_are_another_workload() {
+        let id = |vips| parts(&for_control_plane(&config(&[("address", vips)], &[])));
+        let [first, restarted, other] = ["10.0.0.8,10.0.0.9", "10.0.0.9,10.0.0.8", "10.0.0.8"].map(id);
+        let equal_parts = |id: &[String; 3]| [0, 1, 2].map(|part| id[part] == first[part]);
+        assert_eq!(equal_parts(&restarted), [false, true, true]);
+        assert_eq!(equal_parts(&other), [false, true, false]);
+    }
+
+    #[test]
+    fn the_id_for_services_shows_their_selection_and_whether_they_are_placed() {
+        let id = |flag, variables| parts(&for_services(&config(&[("services", "true"), flag], variables)));
+        let [placing, _, all] = id(("servicesElection", "true"), &[]);
+        let [plain, _, of_class] = id(("lbClassName", "example.com/other"), &[]);
+        let [_, _, of_namespace] = id(("servicesElection", "true"), &[("svc_namespace", "shop")]);
+        assert_eq!([placing, plain].map(|start| start.starts_with("node-1/p")), [true, false]);
+        assert_eq!(BTreeSet::from([all, of_class, of_namespace]).len(), 3);
+    }
+}

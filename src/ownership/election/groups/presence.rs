@@ -87,3 +87,34 @@ impl PresenceNotifier {
         self.has_unclaimed.set(has_unclaimed);
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use vipcast_base::vip::{Claim, Nodes, Vip};
+
+    #[test]
+    fn a_bound_address_delays_the_withdrawal_of_its_lease_or_without_a_claim_of_all() {
+        let vip = Vip::new([192, 0, 2, 1].into());
+        let leases = ["own", "other"].map(|name| ObjectName::new("ns", name));
+        let facts = publish::Sender::<Facts>::default();
+        let announcer = publish::Sender::<AnnouncerState>::default();
+        let mut notifier = PresenceNotifier::new(facts.subscribe(), announcer.subscribe());
+        let withdrawals = leases.each_ref().map(|lease| notifier.subscribe(lease).0);
+
+        // Whether the address is claimed and bound, and whether each lease is withdrawn.
+        for (is_claimed, is_bound, expected) in [
+            (true, false, [true, true]),
+            (true, true, [false, true]),
+            (false, true, [false, false]),
+            (false, false, [true, true]),
+        ] {
+            let claims = Vec::from_iter(is_claimed.then(|| Claim::new(vip, Nodes::Holder(leases[0].clone()))));
+            facts.update(|facts| facts.control_plane = claims.into());
+            announcer.update(|state| _ = state.bound.put(vip, is_bound));
+            notifier.update();
+            let are_withdrawn = withdrawals.each_ref().map(|it| *it.is_absent.get() && !*it.has_unclaimed.get());
+            assert_eq!(are_withdrawn, expected, "{is_claimed} {is_bound}");
+        }
+    }
+}

@@ -59,3 +59,33 @@ pub(super) async fn run_election(
         let _ = failure_tx.send(error).await;
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+
+    use futures::future::poll_immediate;
+
+    use super::*;
+    use crate::election::ShutdownCommand;
+
+    #[tokio::test]
+    async fn an_unused_lease_is_released_only_after_its_addresses_and_the_unclaimed_ones_are_gone() {
+        for (is_absent_at_first, has_unclaimed_at_first) in [(false, false), (true, true)] {
+            let (releaser, listener) = Releaser::new();
+            let is_absent = publish::Sender::new(is_absent_at_first);
+            let has_unclaimed = publish::Sender::new(has_unclaimed_at_first);
+            let withdrawal = Withdrawal { is_absent: is_absent.subscribe(), has_unclaimed: has_unclaimed.subscribe() };
+            let eligible = publish::Sender::default();
+            let mut end = pin!(RunningElection { releaser, withdrawal, eligible, tasks: JoinSet::new() }.end());
+            let is_releasing = || matches!(*listener.command.get(), ShutdownCommand::Release(_));
+            assert_eq!((poll_immediate(&mut end).await, is_releasing()), (None, false));
+
+            is_absent.set(true);
+            has_unclaimed.set(false);
+            assert_eq!((poll_immediate(&mut end).await, is_releasing()), (None, true));
+            drop(listener);
+            assert_eq!(poll_immediate(&mut end).await, Some(()));
+        }
+    }
+}

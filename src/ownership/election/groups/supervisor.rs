@@ -228,3 +228,24 @@ impl Supervisor {
 async fn hand_over_all(mut releasers: Vec<Releaser>) {
     join_all(releasers.iter_mut().map(Releaser::hand_over)).await;
 }
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+
+    use futures::future::poll_immediate;
+
+    use super::*;
+    use vipcast_host::namespace::TIMEOUT;
+
+    #[tokio::test]
+    async fn a_shutdown_waits_until_its_confirmed_withdrawals_are_stored() {
+        let terms = |term| WithdrawnTerms::from([("ns/lock".to_owned(), term)]);
+        let stored = publish::Sender::new(terms(6));
+        let withdrawals = Withdrawals { confirmed: publish::Sender::new(terms(7)), stored: stored.subscribe() };
+        let mut flush = pin!(withdrawals.flush(now() + TIMEOUT));
+        assert_eq!(poll_immediate(&mut flush).await, None);
+        stored.send(terms(7));
+        assert_eq!(poll_immediate(&mut flush).await, Some(()));
+    }
+}

@@ -65,3 +65,34 @@ fn to_record_time(time: &meta::MicroTime) -> MicroTime {
 fn to_api_time(MicroTime(micros): MicroTime) -> Option<meta::MicroTime> {
     Timestamp::from_microsecond(micros).ok().map(meta::MicroTime)
 }
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use vipcast_settings::testing::config;
+
+    #[test]
+    fn a_write_keeps_every_field_but_the_managed_ones() {
+        let expected = json!({
+            "apiVersion": "coordination.k8s.io/v1",
+            "kind": "Lease",
+            "metadata": {
+                "name": "plndr-cp-lock", "namespace": "kube-system", "uid": "u", "resourceVersion": "7",
+                "labels": {"a": "b"}, "annotations": {"c": "d"}, "finalizers": ["e"],
+            },
+            "spec": {
+                "holderIdentity": "n1", "leaseDurationSeconds": 5, "leaseTransitions": 3,
+                "acquireTime": "2026-01-01T00:00:00.000001Z", "renewTime": "2026-01-02T00:00:00.000002Z",
+                "strategy": "OldestEmulationVersion", "preferredHolder": "n2",
+            },
+        });
+        let mut stored = expected.clone();
+        stored["metadata"]["managedFields"] = json!([{"manager": "kubectl"}]);
+        let record = to_record(serde_json::from_value(stored).unwrap());
+        assert_eq!((record.uid.as_str(), record.version.0.as_str()), ("u", "7"));
+        let election = config(&[("leaderElection", "true")], &[]).election.unwrap();
+        assert_eq!(json!(to_lease(&record, &election)), expected);
+    }
+}

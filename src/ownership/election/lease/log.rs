@@ -154,3 +154,34 @@ fn fence_notice(lease: &str, notice: Notice) {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use vipcast_runtime::captured_log::CapturedLog;
+
+    #[test]
+    fn only_what_an_operator_must_act_on_is_a_warning_or_an_error() {
+        let node = || "n2".to_owned();
+        for (logged, name, level) in [
+            (Event::BecameHolder { term: 7 }, "lease_acquired", "INFO"),
+            (Event::TookOver { from: node() }, "handover_accepted", "INFO"),
+            (Event::Offered { to: node() }, "handover_offered", "INFO"),
+            (Event::HandedOver { to: None }, "handover_no_successor", "INFO"),
+            (Event::NewHolder { holder: Some(node()) }, "leader_changed", "INFO"),
+            (Event::Released { was_held: true }, "lease_released", "INFO"),
+            (Event::Lost(Loss::Released), "lease_leaving", "INFO"),
+            (Event::Lost(Loss::HandedOver { to: node(), acknowledged: true }), "handover_complete", "INFO"),
+            (Event::Lost(Loss::Expired), "lease_lost", "WARN"),
+            (Event::Lost(Loss::Taken { by: None }), "lease_lost", "WARN"),
+            (Event::Lost(Loss::Deleted), "lease_lost", "WARN"),
+            (Event::DurationMismatch { theirs: 15, ours: 5 }, "lease_duration_mismatch", "WARN"),
+            (Event::DuplicateIdentity { instance: None }, "duplicate_identity", "ERROR"),
+            (Event::Fence(Notice::Exhausted { clear_in: Default::default() }), "path_fence_exhausted", "ERROR"),
+        ] {
+            let log = CapturedLog::start();
+            event("ns/lock", &logged);
+            assert_eq!([log.values(name, "level"), log.values(name, "lease")], [[level], ["ns/lock"]], "{logged:?}");
+        }
+    }
+}

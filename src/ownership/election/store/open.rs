@@ -67,3 +67,24 @@ pub fn open(
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use vipcast_runtime::publish;
+    use vipcast_settings::testing::config;
+
+    #[tokio::test]
+    async fn the_members_are_a_store_only_with_a_lease_and_never_without_their_key() {
+        let (_reservation, own) = vipcast_host::namespace::closed_port();
+        let local_peer = format!("n1:{own}");
+        let flags = [("leaderElection", "true"), ("leaderElectionType", "members"), ("localPeer", &local_peer)];
+        let is_opened = |config: Config| {
+            let result = open(&mut Tasks::default(), &config, None, &publish::constant(Vec::new()), true);
+            result.map(|(store, member)| (store.is_some(), member.is_some())).ok()
+        };
+        assert_eq!(is_opened(config(&flags, &[])), Some((true, true)));
+        assert_eq!(is_opened(Config { election: None, ..config(&flags, &[]) }), Some((false, false)));
+        assert_eq!(is_opened(config(&flags, &[("member_key_file", "/no/such/key")])), None);
+    }
+}

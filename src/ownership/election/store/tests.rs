@@ -194,3 +194,11 @@ async fn a_forbidden_owner_fails_no_renewal_and_is_tried_once() {
         assert_eq!(requests.iter().filter(|request| request.starts_with("PUT")).count(), total_writes);
     }
 }
+
+#[tokio::test]
+async fn a_store_with_owners_still_watches_and_knows_its_api_servers() {
+    let cluster = Cluster::start().await;
+    let open = || OwnedStore::new(cluster.store(), publish::constant(Default::default()));
+    check_watch(|| Box::new(open())).await;
+    assert_eq!(open().api_servers().list().len(), 1);
+}

@@ -116,3 +116,39 @@ fn only_a_load_balancer_for_the_api_replaces_the_listener() {
     assert!(serves_api(&balancer(API_PORT, &["10.0.0.1:6444"]), API_PORT));
     assert!(!serves_api(&balancer(80, &["10.0.0.1:8080"]), API_PORT));
 }
+
+struct Fixed(CheckResult);
+
+impl HealthCheck for Fixed {
+    async fn run(&mut self) -> CheckResult {
+        self.0.clone()
+    }
+}
+
+#[tokio::test]
+async fn a_passing_check_fails_only_on_a_node_that_would_refuse_clients() {
+    let failed = CheckResult::Failed("500".into());
+    for (address, result, is_refused) in
+        [("127.0.0.1", CheckResult::Good, true), ("0.0.0.0", CheckResult::Good, false), ("127.0.0.1", failed, false)]
+    {
+        let node = Node::listening_at(&[address]);
+        let vips = publish::constant(vec![V4_VIP.parse().unwrap()]);
+        let vip_port = Some(VipPort { port: node.port, kubernetes_addr: None, vips });
+        let expected = if is_refused { CheckResult::Refused(loopback_only(node.at(V4_VIP))) } else { result.clone() };
+        assert_eq!(VipCheck { check: Fixed(result), vip_port }.run().await, expected, "{address}");
+    }
+}
+
+#[test]
+fn the_port_is_tested_only_if_the_local_api_server_is_checked_and_serves_the_clients() {
+    for (flag, is_tested) in [
+        (("port", "8443"), true),
+        (("loadBalancers", "80;backends=10.0.0.5:8080"), true),
+        (("loadBalancers", "8443;backends=10.0.0.5:6443"), false),
+        (("enableLoadBalancer", "true"), false),
+        (("controlPlaneHealthCheckAddress", "tcp://127.0.0.1:6443"), false),
+    ] {
+        let config = vipcast_settings::testing::config(&[flag], &[]);
+        assert_eq!(VipPort::new(&config, publish::constant(Vec::new())).is_some(), is_tested, "{flag:?}");
+    }
+}

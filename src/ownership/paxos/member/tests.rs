@@ -1,4 +1,4 @@
-use std::net::{IpAddr, Ipv6Addr};
+use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 
 use serde_json::json;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -8,6 +8,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
 use super::*;
+use vipcast_host::namespace::closed_port;
 use vipcast_ownership_core::paxos::replica::MAX_CLOCK_LEAD_MICROS;
 use vipcast_ownership_core::paxos::voting::{VotingState, founders};
 use vipcast_ownership_core::paxos::{Operation, Reply, Request};
@@ -242,4 +243,43 @@ async fn a_member_that_has_learned_a_value_is_not_new() {
     let value = Versioned { number: 1, value: json!(1) };
     assert!(matches!(member.handle(MemberRequest::Learn("a".to_owned(), ballot, value)), MemberResponse::Learned));
     assert!(is(VotingState::Waiting));
+}
+
+/// A member that does not run, whose `count` other members refuse connections at the returned sockets.
+fn among_closed_ports(count: usize, is_clean: bool) -> (Member, Vec<TcpSocket>) {
+    let (sockets, addresses): (Vec<_>, Vec<_>) = (0..=count).map(|_| closed_port()).unzip();
+    let member = |(number, address): (usize, &SocketAddr)| MemberConfig {
+        id: format!("n{number}"),
+        host: address.ip().to_string(),
+        port: address.port(),
+    };
+    let mut others: Vec<_> = addresses.iter().enumerate().map(member).collect();
+    let config = MembersConfig { own: others.remove(0), others, leads: false, key_file: None };
+    (Member::create(config, None, LEASE, is_clean).unwrap().0, sockets)
+}
+
+#[tokio::test]
+async fn a_member_whose_node_still_has_a_vip_is_not_new() {
+    let state = |is_clean| among_closed_ports(2, is_clean).0.greeting().state;
+    assert_eq!([true, false].map(state), [VotingState::New, VotingState::Waiting]);
+}
+
+#[tokio::test]
+async fn a_missing_quorum_is_reported_with_the_unreachable_members() {
+    let (member, _sockets) = among_closed_ports(2, true);
+    member.0.links[0].greet().await;
+    assert_eq!((member.link_errors().len(), member.quorum_error()), (1, None));
+
+    let failures = member.probe_members().await;
+    assert_eq!(Vec::from_iter(failures.iter().map(|(member, _)| member.id.as_str())), ["n1", "n2"]);
+    let refused = &failures[0].1;
+    let expected = format!("no quorum: 2 of 3 election members must be reachable; n1: {refused}; n2: {refused}");
+    assert_eq!(member.quorum_error(), Some(expected));
+}
+
+#[tokio::test]
+async fn one_member_alone_cannot_list_the_registers() {
+    let (member, _sockets) = among_closed_ports(2, true);
+    member.vote_after_waiting(LEASE);
+    assert_eq!(member.try_list_names().await, Err(ProposalError::no_majority(3, 1)));
 }
