@@ -170,4 +170,13 @@ mod tests {
         assert_eq!(file("eth1;med=1", "unnumbered:eth1"), "eth1;med=1;password-file=/k");
         assert_eq!(file("10.0.0.1;med=1", "10.0.0.1:1179"), "10.0.0.1;med=1,10.0.0.1:1179;password-file=/k");
     }
+
+    #[test]
+    fn every_form_of_peer_has_its_password_and_nothing_else_rewritten() {
+        let text = "10.0.0.1:1:a:true, [2001:db8::1]:1:b,unnumbered:eth1::c,10.0.0.2:2,\
+                    10.0.0.3:3:d/mpbgp_nexthop=fixed;mpbgp_ipv6=2001:db8::9,";
+        let expected = "10.0.0.1:1:<a>:true, [2001:db8::1]:1:<b>,unnumbered:eth1::<c>,10.0.0.2:2,\
+                        10.0.0.3:3:<d>/mpbgp_nexthop=fixed;mpbgp_ipv6=2001:db8::9,";
+        assert_eq!(map_passwords(text, |password| format!("<{password}>")), expected);
+    }
 }

@@ -11,6 +11,7 @@ use super::testing::{BASE, checked, config, facts, raw, spec};
 use super::*;
 use vipcast_base::vip::Vip;
 
+mod capabilities;
 mod control;
 mod egress;
 mod errors;
@@ -29,6 +30,8 @@ mod node_names;
 mod pasted;
 mod priority;
 mod provided;
+mod services;
+mod switches;
 mod timings;
 
 fn lines(findings: &[impl ToString]) -> Vec<String> {

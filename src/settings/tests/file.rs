@@ -144,3 +144,11 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn the_password_files_of_options_and_of_the_file_are_all_read() {
+    let file = File::parse("/f.yaml", &SMALL.replace("password: GGGG", "passwordFile: /of-file")).unwrap();
+    let flags = [("peerPassFile", "/single"), ("metalKeyFile", "/token"), ("bgpPeerOptions", "*;password-file=/item")];
+    let raw = raw(&flags, &[]).with_file(file.options_for("cp-1", None));
+    assert_eq!(password_files(&raw), ["/single", "/token", "/item", "/of-file"].map(PathBuf::from));
+}

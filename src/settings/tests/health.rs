@@ -354,3 +354,9 @@ fn a_changed_command_needs_a_restart() {
     assert_eq!(reloaded.health, old.health);
     assert!(matches!(&pending[..], [name] if name.ends_with("the other health check settings")), "{pending:?}");
 }
+
+#[test]
+fn a_command_is_displayed_without_its_arguments() {
+    let config = config(&[("controlPlaneHealthCheckCommand", "/bin/check --token hunter2")], &[]);
+    assert_eq!(config.health.unwrap().target.url(), "/bin/check");
+}

@@ -179,3 +179,23 @@ fn a_peer_option_makes_provided_peers_multihop() {
                    for other peers, set --bgpPeerOptions '*;multihop'";
     assert_eq!(lines(&with(None, &[("multihop", "true")]).unwrap().warnings), [warning]);
 }
+
+#[test]
+fn any_change_of_a_provided_peer_is_noticed() {
+    let edits: [fn(&mut ProvidedPeer); 5] = [
+        |peer| peer.address = [10, 0, 0, 2].into(),
+        |peer| peer.asn += 1,
+        |peer| peer.password = Some("rotated".into()),
+        |peer| peer.multihop = true,
+        |peer| peer.source_ip = Some([10, 0, 0, 9].into()),
+    ];
+    let address = [10, 0, 0, 1].into();
+    let password = Some("first".into());
+    let original = ProvidedPeer { address, asn: 1, password, multihop: false, source_ip: None, label: String::new() };
+    assert_eq!(original.clone(), original);
+    for edit in edits {
+        let mut changed = original.clone();
+        edit(&mut changed);
+        assert_ne!(changed, original);
+    }
+}
