@@ -84,3 +84,22 @@ impl<T: Copy + Ord> Schedule<IpAddr, T> {
         from_low.take_while(move |(at, _)| *at <= high).map(|(_, address)| *address)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_key_is_due_once_at_its_latest_time_unless_it_is_removed() {
+        let mut schedule = Schedule::default();
+        for (key, at) in
+            [("moved", Some(1)), ("removed", Some(2)), ("kept", Some(3)), ("moved", Some(4)), ("removed", None)]
+        {
+            schedule.put(key, at);
+        }
+        assert_eq!((schedule.next(), schedule.last()), (Some(3), Some(4)));
+        assert_eq!(Vec::from_iter(schedule.due(3)), ["kept"]);
+        assert_eq!([2, 3, 3, 4].map(|now| schedule.pop_due(now)), [None, Some("kept"), None, Some("moved")]);
+        assert_eq!(schedule.keys().count(), 0);
+    }
+}

@@ -113,3 +113,14 @@ impl fmt::Display for ObjectName {
         f.write_str(&self.0)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Nodes of different releases must prefer the same holder, and name the same Leases.
+    #[test]
+    fn the_hash_of_a_name_is_the_same_in_every_build() {
+        assert_eq!(ObjectName::new("shop", "web").hash_with("n1"), 0x66_2c2e_7ce7_e18f);
+    }
+}

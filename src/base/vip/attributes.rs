@@ -159,3 +159,22 @@ impl fmt::Display for PeerHost {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_attributes_of_a_vip_take_precedence_and_select_its_peers() {
+        let [listed, other] = ["eth1", "eth2"].map(|name| PeerHost::Interface(name.to_owned()));
+        let all = |value: u8| Attributes {
+            med: Some(value.into()),
+            local_pref: Some(value.into()),
+            prepend: Some(value),
+            ..Attributes::default()
+        };
+        let of_vip = Attributes { peers: Some(Arc::new([listed.clone()].into())), ..all(1) };
+        assert_eq!([of_vip.over(&all(2)), Attributes::default().over(&all(2))], [of_vip.clone(), all(2)]);
+        assert_eq!([of_vip.is_for(&listed), of_vip.is_for(&other), all(1).is_for(&other)], [true, false, true]);
+    }
+}

@@ -55,3 +55,18 @@ impl FromIterator<(GrantKey, Until)> for Deadlines {
         Self(entries.into_iter().collect())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_advertisement_has_expired_once_its_grant_is_gone() {
+        let deadline = Deadline::Shared(GrantKey::All);
+        let mut deadlines =
+            Deadlines::from_iter([(GrantKey::All, Until::Forever), (GrantKey::Healthy, Until::Forever)]);
+        assert_eq!(deadlines.resolve(&deadline), Until::Forever);
+        deadlines.put(GrantKey::All, None);
+        assert!(deadlines.resolve(&deadline).is_over(Instant::from_boot(Duration::ZERO)));
+    }
+}

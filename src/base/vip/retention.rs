@@ -50,3 +50,34 @@ impl Facts {
         self.claims_of(vip).map(|claim| self.retention.of_claim(claim)).max().unwrap_or_default()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::vip::{Nodes, ObjectName, by_address};
+
+    #[test]
+    fn only_a_bound_routed_address_outside_the_subnets_is_retained_and_not_at_shutdown() {
+        let vip = Vip::new([192, 0, 2, 1].into());
+        let retention = |claim: &Claim, edit: fn(&mut Facts)| {
+            let subnets = vec!["198.51.100.0/24".parse().unwrap()];
+            let retention =
+                RetentionPolicy { control_plane: Retention::UntilSynced, services: Retention::Brief, subnets };
+            let mut facts = Facts { services: by_address([claim.clone()]), retention, ..Facts::default() };
+            edit(&mut facts);
+            facts.retention_of(vip)
+        };
+        let claim = Claim::new(vip, Nodes::All);
+        let of_service = Claim { owner: Owner::Service(ObjectName::new("shop", "web")), ..claim.clone() };
+        assert_eq!([&claim, &of_service].map(|it| retention(it, |_| {})), [Retention::UntilSynced, Retention::Brief]);
+
+        let exceptions = [
+            retention(&Claim { interface: Interface::None, ..claim.clone() }, |_| {}),
+            retention(&Claim { via: Via::Lan([].into()), ..claim.clone() }, |_| {}),
+            retention(&claim, |facts| facts.is_leaving = true),
+            retention(&claim, |facts| facts.retention.subnets.push("192.0.2.9/24".parse().unwrap())),
+            retention(&claim, |facts| facts.services.clear()),
+        ];
+        assert_eq!(exceptions, [Retention::Off; 5]);
+    }
+}

@@ -92,3 +92,32 @@ impl Route {
         merged
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn route(peer: Option<&str>, local_pref: Option<u32>, prepend: Option<u8>) -> Route {
+        let peers = peer.map(|name| Arc::new([name.into()].into()));
+        Route { prefix_length: 24, peers, communities: Communities::default(), local_pref, prepend }
+    }
+
+    #[test]
+    fn a_session_gets_the_best_attributes_of_only_its_own_routes() {
+        let routes =
+            [route(Some("a"), Some(200), None), route(Some("b"), Some(50), Some(3)), route(None, None, Some(5))];
+        let merged = |routes: &[Route], name: &str| {
+            Route::merge(routes, &[name.into()].into()).map(|attributes| (attributes.local_pref, attributes.prepend))
+        };
+        assert_eq!(merged(&routes, "a"), Some((Some(200), Some(5))));
+        assert_eq!(merged(&routes, "b"), Some((Some(50), Some(3))));
+        assert_eq!(merged(&routes[..2], "c"), None);
+    }
+
+    #[test]
+    fn a_prefix_is_masked_and_never_longer_than_its_address() {
+        let prefix =
+            |prefix_length| Route { prefix_length, ..route(None, None, None) }.prefix(Vip::new([192, 0, 2, 9].into()));
+        assert_eq!([24, 64].map(|length| prefix(length).to_string()), ["192.0.2.0/24", "192.0.2.9/32"]);
+    }
+}
