@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use prometheus::Registry;
 use tokio::sync::mpsc;
 
 use crate::dataplane::effects::{Effects, Reporter};
@@ -137,6 +138,19 @@ pub fn start(
     inputs: ControllerInputs,
     interface: &str,
 ) -> ControllerOutputs {
+    start_with_registry(tasks, config, kubernetes, nodes, inputs, interface, prometheus::default_registry())
+}
+
+/// A registry takes the metrics of only one controller.
+fn start_with_registry(
+    tasks: &mut Tasks,
+    config: &Config,
+    kubernetes: Option<&Kubernetes>,
+    nodes: &NodeWatch,
+    inputs: ControllerInputs,
+    interface: &str,
+    registry: &Registry,
+) -> ControllerOutputs {
     // The outputs exist even if Services are disabled, and then stay empty.
     let is_incomplete = config.services.is_some() && kubernetes.is_some();
     let initial = DesiredServices { is_incomplete, ..DesiredServices::default() };
@@ -164,7 +178,7 @@ pub fn start(
         return outputs;
     };
 
-    let controller = Controller { config, services, api: &api, nodes, inputs: &inputs, interface };
+    let controller = Controller { config, services, api: &api, nodes, inputs: &inputs, interface, registry };
     outputs.neighbours = controller.neighbours();
     let pool = controller.watch_pools(tasks, &notices);
     let writer = controller.writer(&outputs, &notices);
@@ -213,6 +227,7 @@ struct Controller<'a> {
     inputs: &'a ControllerInputs,
     /// The default interface.
     interface: &'a str,
+    registry: &'a Registry,
 }
 
 impl Controller<'_> {
@@ -341,7 +356,9 @@ impl Controller<'_> {
         let mut cache = new_cache(self.config, self.services);
         cache.admission.probes_lan = self.probes_lan();
         cache.interfaces.default_lan = lan_interface(self.config, self.interface);
-        tasks.spawn("Service watch", run_reconciler(cache, self.api.clone(), host, links, pool, reconciled_tx));
+        let reconciler =
+            run_reconciler(cache, self.api.clone(), host, links, pool, reconciled_tx, self.registry.clone());
+        tasks.spawn("Service watch", reconciler);
         reconciled
     }
 
@@ -491,7 +508,9 @@ impl Controller<'_> {
             };
             tasks.spawn("MetalLB status writer", statuses.run());
         }
-        tasks.spawn("pool usage", usage::task::run(source.clone(), writer.clone(), lease.lease(), usage.clone()));
+        let task =
+            usage::task::run(source.clone(), writer.clone(), lease.lease(), usage.clone(), self.registry.clone());
+        tasks.spawn("pool usage", task);
     }
 }
 

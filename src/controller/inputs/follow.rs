@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use futures::{StreamExt as _, TryStreamExt as _};
 use ipnetwork::IpNetwork;
+use prometheus::Registry;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
@@ -49,6 +50,7 @@ pub(crate) async fn run_reconciler(
     mut links: publish::Receiver<Links>,
     pools: Option<PoolSource>,
     reconciled: publish::Sender<Reconciled>,
+    registry: Registry,
 ) -> io::Result<()> {
     let (queue_tx, mut queue) = mpsc::channel(QUEUE_DEPTH);
     // Requests to the watches: to list the endpoints again, and which DNS names to resolve.
@@ -59,7 +61,7 @@ pub(crate) async fn run_reconciler(
     watches.spawn(watch_names(names.subscribe(), queue_tx.clone()));
 
     let mut timer = Timer::new()?;
-    let mut metrics = Metrics::new(prometheus::default_registry()).map_err(io::Error::other)?;
+    let mut metrics = Metrics::new(&registry).map_err(io::Error::other)?;
     let mut published_at = now();
     let mut reconcile_at = Some(now());
 

@@ -33,7 +33,8 @@ async fn all_nodes_export_the_usage_and_only_the_allocator_does_under_the_names_
     let models = publish::Sender::new(model("10.0.0.1-10.0.0.4"));
     let (usages, published) = publish::channel(Default::default());
     node.desired.update(|desired| desired.is_incomplete = true);
-    let mut task = Box::pin(usage::task::run(PoolSource::Objects(models.subscribe()), writer, lease(), usages));
+    let source = PoolSource::Objects(models.subscribe());
+    let mut task = Box::pin(usage::task::run(source, writer, lease(), usages, prometheus::default_registry().clone()));
     // An incomplete list would understate the usage.
     assert!(futures::future::poll_immediate(&mut task).await.is_none());
     assert_eq!(gauge("vipcast_pool_addresses"), None);

@@ -2,6 +2,8 @@
 
 use std::io;
 
+use prometheus::Registry;
+
 use super::metrics::PoolMetrics;
 use super::{UsageTracker, Usages};
 use crate::ipam::source::PoolSource;
@@ -16,8 +18,9 @@ pub(crate) async fn run(
     writer: ServiceWriter,
     lease: ObjectName,
     usage: publish::Sender<Usages>,
+    registry: Registry,
 ) -> io::Result<()> {
-    let metrics = PoolMetrics::new(prometheus::default_registry()).map_err(io::Error::other)?;
+    let metrics = PoolMetrics::new(&registry).map_err(io::Error::other)?;
     let mut desired = writer.desired.clone();
     let mut terms = writer.watch_terms();
     let allocator = Nodes::Holder(lease);
