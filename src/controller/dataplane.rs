@@ -9,4 +9,4 @@ pub(super) mod locator;
 pub(super) mod vlan;
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

@@ -521,3 +521,6 @@ fn own_lease(config: &Config) -> Option<LeaseConfig> {
         None => config.lease_in_kubernetes().cloned(),
     }
 }
+
+#[cfg(test)]
+pub(crate) mod tests;

@@ -26,7 +26,7 @@ use vipcast_runtime::publish;
 use vipcast_settings::Election;
 
 /// Runs a test in a new network namespace, on a runtime that allows `block_in_place`. Its threads start there too.
-pub(super) fn isolated(test: impl Future<Output = ()>) {
+pub(crate) fn isolated(test: impl Future<Output = ()>) {
     isolate();
     tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap().block_on(test);
 }

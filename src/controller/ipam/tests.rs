@@ -69,6 +69,19 @@ pub(crate) fn failure(code: u16) -> (u16, Value) {
     (code, json!({"kind": "Status", "status": "Failure", "code": code, "reason": reason, "message": "refused"}))
 }
 
+/// A Service in the namespace `a` with TCP port 80, created at this second.
+pub(crate) fn load_balancer(name: &str, second: u8, annotations: &Value) -> Value {
+    let created = format!("2026-01-01T00:00:{second:02}Z");
+    json!({
+        "apiVersion": "v1", "kind": "Service",
+        "metadata": {
+            "name": name, "namespace": "a", "uid": name, "creationTimestamp": created, "annotations": annotations,
+        },
+        "spec": {"type": "LoadBalancer", "ipFamilies": ["IPv4"], "ports": [{"protocol": "TCP", "port": 80}]},
+        "status": {},
+    })
+}
+
 /// A server that answers by the method, the URI and the body of a request, or else never.
 pub(crate) fn server(
     respond: impl Fn(&str, &http::Uri, Value) -> Option<(u16, Value)> + Clone + Send + 'static,
@@ -176,15 +189,7 @@ impl Api {
 
     /// Creates a Service of type LoadBalancer. The lowest `second` is the oldest.
     pub(crate) fn create(&self, name: &str, second: u8, annotations: &Value) {
-        let created = format!("2026-01-01T00:00:{second:02}Z");
-        let service = json!({
-            "apiVersion": "v1", "kind": "Service",
-            "metadata": {
-                "name": name, "namespace": "a", "uid": name, "creationTimestamp": created, "annotations": annotations,
-            },
-            "spec": {"type": "LoadBalancer", "ipFamilies": ["IPv4"], "ports": [{"protocol": "TCP", "port": 80}]},
-            "status": {},
-        });
+        let service = load_balancer(name, second, annotations);
         self.change(|services| services.insert(name.to_owned(), service));
     }
 
