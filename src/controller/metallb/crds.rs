@@ -91,3 +91,28 @@ fn definition(kind: Kind, spec: Value, status: Value, columns: &[Column]) -> Val
         },
     })
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_definition_stores_the_version_that_vipcast_uses_and_has_a_status() {
+        let kinds = Kind::CONFIGURATION.into_iter().chain([Kind::L2Status, Kind::BgpStatus]);
+        for (kind, definition) in kinds.zip(definitions()) {
+            let spec = &definition["spec"];
+            assert_eq!(definition["metadata"]["name"], format!("{}.metallb.io", kind.plural()));
+            assert_eq!(spec["names"], json!({"kind": kind.name(), "plural": kind.plural()}));
+            assert_eq!(spec["scope"], "Namespaced");
+
+            let versions = spec["versions"].as_array().unwrap().iter();
+            let versions = versions.map(|one| json!([one["name"], one["served"], one["storage"], one["subresources"]]));
+            let version = |name: &str, is_stored: bool| json!([name, true, is_stored, {"status": {}}]);
+            let expected = match kind {
+                Kind::Peer => vec![version("v1beta1", false), version("v1beta2", true)],
+                _ => vec![version("v1beta1", true)],
+            };
+            assert_eq!(Vec::from_iter(versions), expected, "{kind:?}");
+        }
+    }
+}

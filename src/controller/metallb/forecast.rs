@@ -299,3 +299,6 @@ fn withheld(verdict: &ServiceVerdict) -> Outcome {
     let reason = verdict.unserved_reason.as_ref().map(ToString::to_string);
     Outcome::Withholds(reason.unwrap_or_else(|| "the address is announced as a control-plane VIP".to_owned()))
 }
+
+#[cfg(test)]
+mod tests;

@@ -6,10 +6,10 @@ use serde_json::{Value, json};
 
 use super::object::{Kind, Object};
 use super::store::Store;
-use super::translate::{NodeView, Translation, Translator};
+use super::translate::{Effect, NodeView, Translation, Translator};
 use crate::pools::model::{Coverage, EXCLUDE_LABEL, PoolScope};
 use vipcast_base::inventory::{HOSTNAME_LABEL, Inventory, NodeInfo};
-use vipcast_base::peer::{BfdSettings, Hops};
+use vipcast_base::peer::{BfdSettings, DeclaredPeer, Hops, LocalEnd};
 use vipcast_base::time::Instant;
 use vipcast_integrations::kube::WatchUpdate;
 use vipcast_wire::bgp::Family;
@@ -75,6 +75,11 @@ fn peer(more: Value) -> Value {
     let mut spec = json!({"myASN": 65000, "peerASN": 65001, "peerAddress": "192.0.2.1"});
     spec.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
     spec
+}
+
+/// The translation of a valid BGPPeer named `r`.
+pub(super) fn declared_peer(more: Value) -> DeclaredPeer {
+    Cluster::new().put(Kind::Peer, "r", peer(more)).peers.remove(0)
 }
 
 #[test]
@@ -225,6 +230,65 @@ fn a_node_gets_the_peers_that_select_it() {
     assert_eq!((&*near.name, near.local_as, near.settings.port, near.settings.hops), ("near", 7, 179, Hops::Multihop));
     assert_eq!(near.settings.families, [Family::Ipv4Unicast].into());
     assert_eq!((link.settings.asn, link.settings.families.len(), link.settings.hops), (None, 2, Hops::Default));
+}
+
+#[test]
+fn every_field_of_a_peer_reaches_its_session() {
+    let full = declared_peer(json!({
+        "peerPort": 1179, "sourceAddress": "192.0.2.9", "routerID": "192.0.2.8", "connectTime": "7s", "vrf": "red",
+        "password": "hunter2", "enableGracefulRestart": true, "holdTime": "9s", "keepaliveTime": "9s",
+    }));
+    let settings = &full.settings;
+    assert_eq!((settings.key().to_string(), settings.asn), ("192.0.2.1:1179".to_owned(), Some(65001)));
+    assert_eq!((full.local_as, full.router_id, full.graceful_restart), (65000, Some([192, 0, 2, 8].into()), true));
+    assert_eq!(settings.source, LocalEnd::Address([192, 0, 2, 9].into()));
+    assert_eq!((settings.connect_retry, settings.vrf.as_deref()), (Some(Duration::from_secs(7)), Some("red")));
+    assert_eq!(settings.password.as_ref().unwrap().expose_secret(), "hunter2");
+    // A keepalive as long as the hold time would let the session expire.
+    assert_eq!(full.keepalive, Duration::from_secs(3));
+
+    let plain = declared_peer(json!({"peerASN": 0, "dynamicASN": "internal", "connectTime": "0s"}));
+    assert_eq!((plain.settings.asn, plain.settings.hops, plain.graceful_restart), (Some(65000), Hops::Default, false));
+    assert_eq!((plain.settings.connect_retry, plain.settings.password.is_none()), (Some(Duration::from_secs(1)), true));
+}
+
+#[test]
+fn a_profile_sets_both_intervals_and_the_multiplier() {
+    let mut cluster = Cluster::new();
+    cluster.put(Kind::BfdProfile, "f", json!({"receiveInterval": 70, "transmitInterval": 80, "detectMultiplier": 9}));
+    let result = cluster.put(Kind::Peer, "r", peer(json!({"bfdProfile": "f", "ebgpMultiHop": true})));
+    let [rx, tx] = [70, 80].map(Duration::from_millis);
+    let settings = &result.peers[0].settings;
+    assert_eq!(settings.bfd, Some(BfdSettings { rx, tx, multiplier: 9, ..BfdSettings::default() }));
+    assert_eq!((settings.hops, problems(&result)), (Hops::Multihop, Vec::new()));
+}
+
+#[test]
+fn an_object_is_printed_without_its_password() {
+    let object = json!({"metadata": {"name": "s"}, "spec": {"password": "hunter2"}, "data": {"password": "b25l"}});
+    assert_eq!(format!("{:?}", serde_json::from_value::<Object>(object).unwrap()), "s");
+}
+
+#[test]
+fn a_list_deletes_what_it_lacks_and_a_status_is_no_change() {
+    let pool = |name: &str, version: &str| -> Object {
+        let metadata = json!({"name": name, "resourceVersion": version, "annotations": {"applied": version}});
+        serde_json::from_value(json!({"metadata": metadata, "status": {"assignedIPv4": version}})).unwrap()
+    };
+    let mut store = Store::default();
+    let mut list = |items| {
+        let effect = store.apply(Kind::Pool, WatchUpdate::Listed { version: String::new(), items });
+        (effect.is_changed, format!("{:?}", effect.deleted))
+    };
+    assert_eq!(list(vec![pool("a", "1"), pool("b", "1")]), (true, "[]".to_owned()));
+    assert_eq!(list(vec![pool("a", "2"), pool("b", "2")]), (false, "[]".to_owned()));
+    assert_eq!(list(vec![pool("a", "2")]), (true, "[b]".to_owned()));
+
+    // An orphan ends when its name exists again, and none begins while it does.
+    store.keep(Kind::Pool, pool("a", "2"));
+    store.keep(Kind::Pool, pool("b", "2"));
+    store.apply(Kind::Pool, WatchUpdate::Added(pool("b", "3")));
+    assert_eq!(format!("{:?}", store.objects(Kind::Pool)), "[a, b]");
 }
 
 #[test]
@@ -463,4 +527,40 @@ fn a_name_is_not_unknown_if_its_object_is_invalid_elsewhere_deleted_or_unreadabl
     assert_eq!(problems(&cluster.put(Kind::Pool, "p", spec)), [""; 0]);
     let result = cluster.put(Kind::Peer, "t1", json!({}));
     assert_eq!(Vec::from_iter(result.problems.iter().map(|problem| &problem.name)), ["t1"]);
+}
+
+#[test]
+fn an_expression_selects_nodes_as_in_kubernetes_and_an_invalid_one_rejects_its_object() {
+    let cases: [(_, &[&str], _); 7] = [
+        ("In", &["2"], Some("b")),
+        ("NotIn", &["2"], Some("a")),
+        ("Exists", &[], Some("ab")),
+        ("DoesNotExist", &[], Some("")),
+        ("In", &[], None),
+        ("Exists", &["2"], None),
+        ("Equals", &["2"], None),
+    ];
+    for (operator, values, expected) in cases {
+        let selector = json!({"matchExpressions": [{"key": "rack", "operator": operator, "values": values}]});
+        let model = Cluster::new().put(Kind::L2Advertisement, "l2", json!({"nodeSelectors": [selector]})).model;
+        let nodes = model.l2.first().map(|l2| String::from_iter(l2.coverage.nodes.iter().cloned()));
+        assert_eq!(nodes.as_deref(), expected, "{operator} {values:?}");
+    }
+}
+
+#[test]
+fn an_ambiguous_community_or_a_negative_priority_rejects_its_object() {
+    let alias = |name: &str, value: &str| json!({"name": name, "value": value});
+    for (kind, spec) in [
+        (Kind::Community, json!({"communities": [alias("new", "65000")]})),
+        (Kind::Community, json!({"communities": [alias("new", "1:2"), alias("new", "1:3")]})),
+        (Kind::Community, json!({"communities": [alias("old", "1:2")]})),
+        (Kind::Pool, json!({"addresses": ["::1/128"], "serviceAllocation": {"priority": -1}})),
+    ] {
+        let mut cluster = Cluster::new();
+        cluster.put(Kind::Community, "first", json!({"communities": [alias("old", "1:1")]}));
+        let result = cluster.put(kind, "second", spec.clone());
+        let problems = Vec::from_iter(result.problems.iter().map(|problem| (problem.name.as_str(), problem.effect)));
+        assert_eq!(problems, [("second", Effect::Rejected)], "{spec}");
+    }
 }
