@@ -370,3 +370,49 @@ pub(crate) fn lan_interface(config: &Config, default: &str) -> Option<Arc<str>> 
     let has_provider = config.hooks.is_some() || config.eip.is_some();
     if (has_only_arp || config.metallb_namespace.is_some()) && !has_provider { Some(default.into()) } else { None }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use vipcast_host::net::Link;
+    use vipcast_settings::testing::config;
+
+    #[test]
+    fn only_the_subnets_of_real_interfaces_count_as_attached() {
+        let link = |name, networks: &[&str]| {
+            Link::new(name, true, &Vec::from_iter(networks.iter().map(|text| text.parse().unwrap())))
+        };
+        let links = [
+            link("lo", &["127.0.0.1/8"]),
+            link("eth0", &["10.0.0.11/24", "10.0.1.1/32", "fe80::1/64", "fd00::11/64"]),
+            link("kube-ipvs0", &["10.96.0.1/16"]),
+        ];
+        let expected = ["10.0.0.11/24", "fd00::11/64"].map(|subnet| (subnet.parse().unwrap(), "eth0".into()));
+        assert_eq!(subnet_interfaces(&(1..).zip(links).collect()), expected.into());
+    }
+
+    #[test]
+    fn addresses_have_to_be_on_the_lan_only_if_nothing_else_attracts_their_traffic() {
+        let cases: [(&[_], _); 4] = [
+            (&[("bgp", "false")], true),
+            (&[], false),
+            (&[("bgp", "false"), ("gainHookURL", "http://provider.test/")], false),
+            (&[("metallbNamespace", "lb")], true),
+        ];
+        for (flags, needs_lan) in cases {
+            let arp = [("arp", "true"), ("leaderElection", "true"), ("services", "true"), ("interface", "eth0")];
+            let config = config(&[flags, &arp].concat(), &[]);
+            assert_eq!(lan_interface(&config, "eth0").as_deref(), needs_lan.then_some("eth0"), "{flags:?}");
+        }
+    }
+
+    #[test]
+    fn a_control_plane_vip_is_shared_only_on_request_and_never_at_the_port_of_the_api() {
+        let cases: [(&[_], _); 2] = [(&[], false), (&[("servicesShareControlPlaneVIP", "true")], true)];
+        for (flags, is_shared) in cases {
+            let config = config(&[flags, &[("services", "true"), ("port", "7443")]].concat(), &[]);
+            let admission = new_cache(&config, config.services.as_ref().unwrap()).admission;
+            assert_eq!((admission.shares_control_plane_vip, admission.control_plane_ports), (is_shared, [7443].into()));
+        }
+    }
+}

@@ -40,3 +40,30 @@ fn run(probe: &LinkProbe) -> LinkProbeResult {
     let known = if is_answered { Vec::new() } else { neighbors::known(probe.link).unwrap_or_default() };
     LinkProbeResult { answers: answers.into_iter().map(|(hop, answer)| (hop.address, answer)).collect(), known }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use vipcast_host::namespace::{Neighbor, expect, ip, isolate};
+
+    #[tokio::test]
+    #[ignore = "needs root"]
+    async fn a_probe_reports_the_answer_of_a_neighbor_once() {
+        isolate();
+        let neighbor = Neighbor::new();
+        neighbor.cable("eth0").await;
+        ip("address add 10.0.0.1/24 dev eth0");
+        neighbor.ip("address add 10.0.0.2/24 dev eth0");
+        let link = ip("link show eth0").split(':').next().unwrap().parse().unwrap();
+        let address = [10, 0, 0, 2].into();
+
+        let mut prober = LinkProber::default();
+        prober.start(LinkProbe { link, neighbors: vec![address], is_urgent: true });
+        expect("the probe", prober.wait()).await;
+        assert_eq!(
+            prober.take_result(),
+            Some(LinkProbeResult { answers: [(address, true)].into(), known: Vec::new() })
+        );
+        assert_eq!(prober.take_result(), None);
+    }
+}

@@ -96,8 +96,13 @@ impl LocalStates {
 
 #[cfg(test)]
 mod tests {
+    use std::net::SocketAddr;
+    use std::time::Duration;
+
     use super::*;
     use vipcast_base::observed::BindFailure;
+    use vipcast_base::time::Instant;
+    use vipcast_protocols::bgp::fsm::StateName;
 
     fn vip(number: u8) -> Vip {
         Vip::new([10, 0, 0, number].into())
@@ -131,5 +136,49 @@ mod tests {
         announcer.backend.route_errors.insert(vip(1), "add the route".to_owned());
         assert_eq!(states.update(&announcer, &BTreeMap::new()), [address].into());
         assert_eq!(states.get(address, None), LocalState::Failed("failed to add the route".to_owned()));
+    }
+
+    #[test]
+    fn the_coordinator_learns_why_an_address_is_not_announced() {
+        let mut announcer = AnnouncerState { bound: [vip(3), vip(4)].into(), ..AnnouncerState::default() };
+        announcer.failures.insert(vip(1), BindFailure::local("bind"));
+        announcer.failures.insert(vip(2), BindFailure::everywhere("probe"));
+        announcer.backend.lan_errors.insert(vip(3), "no carrier".to_owned());
+        announcer.backend.advertised.extend([(vip(3), 7), (vip(4), 7)]);
+        announcer.backend.outstanding.insert(vip(5));
+        let mut states = LocalStates::default();
+        states.update(&announcer, &BTreeMap::new());
+        let expected = [
+            LocalState::Failed("failed to bind".to_owned()),
+            LocalState::Conflict("failed to probe".to_owned()),
+            LocalState::Failed("failed to announce by ARP or NDP: no carrier".to_owned()),
+            LocalState::Announced(7),
+            LocalState::Partial,
+            LocalState::Failed("the node reserves the address, or has not seen its Service".to_owned()),
+        ];
+        assert_eq!([1, 2, 3, 4, 5, 6].map(|number| states.get(vip(number).address(), None)), expected);
+    }
+
+    #[test]
+    fn an_address_fails_only_if_no_established_session_can_carry_it() {
+        let peer = |port, state, unsendable: &[u8]| {
+            let mut status = PeerStatus::unknown(Instant::from_boot(Duration::ZERO), false);
+            status.state = state;
+            status.unsendable =
+                unsendable.iter().map(|number| (vip(*number).network(), Unsendable::NoNextHop)).collect();
+            (PeerKey::from(SocketAddr::from(([10, 0, 0, 254], port))), status)
+        };
+        let peers = [
+            peer(1, StateName::Established, &[1, 2]),
+            peer(2, StateName::Established, &[1]),
+            peer(3, StateName::Idle, &[]),
+        ];
+        let announcer = AnnouncerState { bound: [vip(1), vip(2)].into(), ..AnnouncerState::default() };
+        let mut states = LocalStates::default();
+        states.update(&announcer, &BTreeMap::new());
+        let addresses = [1, 2].map(|number| vip(number).address());
+        assert_eq!(states.update(&announcer, &peers.into()), addresses.into());
+        let failure = LocalState::Failed(format!("failed to advertise to any peer: {}", Unsendable::NoNextHop));
+        assert_eq!(addresses.map(|address| states.get(address, None)), [failure, LocalState::Partial]);
     }
 }

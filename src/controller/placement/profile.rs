@@ -166,6 +166,34 @@ fn is_ready(name: &str, inventory: &Inventory) -> bool {
 mod tests {
     use super::*;
     use vipcast_base::inventory::{HOSTNAME_LABEL, NodeInfo};
+    use vipcast_host::net::Link;
+
+    /// What [`ProfileInputs`] borrows.
+    #[derive(Default)]
+    struct Host {
+        inventory: Inventory,
+        links: Links,
+        link_status: LinkStatus,
+        named: NamedInterfaces,
+    }
+
+    impl Host {
+        fn healthy(&self) -> ProfileInputs<'_> {
+            ProfileInputs {
+                health: NodeHealth::Healthy,
+                sessions: 1,
+                peering: None,
+                proxy: Proxy::Healthy,
+                node: "n1",
+                inventory: &self.inventory,
+                honors_exclude_label: true,
+                is_leaving: false,
+                links: &self.links,
+                link_status: &self.link_status,
+                named: &self.named,
+            }
+        }
+    }
 
     #[test]
     fn a_node_is_ready_if_its_node_is_or_if_no_nodes_are_known() {
@@ -177,5 +205,66 @@ mod tests {
         let names = ["n1.example", "n1", "n2.example", "n2", "deleted"];
         assert_eq!(names.map(|name| is_ready(name, &inventory)), [true, true, false, false, false]);
         assert!(is_ready("n1", &Inventory::default()));
+    }
+
+    #[test]
+    fn each_fault_of_the_node_is_an_impairment_or_a_suspicion() {
+        use Impairment::{Disconnected, Drained, Excluded, Leaving, NoProxy, NotReady};
+        type Edit = fn(&mut ProfileInputs<'_>);
+        type Expected = Option<(&'static [Impairment], &'static [Impairment])>;
+        let cases: [(Edit, Expected); 13] = [
+            (|_| (), Some((&[], &[]))),
+            (|node| node.health = NodeHealth::Unknown, None),
+            (|node| node.proxy = Proxy::Unknown, None),
+            (|node| node.health = NodeHealth::Starting, Some((&[Disconnected], &[]))),
+            (|node| node.health = NodeHealth::Unhealthy, Some((&[Disconnected], &[]))),
+            (|node| node.health = NodeHealth::Drained, Some((&[Drained], &[]))),
+            (|node| node.node = "excluded", Some((&[Excluded], &[]))),
+            (|node| (node.node, node.honors_exclude_label) = ("excluded", false), Some((&[], &[]))),
+            (|node| node.node = "deleted", Some((&[NotReady], &[]))),
+            (|node| node.is_leaving = true, Some((&[Leaving], &[]))),
+            (|node| node.proxy = Proxy::AgentOnly, Some((&[NoProxy], &[]))),
+            (|node| node.proxy = Proxy::Suspect, Some((&[], &[NoProxy]))),
+            (|node| node.sessions = 0, Some((&[], &[Disconnected]))),
+        ];
+        let ready = NodeInfo { is_ready: true, ..NodeInfo::default() };
+        let excluded = NodeInfo { labels: [(EXCLUDE_LABEL.to_owned(), String::new())].into(), ..ready.clone() };
+        let inventory = Inventory::from_iter([("n1".to_owned(), ready), ("excluded".to_owned(), excluded)]);
+        let host = Host { inventory, ..Host::default() };
+        for (case, (edit, expected)) in cases.into_iter().enumerate() {
+            let mut inputs = host.healthy();
+            edit(&mut inputs);
+            let profile = inputs.profile(&Profile { asn: Some(65000), ..Profile::default() });
+            let found = profile.map(|profile| (Vec::from_iter(profile.impairments), Vec::from_iter(profile.suspected)));
+            assert_eq!(
+                found,
+                expected.map(|(lasting, suspected)| (lasting.to_vec(), suspected.to_vec())),
+                "case {case}"
+            );
+        }
+    }
+
+    #[test]
+    fn the_profile_has_the_named_links_first_and_none_of_pods_and_a_dead_one_lacks_carrier() {
+        let subnet = ["10.0.1.11/24".parse().unwrap()];
+        let links = [
+            Link::new("storage", true, &subnet),
+            Link::new("pod", true, &[]),
+            Link::new("eth0", true, &[]),
+            Link::new("unplugged", false, &[]),
+            Link::new("dead", true, &[]),
+        ];
+        let host = Host {
+            links: (2..).zip(links).collect(),
+            link_status: LinkStatus { dead: ["dead".to_owned()].into(), ..LinkStatus::default() },
+            named: NamedInterfaces([("unplugged".into(), 1), ("dead".into(), 1)].into()),
+            ..Host::default()
+        };
+        let attachments = host.healthy().attachments("eth0");
+        let found = attachments.iter().map(|link| (link.names[0].as_str(), link.has_carrier, link.subnets.len()));
+        assert_eq!(
+            Vec::from_iter(found),
+            [("eth0", true, 0), ("unplugged", false, 0), ("dead", false, 0), ("storage", true, 1)]
+        );
     }
 }

@@ -474,4 +474,24 @@ mod tests {
         assert_eq!(states("+!!-+"), "HsDDH");
         assert_eq!(states("--+"), "DDH");
     }
+
+    #[tokio::test]
+    #[ignore = "needs root"]
+    async fn the_monitor_publishes_the_first_answer_and_without_an_address_counts_as_healthy() {
+        vipcast_host::namespace::isolate();
+        for (status, expected) in
+            [(Some("200 OK"), Proxy::Healthy), (Some("503 Down"), Proxy::Down), (None, Proxy::Healthy)]
+        {
+            let (kube_proxy, address) = closed_port();
+            let request = status.map(|status| respond_once(kube_proxy, status));
+            let (output, mut data_plane) = publish::channel(DataPlane::default());
+            tokio::spawn(monitor(
+                request.is_some().then_some(address),
+                publish::constant(Replacement::Disabled),
+                output,
+            ));
+            vipcast_host::namespace::expect("a result", data_plane.changed()).await.unwrap();
+            assert_eq!(*data_plane.get(), DataPlane { is_cilium: false, state: expected });
+        }
+    }
 }

@@ -182,3 +182,63 @@ fn diagnose(view: &View, observed: &Observations, members: &Members) -> Vec<Find
     all.sort();
     all
 }
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::ipam::tests::load_balancer;
+    use crate::task::tests::cluster::{Cluster, Fault};
+    use vipcast_base::annotations::{ADDRESSES, ALL_NODES, EGRESS, FLUSH, VLAN};
+
+    async fn inspect(cluster: &Cluster) -> kube::Result<Usage> {
+        let flags = [("services", "true"), ("bgpAttachIPToInterface", "true"), ("interface", "eth0")];
+        let config = vipcast_settings::testing::config(&flags, &[]);
+        let services = config.services.as_ref().unwrap();
+        let links = Links::new();
+        Inspection {
+            config: &config,
+            services,
+            client: cluster.client(),
+            pools: None,
+            links: &links,
+            interface: "eth0",
+        }
+        .run()
+        .await
+    }
+
+    fn invalid_requests(usage: &Usage) -> Vec<String> {
+        let invalid = usage.findings.iter().filter(|finding| finding.code == crate::findings::INVALID_REQUEST);
+        invalid.map(|finding| finding.object.name.clone()).collect()
+    }
+
+    #[tokio::test]
+    async fn the_features_in_use_and_the_refused_services_are_found() {
+        let cluster = Cluster::new().await;
+        let put = |name, annotations| cluster.put("services", load_balancer(name, 1, &annotations));
+        put("node", json!({ADDRESSES: "10.0.0.12"}));
+        put("vip", json!({ADDRESSES: "10.88.0.40"}));
+        put("web", json!({ADDRESSES: "192.0.2.1"}));
+        let usage = inspect(&cluster).await.unwrap();
+        assert_eq!((usage.has_egress, usage.forwards, usage.has_flush), (false, false, false));
+        assert_eq!(invalid_requests(&usage), ["a/node", "a/vip"]);
+        // A Service without endpoints may be starting.
+        assert_eq!(usage.findings.len(), 2);
+
+        put("web", json!({ADDRESSES: "192.0.2.1", EGRESS: "true", ALL_NODES: "true", FLUSH: "true", VLAN: "eth0.10"}));
+        let usage = inspect(&cluster).await.unwrap();
+        assert_eq!((usage.has_egress, usage.forwards, usage.has_flush), (true, true, true));
+        assert_eq!(usage.vlans, [("eth0.10".to_owned(), "eth0".to_owned())]);
+    }
+
+    #[tokio::test]
+    async fn only_the_permission_for_services_is_required() {
+        let cluster = Cluster::new().await;
+        cluster.put("services", load_balancer("vip", 1, &json!({ADDRESSES: "10.88.0.40"})));
+        let restricted = cluster.with_fault(Fault::Forbidden, &["nodes", "leases", "endpointslices"]);
+        assert_eq!(invalid_requests(&inspect(&restricted).await.unwrap()), ["a/vip"]);
+        assert!(inspect(&cluster.with_fault(Fault::Forbidden, &["services"])).await.is_err());
+    }
+}

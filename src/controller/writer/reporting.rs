@@ -57,3 +57,21 @@ impl Reporting {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_late_node_records_shared_events_only_once_it_has_had_to_write() {
+        use SharedEvents::{All, AsBackup};
+        let cases =
+            [(None, All), (Some(0), All), (Some(1), AsBackup), (Some(7), AsBackup), (Some(8), SharedEvents::None)];
+        for (write_position, expected) in cases {
+            let reporting = Reporting::new(publish::constant(Placements { write_position, ..Placements::default() }));
+            assert_eq!(reporting.records_shared_events(), expected, "{write_position:?}");
+            reporting.clone().note_write();
+            assert_eq!(reporting.records_shared_events(), All);
+        }
+    }
+}

@@ -157,7 +157,7 @@ impl Presence {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use vipcast_host::namespace::{Neighbor, ip, isolate};
+    use vipcast_host::namespace::{Neighbor, expect, ip, isolate};
 
     /// Whether the address is vacant after each probe, given its second and whether it was answered.
     fn vacancies<const N: usize>(probes: [(u64, bool); N]) -> [bool; N] {
@@ -188,5 +188,35 @@ mod tests {
         let targets = [1, 2, 3].map(|last| SocketAddr::from(([10, 0, 0, last], 6443)));
         assert_eq!(join_all(targets.map(is_answered)).await, [true, true, false]);
         assert!(is_neighbor([10, 0, 0, 2].into()));
+    }
+
+    #[tokio::test]
+    #[ignore = "needs root"]
+    async fn an_address_is_vacant_unless_another_program_has_it() {
+        isolate();
+        let addresses = [1, 2, 3, 4, 5].map(|last| IpAddr::from([10, 0, 0, last]));
+        let [silent, answering, published, duplicated, served] = addresses;
+        for address in [answering, served] {
+            ip(&format!("address add {address}/32 dev lo"));
+        }
+        let mut announcer = AnnouncerState { bound: [served, duplicated].map(Vip::new).into(), ..Default::default() };
+        announcer.backend.duplicated.insert(Vip::new(duplicated));
+        let cluster = publish::Sender::new(None);
+        let watch = VacancyWatch {
+            addresses: addresses.into(),
+            port: 6443,
+            cluster: cluster.subscribe(),
+            placements: publish::constant(Placements::default()),
+            announcer: publish::constant(announcer),
+        };
+        let (output, mut vacant) = publish::channel(None);
+        tokio::spawn(watch.run(output));
+
+        // The first result has to wait for the records of the other processes.
+        tokio::task::yield_now().await;
+        let addresses = [(published, ReservedBy::ControlPlane), (silent, ReservedBy::Node)].into();
+        cluster.send(Some(ClusterReserved { addresses, ..ClusterReserved::default() }));
+        let first = expect("the probes", vacant.wait_for(Option::is_some)).await.unwrap();
+        assert_eq!(*first, Some([silent, served].into()));
     }
 }

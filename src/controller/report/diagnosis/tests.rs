@@ -596,3 +596,29 @@ fn events_name_the_owner_or_the_reason_for_none() {
     ];
     assert_eq!(notices(Election::One, Nodes::Holder(ObjectName::new("kube-system", "lock")), Some(7)), by_one);
 }
+
+#[test]
+fn a_service_at_the_address_of_a_node_is_down_with_that_node_or_without_a_pod_there() {
+    let address = IpAddr::from([10, 0, 0, 1]);
+    // The policy, the node that has the address, and whether n1 is ready. The pod is on n2.
+    for (policy, owner, is_ready, expected) in [
+        ("Cluster", Some("n1"), true, ""),
+        ("Local", Some("n2"), false, ""),
+        ("Cluster", Some("n1"), false, "error: 10.0.0.1 belongs to node n1, which is not ready"),
+        ("Local", Some("n1"), true, "run a pod on n1, or use policy Cluster"),
+        ("Cluster", None, true, "error: no Node has 10.0.0.1 any more"),
+    ] {
+        let mut cache = services(Election::None, &[], &[("web", &["n2"])]);
+        cache.config.pool = Some(PoolName { namespace: "kube-system".to_owned(), name: "kubevip".to_owned() });
+        cache.set_pools(&config_map(&[("range-global", "10.0.0.1-10.0.0.5"), ("node-address-ports-global", "80")]));
+        cache.replace([object("web", 1, 1, 80, policy)].into_iter());
+        let mut host = host();
+        host.nodes = Some([address].into());
+        let mut node = Node::new(cache.reconcile(&host));
+        node.set_nodes(&[is_ready, true]);
+        let nodes =
+            ["n1", "n2"].map(|name| (name.to_owned(), Vec::from_iter((owner == Some(name)).then_some(address))));
+        node.context.nodes = Arc::new(Some(nodes.into()));
+        node.expect_lasting(expected);
+    }
+}

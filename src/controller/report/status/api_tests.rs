@@ -1,9 +1,15 @@
 //! What a write changes in its Service, against an API server in memory.
 
+use tokio::sync::mpsc;
+
 use super::*;
 use crate::ipam::tests::{Api, Request, Response, config_map};
 use crate::reconcile::tests::name;
 use vipcast_base::annotations::ADDRESSES;
+use vipcast_base::time::Until;
+use vipcast_base::vip::{Facts, Grant, Preference, Tenure};
+use vipcast_host::namespace::until;
+use vipcast_runtime::publish;
 
 const ADDRESS: &str = "10.0.0.1";
 const FOREIGN: &str = "backup.test/protection";
@@ -102,4 +108,33 @@ async fn without_a_known_owner_the_annotation_stays_only_with_its_address() {
         write(&api, ServiceUpdate { host: None, ..update }).await.unwrap();
         assert_eq!(api.service("web")["metadata"]["annotations"][VIP_HOST], owner);
     }
+}
+
+#[tokio::test]
+async fn the_task_repeats_a_failed_write_and_records_one_event_for_a_series() {
+    let (api, update) = prepare(|_| ());
+    let mut failures = 0..2;
+    api.set_faults(move |request, _| match request {
+        Request::Write(_) if failures.next().is_some() => Response::Failure(500),
+        Request::List | Request::Read(_) | Request::Write(_) => Response::Normal,
+    });
+    let grant = Grant::Advertise {
+        until: Until::Forever,
+        term: None,
+        tenure: Tenure::Settled,
+        preference: Preference::default(),
+    };
+    let (notices_tx, mut notices) = mpsc::channel(10);
+    let writer = ServiceWriter {
+        api: api.endpoints(),
+        node: "n1".to_owned(),
+        desired: publish::constant(api.desired(&config_map())),
+        facts: publish::constant(Facts { grants: [(update.verdict.nodes.clone(), grant)].into(), ..Facts::default() }),
+        notices: notices_tx,
+    };
+    tokio::spawn(writer.write_statuses(Reporting::default()));
+
+    until("the status", || api.service("web")["status"]["loadBalancer"]["ingress"][0]["ip"] == ADDRESS).await;
+    let reasons = Vec::from_iter(std::iter::from_fn(|| notices.try_recv().ok()).map(|notice| notice.reason));
+    assert_eq!(reasons, ["WriteFailed"]);
 }
