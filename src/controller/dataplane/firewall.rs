@@ -4,16 +4,18 @@ mod ports;
 pub(crate) mod unbound;
 
 use std::future::pending;
+use std::sync::mpsc;
 use std::time::Duration;
 
-use tokio::task::block_in_place;
+use tokio::task::{block_in_place, spawn_blocking};
 
 use self::ports::OpenPorts;
 use crate::reconcile::DesiredServices;
 use vipcast_base::findings::Severity;
+use vipcast_base::keyed::Set;
 use vipcast_base::observed::AnnouncerState;
 use vipcast_base::vip::Vip;
-use vipcast_host::net::{FilterTables, Guard, Link, Links};
+use vipcast_host::net::{Allowed, FilterTables, Guard, Link, Links};
 use vipcast_runtime::clock::LazyTimer;
 use vipcast_runtime::publish;
 use vipcast_runtime::publisher::Publisher;
@@ -90,21 +92,20 @@ impl FilterTask {
         }
 
         let tables = FilterTables::new(self.guard, severity, self.findings);
-        let mut filter = Filter { tables, announcer: self.announcer, links: self.links };
+        let mut filter = Filter { tables: Some(tables), update: None, announcer: self.announcer, links: self.links };
         let mut ports = OpenPorts::default();
         let mut timer = LazyTimer::default();
         loop {
             ports.update(&self.desired.get_and_update(), &filter.announcer.get_and_update().bound_or_retained());
             // Creating the tables is slower than an edit, so that precedes the first bind.
             let allowed = if ports.is_idle() { None } else { Some(ports.allowed()) };
-            if filter.tables.is_outdated(allowed) {
-                // The tables must stay in this task, whose end the exit awaits.
-                block_in_place(|| filter.tables.apply(allowed));
-            }
+            filter.apply(allowed).await;
+
+            let deadline = filter.tables.as_ref().and_then(FilterTables::deadline);
             tokio::select! {
                 changed = self.desired.changed() => if changed.is_err() { return },
                 changed = filter.announcer.changed() => if changed.is_err() { return },
-                () = timer.until(filter.tables.deadline()) => {}
+                () = timer.until(deadline) => {}
             }
         }
     }
@@ -124,16 +125,47 @@ impl FilterTask {
 
 /// Leaves the guard in place when it is dropped, if an address stays bound.
 struct Filter {
-    tables: FilterTables,
+    /// `None` during an update.
+    tables: Option<FilterTables>,
+    /// Returns the tables from the update that is running.
+    update: Option<mpsc::Receiver<FilterTables>>,
     announcer: publish::Receiver<AnnouncerState>,
     links: publish::Receiver<Links>,
 }
 
+impl Filter {
+    /// Updates the tables if they are outdated. `block_in_place` would move the runtime's worker to another thread each
+    /// time, and so spread the process's data over the heaps of many threads.
+    async fn apply(&mut self, allowed: Option<&Set<Allowed>>) {
+        let Some(mut tables) = self.tables.take_if(|tables| tables.is_outdated(allowed)) else { return };
+        let allowed = allowed.cloned();
+        let (updated, update) = mpsc::sync_channel(1);
+        self.update = Some(update);
+        let task = spawn_blocking(move || {
+            tables.apply(allowed.as_ref());
+            let _ = updated.send(tables);
+        });
+        // The task is cancelled only when the process exits.
+        let _ = task.await;
+        self.finish_update();
+    }
+
+    /// Blocks until a running update has returned the tables.
+    fn finish_update(&mut self) {
+        if let Some(update) = self.update.take() {
+            self.tables = update.recv().ok();
+        }
+    }
+}
+
 impl Drop for Filter {
     fn drop(&mut self) {
+        // The exit awaits the end of this task, but not that of a blocking thread.
+        self.finish_update();
+        let Some(tables) = &mut self.tables else { return };
         let bound = self.announcer.get().bound_or_retained();
         let has_ipvs = has_ipvs(&self.links.get());
-        self.tables.leave(|address| has_ipvs || bound.contains(&Vip::new(address)));
+        tables.leave(|address| has_ipvs || bound.contains(&Vip::new(address)));
     }
 }
 

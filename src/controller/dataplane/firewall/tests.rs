@@ -3,10 +3,10 @@ use std::pin::Pin;
 use futures::future::poll_immediate;
 
 use super::*;
-use crate::dataplane::tests::{ip, isolated};
+use crate::dataplane::tests::ip;
 use crate::reconcile::tests::{host, object, services};
 use vipcast_base::findings::Findings;
-use vipcast_host::namespace::run;
+use vipcast_host::namespace::{isolate, run};
 use vipcast_settings::Election;
 use vipcast_settings::testing::config;
 
@@ -29,6 +29,13 @@ fn the_guard_outlasts_every_address_that_the_process_can_leave_bound() {
         let expected = Guard::new(0, seconds.map(Duration::from_secs));
         assert_eq!(format!("{:?}", guard(&config, services, 0)), format!("{expected:?}"), "{flags:?}");
     }
+}
+
+/// Runs a test in a new network namespace. Its runtime has one blocking thread, which runs the updates in order.
+fn isolated(test: impl Future<Output = ()>) {
+    isolate();
+    let mut builder = tokio::runtime::Builder::new_multi_thread();
+    builder.worker_threads(1).max_blocking_threads(1).enable_all().build().unwrap().block_on(test);
 }
 
 /// The task for one Service with port 80 at 10.0.0.1, which is in its status. It runs only in [`Self::step`].
@@ -61,7 +68,7 @@ impl Node {
     /// Returns the number of tables that filter the Service's address.
     async fn step(&mut self) -> usize {
         assert_eq!(poll_immediate(&mut self.task).await, None);
-        filtering_tables()
+        filtering_tables().await
     }
 
     fn bind(&self) {
@@ -73,8 +80,10 @@ impl Node {
     }
 }
 
-fn filtering_tables() -> usize {
-    run("nft", "list ruleset").matches("10.0.0.1 . tcp . 80").count()
+/// Counts after the updates that have been started.
+async fn filtering_tables() -> usize {
+    let ruleset = spawn_blocking(|| run("nft", "list ruleset")).await.unwrap();
+    ruleset.matches("10.0.0.1 . tcp . 80").count()
 }
 
 #[test]
@@ -125,6 +134,24 @@ fn the_guard_covers_an_address_that_stays_until_the_next_process_knows_the_servi
             next.desired.send(DesiredServices::default());
             next.step().await;
             assert!(!has_guard(), "case {case}");
+        });
+    }
+}
+
+#[test]
+#[ignore = "needs root"]
+fn an_exit_during_an_update_leaves_the_guard_only_for_a_bound_address() {
+    for is_bound in [false, true] {
+        isolated(async {
+            let mut node = Node::new(PortFilter::Default, Binding::Always);
+            if is_bound {
+                node.bind();
+            }
+            assert_eq!(poll_immediate(&mut node.task).await, None);
+            drop(node);
+
+            let tables = spawn_blocking(|| run("nft", "list tables")).await.unwrap();
+            assert_eq!(tables.contains(GUARD), is_bound, "{tables}");
         });
     }
 }
