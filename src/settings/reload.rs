@@ -34,6 +34,7 @@ impl Config {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
     use std::time::Duration;
 
     use super::*;
@@ -99,6 +100,85 @@ mod tests {
             tested += 1;
         }
         assert!(tested >= MIN_TESTED_OPTIONS, "the samples change only {tested} options");
+    }
+
+    const ELECTED: &str = BASES[0];
+    const ELASTIC_IP: &str = BASES[2];
+    const ARP: &str = "arp=true controlplane=true leaderElection=true address=10.88.0.40";
+    const SERVICES: &str = "bgp=true services=true peerAddress=10.0.0.1";
+    const METALLB: &str = "metallbNamespace=metallb-system";
+
+    /// A change of each option that has `restart_if`: a configuration in which it has an effect, its flag and a value.
+    const RESTART_CHANGES: &[(&str, &str, &str)] = &[
+        (ELASTIC_IP, "address", "10.88.0.41"),
+        (SERVICES, "interface", "eth1"),
+        (SERVICES, "port", "8443"),
+        (ELECTED, "heartbeatInterval", "200"),
+        (ELECTED, "heartbeatPort", "7500"),
+        (ELECTED, "nodePriority", "200"),
+        (ELECTED, "failbackDelay", "30"),
+        (ARP, "preserveVipOnLeadershipLoss", "true"),
+        (SERVICES, "nodeName", "other"),
+        (SERVICES, "k8sConfigPath", "/a/b"),
+        (SERVICES, "kubernetes_addr", "https://api.example:6443"),
+        (SERVICES, "controlSocket", "/a/b"),
+        (SERVICES, "healthCheckPort", "2000"),
+        (SERVICES, "prometheusHTTPServer", "off"),
+        (SERVICES, "publicStatus", "true"),
+        (SERVICES, "enableNodeLabeling", "true"),
+        (SERVICES, "drainOnCordon", "true"),
+        (SERVICES, "logFormat", "json"),
+        (SERVICES, "gainHookCommand", "/a/b"),
+        (SERVICES, "lossHookCommand", "/a/b"),
+        (ELECTED, "hookAddresses", "10.88.0.40"),
+        (ELECTED, "hookTimeout", "2"),
+        (ELECTED, "hookRetries", "2"),
+        (ELECTED, "hookHeadersFile", "/a/b"),
+        (ELECTED, "hookCA", "/a/b"),
+        (ELECTED, "bgpStandby", "true"),
+        (SERVICES, "bgpGracefulRestart", "120"),
+        (ELECTED, "bgpFence", "none"),
+        (ELECTED, "bgpASPathFence", "2"),
+        (ELECTED, "bgpOrigin", "egp"),
+        (ARP, "arpBurstRate", "100"),
+        (ARP, "symmetricReturnPath", "true"),
+        (SERVICES, "fwmarkMask", "0xf0"),
+        (METALLB, "metallbNamespace", "other"),
+        (SERVICES, "servicesHonorExcludeLabel", "true"),
+        (SERVICES, "servicesPreferWorkers", "true"),
+        (SERVICES, "servicesShareControlPlaneVIP", "true"),
+        (SERVICES, "servicesAnswerPing", "true"),
+        (SERVICES, "servicesHoldover", "false"),
+        (SERVICES, "servicesKeepConnections", "60"),
+        (SERVICES, "servicesKeepConnectionsPort", "7500"),
+        (SERVICES, "kubeProxyHealthAddress", "off"),
+        (SERVICES, "egress_podcidr", "10.244.0.0/16"),
+        (SERVICES, "egress_servicecidr", "10.96.0.0/12"),
+        (SERVICES, "egress_enableinternalsnat", "true"),
+        (SERVICES, "egress_clean", "true"),
+        (SERVICES, "egressTunnelPort", "7500"),
+        (SERVICES, "instanceName", "other"),
+    ];
+
+    #[test]
+    fn a_change_that_needs_a_restart_is_reported_under_the_name_of_its_option() {
+        for &(base, flag, value) in RESTART_CHANGES {
+            let spec = named(flag).unwrap();
+            let old = with_option(base, None).expect(base);
+            let new = with_option(base, Some((spec, value))).expect(flag);
+            let expected = [Origin::Default.name(spec)];
+            assert_eq!(old.apply_reload(new.clone()).1, expected, "setting {flag}");
+            assert_eq!(new.apply_reload(old).1, expected, "resetting {flag}");
+            assert_eq!(new.apply_reload(new.clone()).1, Vec::<String>::new(), "keeping {flag}");
+        }
+    }
+
+    #[test]
+    fn every_option_with_a_restart_rule_of_its_own_has_a_tested_change() {
+        let with_own_rule = rows().filter(|row| row.rules.restart.is_some_and(|restart| restart.name.is_none()));
+        let declared: BTreeSet<_> = with_own_rule.map(|row| row.spec.flag).collect();
+        let tested: BTreeSet<_> = RESTART_CHANGES.iter().map(|&(_, flag, _)| flag).collect();
+        assert_eq!(tested, declared);
     }
 
     #[test]

@@ -159,6 +159,27 @@ fn errors_never_show_the_token() {
 }
 
 #[test]
+fn an_invalid_api_url_is_quoted_unless_it_may_hold_a_password() {
+    let cases = [
+        ("https://me:s3cret@api.example", "it"),
+        ("http://me:s3cret@api.example/v1", "it"),
+        ("me:s3cret@api.example", "it"),
+        ("https://me:s3/cret@api.example", "it"),
+        ("api.example", r#""api.example""#),
+        ("https:///v1", r#""https:///v1""#),
+        ("https://api.example/v 1", r#""https://api.example/v 1""#),
+        ("https://api.example?v=1", r#""https://api.example?v=1""#),
+        ("https://api.example#v1", r#""https://api.example#v1""#),
+        (r"https://api.example\v1", r#""https://api.example\\v1""#),
+    ];
+    for (url, subject) in cases {
+        let expected =
+            format!("--metalAPI (metal_api): {subject} is not a valid base URL; expected https://host[:port][/path]");
+        assert_eq!(errors(&with(&[("metalAPI", url)]), &[]), [expected], "{url}");
+    }
+}
+
+#[test]
 fn metal_options_have_no_effect_without_metal() {
     let expected = [
         "PACKET_AUTH_TOKEN (--metalAuthToken): has no effect without --metal (vip_packet)",
