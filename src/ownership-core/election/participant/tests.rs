@@ -170,6 +170,28 @@ fn a_leader_waits_only_for_a_fault_that_the_follower_has_shared() {
 }
 
 #[test]
+fn a_higher_priority_does_not_count_if_a_handover_would_lose_an_address_family() {
+    let complete = Condition { health: NodeHealth::Healthy, ..Condition::default() };
+    let lacking = Condition { impairment: Some(HealthImpairment::MissingFamily), ..complete.clone() };
+    let preferred = Priority { value: 200, failback: Some(Duration::from_secs(1)) };
+    // How many candidates claim first, and whether this node would fail back.
+    for (own, theirs, expected) in [
+        (&complete, &complete, (1, true)),
+        (&complete, &lacking, (0, false)),
+        (&lacking, &complete, (1, true)),
+        (&lacking, &lacking, (1, true)),
+    ] {
+        let mut node = Node::new();
+        let acquired_at = node.at.now;
+        node.at.now = acquired_at + Duration::from_secs(1);
+        node.observe_conditions(own, theirs, preferred, None);
+        let ranking = &node.participant.elector().situation().ranking;
+        let outcome = (ranking.count_ahead(None), ranking.failback(acquired_at).is_some());
+        assert_eq!(outcome, expected, "{own:?} {theirs:?}");
+    }
+}
+
+#[test]
 fn a_new_lease_is_marked_as_unserved() {
     assert!(Node::new().acquire().is_unserved());
 }

@@ -316,3 +316,47 @@ impl Planner {
         self.poll_address_deadline(now, address, rests_at)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::election::elector::Moment;
+    use crate::election::record::{MicroTime, Version};
+    use crate::placement::report::Stored;
+    use crate::placement::roster::{ObservedLease, Source};
+
+    fn at(seconds: u64) -> Instant {
+        Instant::from_boot(Duration::from_secs(seconds))
+    }
+
+    /// A member whose Lease of 5 s was written at 100 s.
+    fn member(state: &str, impairments: &[&str], is_withdrawn: bool) -> Member {
+        let report = serde_json::json!({
+            "node": "n1", "instance": "n1", "epoch": 1, "state": state, "durationSeconds": 5,
+            "profile": {"impairments": impairments}, "progress": {"isWithdrawn": is_withdrawn},
+        });
+        let report = Stored { version: Version("1".to_owned()), value: serde_json::from_value(report).unwrap() };
+        let written = Moment { now: at(100), wall: MicroTime(0) };
+        let mut roster = Roster::default();
+        roster.observe(written, ObservedLease { report, renewed: None }, Source::Event);
+        roster.get("n1").unwrap().clone()
+    }
+
+    #[test]
+    fn a_withdrawal_report_counts_only_from_a_member_that_is_alive_or_has_shut_down() {
+        // Whether the report counts just before the Lease duration has passed, and from then on.
+        let cases: [(&str, &[&str], _); 6] = [
+            ("active", &[], [true, false]),
+            ("active", &["leaving"], [true, false]),
+            ("idle", &[], [true, true]),
+            ("revoked", &[], [false, false]),
+            ("revoked", &["drained"], [false, false]),
+            ("revoked", &["leaving"], [true, true]),
+        ];
+        for (state, impairments, expected) in cases {
+            let counts = |member: Member| [at(104), at(105)].map(|now| has_withdrawn(now, &member));
+            assert_eq!(counts(member(state, impairments, true)), expected, "{state} {impairments:?}");
+            assert_eq!(counts(member(state, impairments, false)), [false, false], "{state} {impairments:?}");
+        }
+    }
+}

@@ -183,6 +183,29 @@ fn a_coordinator_whose_own_renewal_still_hangs_gives_an_owner_time_to_renew() {
 }
 
 #[test]
+fn a_new_coordinator_that_has_missed_an_api_outage_gives_a_long_expired_owner_time_to_renew() {
+    for (does_owner_return, expected) in [(true, Some(0)), (false, Some(1))] {
+        let mut cluster = Cluster::new(2, Strategy::Spread, vec![demand(0)]);
+        for node in 0..2 {
+            cluster.start(node, false);
+            cluster.run(SETTLE);
+        }
+
+        // The idle node sends no request during the outage, so it sees no failure.
+        cluster.nodes[0].is_cut_off = true;
+        cluster.nodes[1].is_frozen = true;
+        cluster.run(SECOND * 10);
+        cluster.heal(1);
+        cluster.run(SECOND / 2);
+        assert_eq!(cluster.coordinator(), 1);
+
+        cluster.nodes[0].is_cut_off = !does_owner_return;
+        cluster.run(SECOND * 5);
+        assert_eq!(owners(&cluster), [expected]);
+    }
+}
+
+#[test]
 fn a_coordinator_that_has_not_yet_reported_its_own_dead_path_takes_nothing() {
     let mut cluster = running(2, Strategy::Spread, vec![demand(0), demand(1)]);
     let before = owners(&cluster);
