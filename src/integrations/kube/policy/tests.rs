@@ -94,6 +94,22 @@ fn a_late_renewal_is_copied_once_and_all_callers_follow_until_the_failback() {
 }
 
 #[test]
+fn a_failback_needs_a_probe_that_is_prompt_or_no_slower_than_the_server_in_use() {
+    for (latency, probe_time, expected) in [(10, 300, "a"), (10, 301, "c"), (800, 800, "a"), (800, 801, "c")] {
+        let mut f = Fixture::renewal();
+        f.poll(1000);
+        f.pass_probe(1010, "c");
+        assert_eq!(f.poll(1010), send("c"));
+        f.answer(1010 + latency, "c");
+        f.table.record_probe(at(9000), "a", Readiness::Silent);
+
+        assert_eq!(f.next_call(11_000), send("c"));
+        f.pass_probe(11_000 + probe_time, "a");
+        assert_eq!(f.server_of_others(12_000), expected, "a probe of {probe_time} ms against {latency} ms");
+    }
+}
+
+#[test]
 fn a_standby_that_dies_with_the_current_server_does_not_get_the_copy() {
     let mut f = Fixture::renewal();
     f.answer(10, "a");
