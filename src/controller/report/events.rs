@@ -247,3 +247,42 @@ fn served_notice(verdict: &ServiceVerdict, node: &str, term: Option<u64>) -> Not
     // With the term as the occasion, each new leader records an Event, even if the text is the same.
     Notice { occasion: term.unwrap_or_default(), ..Notice::normal(verdict.subject(), SERVED, text) }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::reconcile::tests::{name, numbered_services};
+
+    #[test]
+    fn a_node_vouches_only_for_a_placed_owner_or_for_what_it_can_announce() {
+        let desired = numbered_services(1).desired;
+        let verdict = desired.verdicts.get(&name("web-0")).unwrap();
+        let bound = ServiceVerdict { is_served_here: true, ..ServiceVerdict::clone(verdict) };
+        let unbound = ServiceVerdict { is_served_here: false, ..bound.clone() };
+        let unserved = ServiceVerdict { served: Vec::new(), ..unbound.clone() };
+
+        let connected = Placements::default();
+        let disconnected = Placements { is_disconnected: true, ..Placements::default() };
+        let mut ownerless = connected.clone();
+        ownerless.services.insert(name("web-0"), None);
+        let mut placed = disconnected.clone();
+        placed.services.insert(name("web-0"), Some(("n2".into(), 9)));
+
+        let served = |announcer: &str, occasion| {
+            let text = format!("10.1.0.0 announced by {announcer}");
+            Some(Notice { occasion, ..Notice::normal(verdict.subject(), SERVED, text) })
+        };
+        for (case, verdict, term, placements, expected) in [
+            ("leader", &bound, Some(3), &connected, served("node n1", 3)),
+            ("leader that has not bound", &unbound, Some(3), &connected, None),
+            ("disconnected leader", &bound, Some(3), &disconnected, None),
+            ("no election", &unbound, None, &connected, served("at least one node", 0)),
+            ("no election, nothing to serve", &unserved, None, &connected, None),
+            ("no election, disconnected", &bound, None, &disconnected, None),
+            ("placed, without an owner", &bound, Some(3), &ownerless, None),
+            ("placed on another node", &unbound, Some(3), &placed, served("node n2", 9)),
+        ] {
+            assert_eq!(announcement_notice(verdict, term, "n1", placements), expected, "{case}");
+        }
+    }
+}

@@ -205,10 +205,14 @@ fn first_schedule(notice: &Notice, now: Instant, observed_in: Option<u64>) -> Op
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::reconcile::DesiredServices;
-    use crate::reconcile::tests::{name, numbered_services};
+    use crate::ipam::ledger::PoolErrors;
+    use crate::reconcile::tests::{host, name, numbered_services, object, services};
+    use crate::reconcile::{DesiredServices, Reconciled};
+    use crate::report::diagnosis::{Context, Observations};
+    use crate::report::events::NOT_SERVED;
     use vipcast_integrations::kube::events::Subject;
     use vipcast_ownership::placement::Placements;
+    use vipcast_settings::Election;
 
     #[test]
     fn a_starting_node_does_not_repeat_served_events() {
@@ -263,5 +267,40 @@ mod tests {
         desired.verdicts.remove(&name("web-1"));
         assert_eq!(record(1100, &desired), (served(2), Some(2100)));
         assert_eq!(record(2100, &DesiredServices::default()), (String::new(), None));
+    }
+
+    #[test]
+    fn only_a_warning_is_recorded_again_and_only_while_it_applies() {
+        let mut view = View::new("n1".to_owned());
+        let mut diagnosis = Diagnosis::default();
+        let mut scheduler = EventScheduler::default();
+        let objects = [object("web", 1, 1, 80, "Cluster"), object("idle", 2, 2, 80, "Cluster")];
+        let both = services(Election::None, &objects, &[("web", &["n1"])]).reconcile(&host());
+        let none = Reconciled::default();
+        let period = REPEAT_INTERVAL.as_secs();
+
+        for (second, reconciled, expected, next) in [
+            (0, &none, vec![], None),
+            (1, &both, vec![SERVED], None),
+            (20, &both, vec![NOT_SERVED], Some(20 + period)),
+            (19 + period, &both, vec![], Some(20 + period)),
+            (20 + period, &both, vec![NOT_SERVED], Some(20 + 2 * period)),
+            (21 + period, &none, vec![], None),
+        ] {
+            let now = Instant::from_boot(Duration::from_secs(second));
+            let mut changed = view.update(&reconciled.desired, &Placements::default(), &[(Nodes::All, None)].into());
+            let observed = Observations {
+                reconciled: reconciled.clone(),
+                pool_errors: PoolErrors::new(),
+                context: Context::default(),
+            };
+            diagnosis.update(now, &view, observed, &mut changed);
+
+            let round = Round { now, minute: 1, view: &view, diagnosis: &diagnosis, records_shared: SharedEvents::All };
+            let notices = scheduler.update(&round, changed);
+            let reasons = Vec::from_iter(notices.iter().map(|notice| notice.reason));
+            let next_second = scheduler.next().map(|at| at.since_boot().as_secs());
+            assert_eq!((reasons, next_second), (expected, next), "at {second} s");
+        }
     }
 }
