@@ -262,3 +262,58 @@ impl Pairs {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::io::{Read as _, Write as _};
+    use std::net::{Ipv4Addr, TcpListener};
+
+    use super::*;
+
+    /// One side of a pair, and the other end of its connection. Both block, so each step sees the previous one.
+    fn connected() -> (Side, TcpStream) {
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
+        let remote = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        let (stream, _) = listener.accept().unwrap();
+        (Side::new(stream, None), remote)
+    }
+
+    #[test]
+    fn a_response_ends_with_a_reset_if_the_request_could_not_be_written() {
+        for (is_writable, expected) in [(true, Ok(())), (false, Err(ErrorKind::ConnectionReset))] {
+            let (mut client_side, mut client) = connected();
+            let (mut server_side, mut server) = connected();
+            let mut buffers = Buffers::new();
+            if !is_writable {
+                server_side.stream.shutdown(Shutdown::Write).unwrap();
+            }
+            client.write_all(b"?").unwrap();
+            client_side.relay_to(&mut server_side, Role::Client, &mut buffers).unwrap();
+
+            server.write_all(b"!").unwrap();
+            server_side.relay_to(&mut client_side, Role::Server, &mut buffers).unwrap();
+            let mut response = [0];
+            client.read_exact(&mut response).unwrap();
+
+            server.shutdown(Shutdown::Write).unwrap();
+            let end = server_side.relay_to(&mut client_side, Role::Server, &mut buffers);
+            assert_eq!((&response, end.map_err(|error| error.kind())), (b"!", expected));
+        }
+    }
+
+    #[test]
+    fn a_failed_write_ends_the_pair_only_if_it_was_to_the_client() {
+        for (role, expected) in
+            [(Role::Client, (Ok(()), true, true)), (Role::Server, (Err(ErrorKind::BrokenPipe), false, false))]
+        {
+            let (mut source, mut sender) = connected();
+            let (mut target, _receiver) = connected();
+            target.stream.shutdown(Shutdown::Write).unwrap();
+            sender.write_all(b"?").unwrap();
+
+            let result = source.relay_to(&mut target, role, &mut Buffers::new());
+            let has_stopped_reading = source.mode == ReadMode::Eof;
+            assert_eq!((result.map_err(|error| error.kind()), has_stopped_reading, target.write_failed), expected);
+        }
+    }
+}

@@ -194,8 +194,16 @@ async fn api_rejection(endpoints: &[Endpoint], lease: Option<&LeaseConfig>) -> O
 
 #[cfg(test)]
 mod tests {
+    use futures::future::join_all;
+
     use super::*;
+    use crate::daemon::checks::state::LEASE_FAILING;
+    use crate::daemon::status::snapshot::Sources;
+    use crate::daemon::status::snapshot::tests::idle_sources;
     use crate::daemon::testing::{api_failure, api_server};
+    use vipcast_base::findings::{AuthFailure, Findings};
+    use vipcast_host::net::Links;
+    use vipcast_ownership::drain::{DrainState, ManualDrain};
     use vipcast_settings::testing::config;
 
     /// A server that answers every request with this status.
@@ -222,5 +230,44 @@ mod tests {
             let servers = Vec::from_iter(codes.iter().copied().map(server));
             assert_eq!(api_rejection(&servers, lease).await.is_some(), expected, "{codes:?} {lease:?}");
         }
+    }
+
+    /// Whether the first check of a replaced certificate ends the process. `auth_failure` is that of etcd's error.
+    async fn exits(drain: DrainState, auth_failure: Option<AuthFailure>) -> bool {
+        // The root of this process has another source than this one, so it counts as replaced.
+        let mount = MountTable::parse("1 0 0:5 /previous.crt / ro").find(Path::new("/")).unwrap();
+        let files = MountedFiles(vec![MountedFile { path: "/etcd.crt".into(), purpose: Purpose::EtcdIdentity, mount }]);
+        let error = Finding { auth_failure, ..Finding::error(LEASE_FAILING, Kind::Other.named("lock"), "", "") };
+        let findings = publish::constant(Findings::from_iter([error]));
+        let (list, mut published) = publish::channel(Findings::new());
+        let checks = Checks {
+            config: publish::constant(config(&[], &[])),
+            interface: String::new(),
+            links: publish::constant(Links::new()),
+            sources: Sources { drains: publish::constant(drain), findings, ..idle_sources() },
+            list,
+            data_plane: publish::Sender::default(),
+        };
+        // The check publishes the replacement and decides in the same poll.
+        tokio::select! {
+            biased;
+            result = files.follow(checks, None) => result.is_err(),
+            _ = published.changed() => false,
+        }
+    }
+
+    #[tokio::test]
+    async fn a_rejected_file_ends_the_process_unless_that_would_end_a_drain() {
+        let drained = |persistent| DrainState { manual: Some(ManualDrain { persistent }), ..DrainState::default() };
+        let cordoned = DrainState { cordoned: true, ..DrainState::default() };
+        let rejected = Some(AuthFailure::CertificateAlert);
+        let results = join_all([
+            exits(DrainState::default(), None),
+            exits(DrainState::default(), rejected),
+            exits(cordoned, rejected),
+            exits(drained(true), rejected),
+            exits(drained(false), rejected),
+        ]);
+        assert_eq!(results.await, [false, true, true, true, false]);
     }
 }

@@ -3,13 +3,17 @@
 use std::fs;
 use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::path::PathBuf;
+use std::thread;
 use std::time::Duration;
+
+use rustix::thread::UnshareFlags;
 
 use super::{BGP, request};
 use crate::commands::cli::install::store::Files;
 use crate::commands::cli::install::*;
 use crate::daemon::status::document::{NodeStatus, health_state};
 use crate::daemon::testing::{Dir, peer, serve_statuses, status};
+use vipcast_host::namespace;
 
 /// The directory of a node.
 struct Node(Dir);
@@ -196,6 +200,40 @@ fn a_pod_is_restarted_only_for_an_edit_that_it_cannot_reload() {
         installation.apply().unwrap();
         assert_eq!(node.text().contains("kubectl.kubernetes.io/restartedAt"), is_restarted);
     }
+}
+
+/// Gives this thread an empty `/etc` of its own, because secrets have a fixed directory.
+fn isolate_secrets() {
+    #[expect(deprecated, reason = "only unsharing descriptors is unsound; the replacement is an unsafe function")]
+    rustix::thread::unshare(UnshareFlags::NEWNS).expect("the test needs root");
+    namespace::run("mount", "--no-mtab --make-rprivate /");
+    namespace::run("mount", "--no-mtab -t tmpfs tmpfs /etc");
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_changed_secret_restarts_a_pod_that_would_otherwise_stay() {
+    let isolated = thread::spawn(|| {
+        isolate_secrets();
+        let node = Node::new("install-secret-restart", vec![ready()]);
+        node.run("--peerPass one", false).unwrap();
+
+        let restart = "a new pod has to show that the changed secret works";
+        for (line, files, notes) in [
+            ("--peerPass one", vec![], vec![]),
+            ("--peerPass two", vec!["bgp-10.77.0.1", "vip.yaml"], vec![restart]),
+            ("--peerPass two --port 443", vec!["bgp-10.77.0.1", "vip.yaml"], vec![]),
+            ("--peerPass one --port 443", vec!["vip.yaml"], vec![]),
+        ] {
+            let change = Change::forward(&node.request(line)).unwrap();
+            let mut names = Vec::from_iter(change.files.keys().map(|path| path.file_name().unwrap().to_str().unwrap()));
+            names.sort_unstable();
+            assert_eq!(names, files, "{line}");
+            assert_eq!(change.notes, notes, "{line}");
+            assert_eq!(change.replaces_pod(), !files.is_empty(), "{line}");
+        }
+    });
+    isolated.join().unwrap();
 }
 
 #[test]
