@@ -12,7 +12,7 @@ use vipcast_runtime::publish;
 use vipcast_settings::split_host_port;
 
 /// How often the list of API servers is refreshed.
-const DISCOVERY_INTERVAL: Duration = Duration::from_secs(15);
+pub(super) const DISCOVERY_INTERVAL: Duration = Duration::from_secs(15);
 
 /// Resolves the configured backends and tracks DNS changes.
 pub(super) fn static_backends(servers: Vec<String>) -> publish::Receiver<Vec<String>> {
@@ -47,13 +47,12 @@ fn resolve(directory: &Directory, server: &str) -> Vec<String> {
     addresses.into_iter().map(|address| SocketAddr::new(address, port).to_string()).collect()
 }
 
-/// Tracks the addresses of the cluster's API servers. A list that has not changed for [`DISCOVERY_INTERVAL`] is
-/// refreshed.
-pub(super) fn watch_api_servers(mut api: Endpoints) -> publish::Receiver<Vec<String>> {
+/// Tracks the addresses of the cluster's API servers. A list that has not changed for `interval` is refreshed.
+pub(super) fn watch_api_servers(mut api: Endpoints, interval: Duration) -> publish::Receiver<Vec<String>> {
     let (servers, servers_rx) = publish::channel(api.servers());
     tokio::spawn(async move {
         loop {
-            match timeout(DISCOVERY_INTERVAL, api.changed()).await {
+            match timeout(interval, api.changed()).await {
                 Ok(Ok(())) => {
                     servers.set(api.servers());
                 }
@@ -63,4 +62,22 @@ pub(super) fn watch_api_servers(mut api: Endpoints) -> publish::Receiver<Vec<Str
         }
     });
     servers_rx
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use vipcast_host::namespace::expect;
+
+    #[tokio::test]
+    async fn a_list_of_api_servers_that_does_not_change_is_refreshed_again_and_again() {
+        let list = publish::Sender::default();
+        let (api, refreshes) = Endpoints::following(list.subscribe());
+        let mut servers = watch_api_servers(api, Duration::from_millis(1));
+        expect("a refresh", refreshes.notified()).await;
+        expect("the next refresh", refreshes.notified()).await;
+
+        drop(list);
+        assert!(expect("the end of the list", servers.changed()).await.is_err());
+    }
 }

@@ -4,7 +4,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use super::discovery::{static_backends, watch_api_servers};
+use super::discovery::{DISCOVERY_INTERVAL, static_backends, watch_api_servers};
 use super::redirect::Redirect;
 use crate::daemon::balance::{self, Backends, ProbeProtocol, follow, serve};
 use vipcast_base::findings::Findings;
@@ -63,7 +63,7 @@ fn start_balancer(
     // Without a list of backends, the load balancer serves the cluster's API servers.
     let (addresses, protocol) = match kubernetes {
         Some(kubernetes) if config.servers.is_empty() => {
-            (watch_api_servers(kubernetes.api.clone()), ProbeProtocol::ApiServer)
+            (watch_api_servers(kubernetes.api.clone(), DISCOVERY_INTERVAL), ProbeProtocol::ApiServer)
         }
         Some(_) | None => {
             let protocol = if config.is_http { ProbeProtocol::Http } else { ProbeProtocol::Unknown };

@@ -112,6 +112,9 @@ fn check_patience(snapshot: &Snapshot) -> Option<Finding> {
 mod tests {
     use super::*;
     use vipcast_ownership_core::liveness::Protection;
+    use vipcast_protocols::bfd::SessionStatus;
+    use vipcast_protocols::bgp::fsm::StateName;
+    use vipcast_protocols::bgp::{PeerHost, PeerStatus};
 
     /// The codes at the end of each phase. A phase has a duration in seconds, and the node that does not answer.
     fn codes_after(phases: &[(u64, &str)], evidence: &Evidence) -> Vec<Vec<Code>> {
@@ -152,6 +155,36 @@ mod tests {
         let interval = Duration::from_millis(100);
         let on_lo = Evidence { problem: Some("no LAN".into()), is_off_lan: true, interval, ..Evidence::default() };
         assert_eq!(codes_after(&[(40, "")], &on_lo), [vec![]]);
+    }
+
+    #[test]
+    fn bfd_that_does_not_come_up_beside_a_session_is_a_finding() {
+        let start = Instant::from_boot(Duration::ZERO);
+        let cases: [(_, _, &[Code]); 6] = [
+            (StateName::Established, Some(State::Down), &[BFD_DOWN]),
+            (StateName::Established, Some(State::Init), &[BFD_DOWN]),
+            (StateName::Established, Some(State::AdminDown), &[BFD_DOWN]),
+            (StateName::Established, Some(State::Up), &[]),
+            (StateName::Established, None, &[]),
+            (StateName::Idle, Some(State::Down), &[]),
+        ];
+        for (state, bfd_state, expected) in cases {
+            let bfd = bfd_state.map(|state| {
+                let mut status = SessionStatus::new(start);
+                status.view.state = state;
+                status
+            });
+            let key = PeerKey { host: PeerHost::Address([10, 0, 0, 1].into()), port: 179 };
+            let mut snapshot = Snapshot::empty(start);
+            snapshot.peers = [(key, PeerStatus { state, bfd, ..PeerStatus::unknown(start, false) })].into();
+
+            let mut check = DetectionCheck::new();
+            assert_eq!(check.check_bfd(start, &snapshot), []);
+            let times = (1..40).map(|second| start + Duration::from_secs(second));
+            let rounds: Vec<_> = times.map(|now| check.check_bfd(now, &snapshot)).collect();
+            let codes: Vec<Code> = rounds.last().unwrap().iter().map(|finding| finding.code.clone()).collect();
+            assert_eq!(codes, expected, "{state:?} {bfd_state:?}");
+        }
     }
 
     #[test]

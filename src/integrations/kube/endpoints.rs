@@ -131,6 +131,14 @@ impl Endpoints {
         }
     }
 
+    /// A list that a test publishes. Also returns what is notified of each request for a refresh.
+    #[cfg(any(test, feature = "testing"))]
+    pub fn following(list: publish::Receiver<Vec<Endpoint>>) -> (Self, Arc<Notify>) {
+        let endpoints = Self { servers: Servers::new(list.clone()), list, ..Self::fixed(Vec::new()) };
+        let refreshes = endpoints.trigger.0.clone();
+        (endpoints, refreshes)
+    }
+
     /// The current endpoints.
     #[must_use]
     pub fn list(&self) -> Vec<Endpoint> {

@@ -48,7 +48,7 @@ pub struct SessionStatus {
 
 impl SessionStatus {
     /// The status of a session that has not started.
-    pub(crate) const fn new(now: Instant) -> Self {
+    pub const fn new(now: Instant) -> Self {
         Self {
             view: Snapshot {
                 state: State::Down,
