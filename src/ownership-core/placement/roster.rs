@@ -186,10 +186,12 @@ impl Roster {
     }
 
     /// Whether `node` has had peers until now, and they are all stopping too, as when their DaemonSet is deleted.
+    /// A peer that has failed cannot report that, so it does not count.
     pub fn are_others_leaving(&self, now: Instant, node: &str) -> bool {
         let others = self.iter().filter(|(name, _)| ***name != *node).map(|(_, member)| member);
-        let mut recent = others.filter(|member| member.was_running && now < member.changed_at + GONE_AFTER).peekable();
-        recent.peek().is_some() && recent.all(|member| member.report.profile.is_leaving())
+        let recent = others.filter(|member| member.was_running && now < member.changed_at + GONE_AFTER);
+        let mut peers = recent.filter(|member| member.is_alive(now) || member.report.profile.is_leaving()).peekable();
+        peers.peek().is_some() && peers.all(|member| member.report.profile.is_leaving())
     }
 
     /// The first expiry after `time`.
@@ -227,5 +229,26 @@ mod tests {
         assert_eq!(observe(lease("n3", "idle", &["drained"])), [false, false]);
         assert_eq!(observe(lease("n3", "revoked", &["leaving"])), [true, false]);
         assert_eq!(observe(lease("n2", "idle", &[])), [false, false]);
+    }
+
+    #[test]
+    fn a_failed_peer_counts_as_neither_stopping_nor_staying() {
+        let are_leaving = |peers: &[(&str, &[&str])], seconds: u64| {
+            let mut roster = Roster::default();
+            for (number, (state, impairments)) in peers.iter().enumerate() {
+                roster.observe(at(100), lease(&format!("peer{number}"), state, impairments), Source::Event);
+            }
+            roster.are_others_leaving(at(100 + seconds).now, "n1")
+        };
+        let stopped = ("revoked", ["leaving"].as_slice());
+        assert!(are_leaving(&[stopped, ("revoked", &[])], 0));
+        assert!(are_leaving(&[stopped, ("revoked", &["drained"])], 0));
+        // Its Lease lasts 5 s.
+        assert!(!are_leaving(&[stopped, ("active", &[])], 4));
+        assert!(are_leaving(&[stopped, ("active", &[])], 5));
+        // The last node that runs may only be restarting.
+        assert!(!are_leaving(&[("revoked", &[])], 0));
+        assert!(!are_leaving(&[("active", &[])], 5));
+        assert!(!are_leaving(&[stopped, ("revoked", &[]), ("idle", &[])], 5));
     }
 }
