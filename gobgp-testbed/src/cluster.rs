@@ -18,7 +18,7 @@ use crate::parts::client_go::Timing;
 use crate::parts::etcd::{self, Etcd};
 use crate::parts::pki::{KeyPairFiles, Pki};
 use crate::parts::router::Router;
-use crate::parts::service::{EVENTS, SERVICES, SLICES};
+use crate::parts::service::{EVENTS, KUBE_SYSTEM_SERVICES, POOL, POOL_NAME, SERVICES, SLICES};
 use crate::parts::vipcast::{NO_ELECTION_SWITCH, VipcastSpec};
 use crate::process::Process;
 use crate::site::{Site, step};
@@ -290,10 +290,10 @@ impl Cluster {
         wait_servers_ready(&self.servers)?;
 
         self.reset_endpoint_port()?;
-        for path in [LEASES, NODES, SERVICES, SLICES, EVENTS, LEASE_EVENTS] {
+        for path in [LEASES, NODES, SERVICES, KUBE_SYSTEM_SERVICES, SLICES, EVENTS, LEASE_EVENTS] {
             self.delete_all(path)?;
         }
-        Ok(())
+        self.api(1)?.delete(&format!("{POOL}/{POOL_NAME}"))
     }
 
     /// Deletes the API servers' own endpoints if they have a port other than the default, so that they are recreated.

@@ -17,6 +17,12 @@ pub const SERVICES: &str = "/api/v1/namespaces/default/services";
 pub const SLICES: &str = "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices";
 /// The API path of their Events.
 pub const EVENTS: &str = "/api/v1/namespaces/default/events";
+/// The API path of the Services in a second namespace.
+pub const KUBE_SYSTEM_SERVICES: &str = "/api/v1/namespaces/kube-system/services";
+/// The API path of the collection that holds the pool's ConfigMap.
+pub const POOL: &str = "/api/v1/namespaces/kube-system/configmaps";
+/// The name of that ConfigMap.
+pub const POOL_NAME: &str = "kubevip";
 /// The annotation that requests a Service's addresses.
 pub const ADDRESSES: &str = "kube-vip.io/loadbalancerIPs";
 

@@ -42,8 +42,6 @@ pub(crate) const SERVICES_LEASE: &str = "/apis/coordination.k8s.io/v1/namespaces
 
 /// The API path of the Endpoints in the namespace `default`.
 pub(crate) const ENDPOINTS: &str = "/api/v1/namespaces/default/endpoints";
-/// The API path of the Services in a second namespace.
-pub(crate) const KUBE_SYSTEM_SERVICES: &str = "/api/v1/namespaces/kube-system/services";
 
 /// The name of a dual-stack Service's IPv6 EndpointSlice. [`MAIN_SLICE`] has the IPv4 endpoints.
 pub(crate) const IPV6_SLICE: &str = "six";

@@ -15,9 +15,9 @@ use crate::host::Host;
 use crate::json::Lookup as _;
 use crate::parts::metallb;
 use crate::parts::router::{RouterConfig, RouterKind};
+use crate::parts::service::POOL_NAME;
 use crate::process::Process;
 use crate::support::services::observe::status_document;
-use crate::support::services::pool::POOL_NAME;
 use crate::{clock, wait};
 
 /// The node that runs vipcast.

@@ -14,14 +14,14 @@ use crate::parts::api::Api;
 use crate::parts::apiserver;
 use crate::parts::release;
 use crate::parts::router::{Router, RouterConfig, RouterKind};
-use crate::parts::service::{ADDRESSES, Service, ready_on};
+use crate::parts::service::{ADDRESSES, KUBE_SYSTEM_SERVICES, POOL, POOL_NAME, Service, ready_on};
 use crate::parts::vipcast::VipcastSpec;
 use crate::site::step;
 use crate::support::preflight::{Verdict, inspect};
 use crate::support::services::mistakes::create;
 use crate::support::services::observe::wait_nodes;
-use crate::support::services::pool::{POOL, POOL_NAME, allow};
-use crate::support::services::{KUBE_SYSTEM_SERVICES, annotate, spec, start_kube_proxy, stop_forwarding};
+use crate::support::services::pool::allow;
+use crate::support::services::{annotate, spec, start_kube_proxy, stop_forwarding};
 use crate::wait::{self, TIMEOUT};
 
 const OPTIONS: &str = "vipcast.io/options";
@@ -59,8 +59,6 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
     )?;
 
     let result = upgrade_and_confine(cluster, &api);
-    api.delete(&format!("{KUBE_SYSTEM_SERVICES}/payroll"))?;
-    api.delete(&format!("{POOL}/{POOL_NAME}"))?;
     stop_forwarding(cluster)?;
     result
 }

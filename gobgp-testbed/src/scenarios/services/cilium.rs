@@ -13,10 +13,9 @@ use crate::json::Lookup as _;
 use crate::parts::egress::EGRESS;
 use crate::parts::healthz::{Healthz, Response};
 use crate::parts::router::RouterKind;
-use crate::parts::service::{ADDRESSES, Service, ready_on};
+use crate::parts::service::{ADDRESSES, POOL as CONFIG_MAPS, Service, ready_on};
 use crate::support::control::Control;
 use crate::support::services::observe::{status_document, wait_nodes};
-use crate::support::services::pool::POOL as CONFIG_MAPS;
 use crate::support::services::{OTHER_IP, WEB_IP, create_nodes, ready_service, start_bgp_nodes};
 use crate::wait::{self, TIMEOUT};
 

@@ -17,10 +17,9 @@ use crate::http_status::{CONFLICT, OK};
 use crate::lab::Net;
 use crate::outcome::timing;
 use crate::parts::api::Api;
-use crate::parts::service::{ADDRESSES, SERVICES, Service, ready_on};
+use crate::parts::service::{ADDRESSES, KUBE_SYSTEM_SERVICES, POOL, POOL_NAME, SERVICES, Service, ready_on};
 use crate::support::services::observe::wait_owner;
-use crate::support::services::pool::{POOL, POOL_NAME};
-use crate::support::services::{KUBE_SYSTEM_SERVICES, SERVICES_LEASE, lan_address, lan_spec, write_foreign_status};
+use crate::support::services::{SERVICES_LEASE, lan_address, lan_spec, write_foreign_status};
 use crate::wait::{self, TIMEOUT};
 
 /// The pool's only IPv6 address.

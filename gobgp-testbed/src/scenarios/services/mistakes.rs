@@ -8,12 +8,11 @@ use crate::expect::wait_warning;
 use crate::json::Lookup as _;
 use crate::lab::management_address;
 use crate::parts::api::Api;
-use crate::parts::service::{ADDRESSES, Service};
+use crate::parts::service::{ADDRESSES, POOL, POOL_NAME, Service};
 use crate::parts::vipcast::VipcastSpec;
 use crate::support::preflight::{Verdict, inspect};
 use crate::support::services::mistakes::{RUNNING_NODES, create, expect_reported, wait_causes};
 use crate::support::services::observe::status_document;
-use crate::support::services::pool::{POOL, POOL_NAME};
 use crate::support::services::{annotate, create_nodes, lan_spec, write_foreign_status};
 use crate::wait::{self, TIMEOUT};
 
@@ -79,8 +78,7 @@ pub(super) fn with_config_map(cluster: &mut Cluster) -> Result<()> {
         outside.wait_status(&["10.77.0.77"], TIMEOUT)?;
         write_foreign_status(&api, &outside, &json!({"ip": management_address(1)}))?;
     }
-    wait_causes(cluster, "service", &["another controller keeps overwriting the status"])?;
-    api.delete(&format!("{POOL}/{POOL_NAME}"))
+    wait_causes(cluster, "service", &["another controller keeps overwriting the status"])
 }
 
 /// The pool has a misspelled key and a CIDR that is larger than it looks. It allows what the Services request.

@@ -12,9 +12,9 @@ use crate::events::event;
 use crate::parts::api::Api;
 use crate::parts::prometheus::wait_alert;
 use crate::parts::router::{Router, RouterConfig, RouterKind};
-use crate::parts::service::{ADDRESSES, Service};
+use crate::parts::service::{ADDRESSES, POOL_NAME, Service};
 use crate::process::Process;
-use crate::support::services::pool::{POOL, POOL_NAME, POOL_SIZE, make_pool};
+use crate::support::services::pool::{POOL_SIZE, make_pool};
 use crate::support::services::{SERVICES_LEASE, spec};
 use crate::wait::{self, TIMEOUT};
 
@@ -102,7 +102,6 @@ pub(super) fn pool(cluster: &mut Cluster) -> Result<()> {
     // With one free address, the pool is nearly full.
     waiting_service.delete()?;
     wait_alert(&running_nodes, "VipcastPoolNearlyFull", "pool", &["range-global"], TIMEOUT)?;
-    api.delete(&format!("{POOL}/{POOL_NAME}"))?;
     services.iter().try_for_each(Service::delete)
 }
 

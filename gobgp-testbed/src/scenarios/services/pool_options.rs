@@ -4,8 +4,8 @@ use anyhow::Result;
 use serde_json::json;
 
 use crate::cluster::Cluster;
+use crate::parts::service::{POOL, POOL_NAME};
 use crate::support::services::mistakes::RUNNING_NODES;
-use crate::support::services::pool::{POOL, POOL_NAME};
 use crate::support::services::pool_options::{Source, run};
 use crate::support::services::{create_nodes, lan_spec};
 
@@ -19,7 +19,5 @@ pub(super) fn with_config_map(cluster: &mut Cluster) -> Result<()> {
         let spec = lan_spec(cluster, number)?.flag("servicesPool", POOL_NAME);
         cluster.site.vipcast(number, &spec)?;
     }
-    let result = run(cluster, &api, Source::ConfigMap);
-    api.delete(&format!("{POOL}/{POOL_NAME}"))?;
-    result
+    run(cluster, &api, Source::ConfigMap)
 }

@@ -12,9 +12,9 @@ use crate::expect::{LO, MAIN_SLICE, NetworkChange, neighbor_host, wait_warning};
 use crate::lab::{NODE_AS, Net};
 use crate::parts::metallb::{Crds, Installation, object};
 use crate::parts::router::{RouterConfig, RouterKind};
-use crate::parts::service::{Service, ready_on};
+use crate::parts::service::{POOL_NAME, Service, ready_on};
 use crate::support::services::observe::{expect_bound_on, owners, wait_bound_on, wait_nodes, wait_owner};
-use crate::support::services::pool::{POOL_NAME, make_pool};
+use crate::support::services::pool::make_pool;
 use crate::support::services::{CONTROL_PLANE_HOST, OTHER_IP, WEB_HOST, WEB_IP, lan_address, lan_spec, spec};
 use crate::wait::{self, TIMEOUT};
 

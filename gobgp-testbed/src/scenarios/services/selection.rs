@@ -11,10 +11,10 @@ use crate::expect::{LO, MAIN_SLICE, host_prefix};
 use crate::lab::{NODE_AS, Net};
 use crate::parts::api::Api;
 use crate::parts::router::{Router, RouterConfig, RouterKind};
-use crate::parts::service::{ADDRESSES, Service, ready_on};
+use crate::parts::service::{ADDRESSES, KUBE_SYSTEM_SERVICES, Service, ready_on};
 use crate::parts::vipcast::VipcastSpec;
 use crate::process::Process;
-use crate::support::services::{ENDPOINTS, KUBE_SYSTEM_SERVICES, spec};
+use crate::support::services::{ENDPOINTS, spec};
 use crate::wait::{self, TIMEOUT};
 
 // The Services, by the last number of their address.

@@ -14,11 +14,11 @@ use crate::json::Lookup as _;
 use crate::lab::Net;
 use crate::parts::api::{Api, LEASES, NODES};
 use crate::parts::router::{RouterConfig, RouterKind};
-use crate::parts::service::{ADDRESSES, Service, ready_on};
+use crate::parts::service::{ADDRESSES, KUBE_SYSTEM_SERVICES, Service, ready_on};
 use crate::support::services::observe::{expect_bound_on, wait_bound_on, wait_host, wait_nodes, wait_owner};
 use crate::support::services::{
-    self, IPV6_SLICE, KUBE_SYSTEM_SERVICES, SELECTOR, WEB_HOST, WEB_IP, annotate, create_nodes, lan_address, lan_spec,
-    ready_service, start_bgp_nodes,
+    self, IPV6_SLICE, SELECTOR, WEB_HOST, WEB_IP, annotate, create_nodes, lan_address, lan_spec, ready_service,
+    start_bgp_nodes,
 };
 use crate::wait::{self, TIMEOUT};
 

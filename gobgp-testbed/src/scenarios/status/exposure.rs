@@ -15,9 +15,8 @@ use crate::expect::MAIN_SLICE;
 use crate::host::Host;
 use crate::lab::{node_address, node_address6};
 use crate::parts::api::Api;
-use crate::parts::service::{Service, ready_on};
+use crate::parts::service::{POOL, POOL_NAME, Service, ready_on};
 use crate::parts::vipcast::VipcastSpec;
-use crate::support::services::pool::{POOL, POOL_NAME};
 use crate::support::services::{lan_address, lan_spec};
 use crate::wait::{self, TIMEOUT};
 
@@ -36,10 +35,8 @@ fn with_tenant(cluster: &mut Cluster, test: impl FnOnce(&mut Cluster) -> Result<
     let address = lan_address(POOL_HOST);
     let data = json!({"range-default": format!("{address}-{address}")});
     api.create(POOL, &json!({"metadata": {"name": POOL_NAME}, "data": data}))?;
-    let result = create_services(&api).and_then(|()| test(cluster));
-    // A reset of the cluster would keep the pool for later scenarios.
-    api.delete(&format!("{POOL}/{POOL_NAME}"))?;
-    result
+    create_services(&api)?;
+    test(cluster)
 }
 
 fn create_services(api: &Api) -> Result<()> {

@@ -13,8 +13,8 @@ use crate::cluster::Cluster;
 use crate::expect::{MAIN_SLICE, NetworkChange, STATUS_PORT, print_timing};
 use crate::lab::{VIP, management_address, node_numbers};
 use crate::parts::router::{RouterConfig, RouterKind};
-use crate::parts::service::{Service, ready_on};
-use crate::support::services::pool::{POOL, make_pool};
+use crate::parts::service::{POOL, Service, ready_on};
+use crate::support::services::pool::make_pool;
 use crate::wait::{self, TIMEOUT};
 use crate::{clock, paths};
 
@@ -64,7 +64,6 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
 
     // A reset of the cluster would keep these objects for later scenarios.
     workstation.kubectl_viewer_manifest("delete", &[])?;
-    api.delete(&format!("{POOL}/kubevip"))?;
     api.delete(&format!("{PODS}/kube-vip-n1?gracePeriodSeconds=0"))?;
     result
 }

@@ -13,13 +13,14 @@ use crate::host::Host;
 use crate::lab::{NODE_AS, management_address, node_address, node_ipv4};
 use crate::parts::apiserver;
 use crate::parts::router::{Neighbor, RouterConfig, RouterKind};
+use crate::parts::service::POOL;
 use crate::parts::vipcast::VipcastSpec;
 use crate::paths;
 use crate::site::Site;
 use crate::support::preflight::{
     EXIT_ERRORS, EXIT_PASSED, EXIT_WARNINGS, Finding, Findings, Verdict, inspect, inspect_unprivileged,
 };
-use crate::support::services::pool::{POOL, make_pool};
+use crate::support::services::pool::make_pool;
 use crate::wait::TIMEOUT;
 
 /// gobgpd takes up to 14 s to connect.

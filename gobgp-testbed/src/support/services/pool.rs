@@ -6,13 +6,9 @@ use serde_json::json;
 use super::run_as_admin;
 use crate::cluster::Cluster;
 use crate::parts::api::Api;
-use crate::parts::service::Service;
+use crate::parts::service::{POOL, POOL_NAME, Service};
 use crate::wait::{self, TIMEOUT};
 
-/// The API path of the collection that holds the pool's ConfigMap.
-pub(crate) const POOL: &str = "/api/v1/namespaces/kube-system/configmaps";
-/// The name of that ConfigMap.
-pub(crate) const POOL_NAME: &str = "kubevip";
 /// The number of addresses in the pool of [`make_pool`].
 pub(crate) const POOL_SIZE: u8 = 40;
 

@@ -7,14 +7,13 @@ use serde_json::{Value, json};
 
 use super::mistakes::{RUNNING_NODES, wait_causes};
 use super::observe::{query_health, status_document, wait_bound_on};
-use super::pool::{POOL, POOL_NAME};
 use super::{IPV6_SLICE, annotate, start_kube_proxy, stop_forwarding};
 use crate::cluster::Cluster;
 use crate::expect::{MAIN_SLICE, NetworkChange, STATUS_PORT, wait_warning};
 use crate::lab::{Net, management_address};
 use crate::parts::api::{Api, NODES};
 use crate::parts::metallb::collection;
-use crate::parts::service::{ADDRESSES, Service, ready_on};
+use crate::parts::service::{ADDRESSES, POOL, POOL_NAME, Service, ready_on};
 use crate::wait::{self, TIMEOUT};
 
 /// What declares the pool.

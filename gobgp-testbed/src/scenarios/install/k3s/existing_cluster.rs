@@ -21,9 +21,8 @@ use crate::parts::k3s::servicelb::{self, FINALIZER, ingress};
 use crate::parts::metallb::{NAMESPACE, object};
 use crate::parts::readme::{FIRST_POOL_HOST, ROUTER, manifest_command};
 use crate::parts::router::{Neighbor, Router, RouterConfig};
-use crate::parts::service::{ADDRESSES, SERVICES, Service};
+use crate::parts::service::{ADDRESSES, POOL, SERVICES, Service};
 use crate::support::services::observe::wait_owner;
-use crate::support::services::pool::POOL;
 use crate::support::services::{lan_address, write_foreign_status};
 use crate::wait::{self, TIMEOUT};
 

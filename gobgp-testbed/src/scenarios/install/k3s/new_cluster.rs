@@ -13,9 +13,9 @@ use crate::cluster::Cluster;
 use crate::lab::{Net, node_address, node_address6};
 use crate::parts::k3s::{self, Options};
 use crate::parts::readme::FIRST_POOL_HOST;
+use crate::parts::service::POOL;
 use crate::support::services::lan_address;
 use crate::support::services::observe::{expect_bound_on, owners, wait_owner};
-use crate::support::services::pool::POOL;
 use crate::wait::{self, TIMEOUT};
 
 /// Longer than vipcast needs to notice a kube-proxy that has started.

@@ -13,10 +13,9 @@ use crate::expect::{MAIN_SLICE, wait_first_reply};
 use crate::json::Lookup as _;
 use crate::parts::api::{Api, LEASES};
 use crate::parts::probe::Probe;
-use crate::parts::service::{SERVICES, Service, ready_on};
+use crate::parts::service::{POOL, SERVICES, Service, ready_on};
 use crate::support::manifests::name;
 use crate::support::services::IPV6_SLICE;
-use crate::support::services::pool::POOL;
 use crate::wait::{self, TIMEOUT};
 
 /// The ConfigMap of `manifest services`.

@@ -15,9 +15,9 @@ use crate::nodes::Nodes;
 use crate::parts::api::Api;
 use crate::parts::dhcp::{Kind as Program, Server};
 use crate::parts::router::{RouterConfig, RouterKind};
-use crate::parts::service::{Service, ready_on};
+use crate::parts::service::{POOL, POOL_NAME, Service, ready_on};
 use crate::support::services;
-use crate::support::services::pool::{POOL, POOL_NAME, allow, make_pool};
+use crate::support::services::pool::{allow, make_pool};
 use crate::wait::{self, TIMEOUT};
 
 /// The address with which a Service asks for a DHCP lease.

@@ -18,12 +18,12 @@ use crate::lab::Net;
 use crate::outcome::timing;
 use crate::parts::api::Api;
 use crate::parts::release;
-use crate::parts::service::{ADDRESSES, SERVICES, Service};
+use crate::parts::service::{ADDRESSES, KUBE_SYSTEM_SERVICES, POOL, POOL_NAME, SERVICES, Service};
 use crate::process::Process;
 use crate::support::services::mistakes::create;
 use crate::support::services::observe::{expect_bound_on, wait_bound_on, wait_owner};
-use crate::support::services::pool::{POOL, POOL_NAME, allow};
-use crate::support::services::{KUBE_SYSTEM_SERVICES, annotate, lan_address, lan_spec};
+use crate::support::services::pool::allow;
+use crate::support::services::{annotate, lan_address, lan_spec};
 use crate::wait::{self, TIMEOUT};
 
 /// The host numbers of the pool. The steps request addresses from `REQUESTED` on, which no allocation reaches.
@@ -62,7 +62,6 @@ pub(in crate::scenarios::services) fn run(cluster: &mut Cluster) -> Result<()> {
     for (name, step) in steps {
         failures.extend(step(cluster, &api, &vipcasts).err().map(|error| format!("{name}: {error:#}")));
     }
-    api.delete(&format!("{POOL}/{POOL_NAME}"))?;
     ensure!(failures.is_empty(), "{}", failures.join("\n"));
     Ok(())
 }

@@ -11,11 +11,11 @@ use crate::expect::{MAIN_SLICE, wait_warning};
 use crate::json::Lookup as _;
 use crate::parts::api::Api;
 use crate::parts::router::{Router, RouterConfig, RouterKind};
-use crate::parts::service::{SERVICES, Service, ready_on};
+use crate::parts::service::{KUBE_SYSTEM_SERVICES, POOL, POOL_NAME, SERVICES, Service, ready_on};
 use crate::support::services::mistakes::create;
 use crate::support::services::observe::wait_nodes;
-use crate::support::services::pool::{POOL, POOL_NAME, allow};
-use crate::support::services::{KUBE_SYSTEM_SERVICES, spec};
+use crate::support::services::pool::allow;
+use crate::support::services::spec;
 use crate::wait::{self, TIMEOUT};
 
 const RANGE: &str = "10.90.1.1-10.90.1.9";
@@ -58,10 +58,7 @@ pub(in crate::scenarios::services) fn run(cluster: &mut Cluster) -> Result<()> {
     vipcast.never_logged(&event("ip_allocated"))?;
     renamed.delete()?;
 
-    let outcome = expect_first_holder_kept(&api);
-    api.delete(&format!("{KUBE_SYSTEM_SERVICES}/guest"))?;
-    api.delete(&format!("{POOL}/{POOL_NAME}"))?;
-    outcome
+    expect_first_holder_kept(&api)
 }
 
 pub(super) fn ignore(value: &Value) -> Value {

@@ -10,11 +10,11 @@ use crate::expect::{host_prefix, wait_warning};
 use crate::json::Lookup as _;
 use crate::parts::api::Api;
 use crate::parts::router::{RouterConfig, RouterKind};
-use crate::parts::service::{ADDRESSES, SERVICES, Service};
+use crate::parts::service::{ADDRESSES, KUBE_SYSTEM_SERVICES, POOL, POOL_NAME, SERVICES, Service};
 use crate::support::services::mistakes::create;
 use crate::support::services::observe::wait_nodes;
-use crate::support::services::pool::{POOL, POOL_NAME, allow};
-use crate::support::services::{KUBE_SYSTEM_SERVICES, SPARE_IP, run_as_admin, spec};
+use crate::support::services::pool::allow;
+use crate::support::services::{SPARE_IP, run_as_admin, spec};
 use crate::wait::{self, TIMEOUT};
 
 const ALLOCATED: &str = "vipcast.io/allocated-ips";

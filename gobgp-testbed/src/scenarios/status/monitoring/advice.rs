@@ -8,12 +8,11 @@ use crate::expect::MAIN_SLICE;
 use crate::lab::{management_address, node_address};
 use crate::parts::apiserver;
 use crate::parts::router::{RouterConfig, RouterKind};
-use crate::parts::service::{Service, ready_on};
+use crate::parts::service::{POOL, POOL_NAME, Service, ready_on};
 use crate::parts::vipcast::{self, NO_ELECTION_SWITCH};
 use crate::site::PREFIX;
 use crate::support::control::Control;
 use crate::support::preflight::inspect;
-use crate::support::services::pool::{POOL, POOL_NAME};
 use crate::support::services::{self, SERVICES_LEASE, create_nodes};
 use crate::wait::{self, TIMEOUT};
 
@@ -74,29 +73,25 @@ pub(crate) fn full_pool(cluster: &mut Cluster) -> Result<()> {
     let api = cluster.api(1)?;
     api.grant_events()?;
     api.create(POOL, &json!({"metadata": {"name": POOL_NAME}, "data": {"cidr-global": "10.90.1.1/32"}}))?;
-    let result = (|| {
-        let n1 = cluster.site.node(1)?.clone();
-        let socket = vipcast::socket("vipcast", &n1);
-        let spec = services::spec(cluster, 1, &[&bird])?.flag("servicesPool", POOL_NAME);
-        let spec = spec.flag("controlSocket", socket.display());
-        cluster.site.vipcast(1, &spec)?;
-        let first = Service::create(&api, "first", &[], &json!({}))?;
-        first.set_endpoints(MAIN_SLICE, &[ready_on("n1")])?;
-        first.wait_status(&["10.90.1.1"], TIMEOUT)?;
-        Service::create(&api, "second", &[], &json!({}))?.set_endpoints(MAIN_SLICE, &[ready_on("n1")])?;
+    let n1 = cluster.site.node(1)?.clone();
+    let socket = vipcast::socket("vipcast", &n1);
+    let spec = services::spec(cluster, 1, &[&bird])?.flag("servicesPool", POOL_NAME);
+    let spec = spec.flag("controlSocket", socket.display());
+    cluster.site.vipcast(1, &spec)?;
+    let first = Service::create(&api, "first", &[], &json!({}))?;
+    first.set_endpoints(MAIN_SLICE, &[ready_on("n1")])?;
+    first.wait_status(&["10.90.1.1"], TIMEOUT)?;
+    Service::create(&api, "second", &[], &json!({}))?.set_endpoints(MAIN_SLICE, &[ready_on("n1")])?;
 
-        wait::until("`check` to name the full pool once", TIMEOUT, || {
-            let checks = inspect(&n1, &spec)?.checks;
-            let text = |name: &str| checks.get(name).map_or("", |check| check.text.as_str());
-            let (cause, daemon) = (text("Service default/second"), text("control socket"));
-            let is_once = !cause.is_empty() && daemon.contains("Service default/second") && !daemon.contains(cause);
-            ensure!(is_once, "the results are {checks:#?}");
-            println!("{cause}\n{daemon}");
-            Ok(())
-        })
-    })();
-    api.delete(&format!("{POOL}/{POOL_NAME}"))?;
-    result
+    wait::until("`check` to name the full pool once", TIMEOUT, || {
+        let checks = inspect(&n1, &spec)?.checks;
+        let text = |name: &str| checks.get(name).map_or("", |check| check.text.as_str());
+        let (cause, daemon) = (text("Service default/second"), text("control socket"));
+        let is_once = !cause.is_empty() && daemon.contains("Service default/second") && !daemon.contains(cause);
+        ensure!(is_once, "the results are {checks:#?}");
+        println!("{cause}\n{daemon}");
+        Ok(())
+    })
 }
 
 /// The control-plane mode gives an application a VIP on a worker, with an election and without one.
