@@ -57,7 +57,7 @@ run_test() {
     # The lints ran in another process, so their warning is in their log.
     unchecked=$(sed -n '/^==> NOT CHECKED/ { s/^==> //; N; p; q }' "$(log_file "job lints")")
     print_summary
-    print_test_count "unit tests"
+    print_test_count "unit tests that need root" "unit tests"
     print_scenario_count "scenarios"
     print_seed_count "job simulation"
 }
@@ -94,6 +94,8 @@ run_tests_before_scenarios() {
     build_prerequisites "$@"
     unlock
 
+    # These come first. After the other tests, they would wait for the simulation's build, which holds cargo's lock.
+    quiet "unit tests that need root" run_root_tests
     # Its whole output is shown on failure, because each line may be a cell of the outage table that has changed.
     failure_lines=+1 start_spare_job "simulation" simulate all "0..$seeds"
     quiet "unit tests" run_unit_tests
@@ -136,7 +138,7 @@ run_quick_test() {
     build_prerequisites --quick
     unlock
 
-    start_job "unit tests" run_unit_tests --lib
+    start_job "unit tests" run_library_tests
     quiet "one scenario per mode" "$testbed" test --quick
     quiet "clippy" check_lints
     wait_for_jobs
@@ -166,14 +168,23 @@ build_prerequisites() {
     done
 }
 
-# run_unit_tests [TARGETS..]: some tests wait for timers, so several share a CPU. Those that need root are ignored by
-# default. They get a process of their own, because each program that they start briefly holds other tests' sockets.
+# run_unit_tests [ARGUMENT..]: some tests wait for timers, so several share a CPU.
 run_unit_tests() {
     local -x RUST_TEST_THREADS=${RUST_TEST_THREADS:-$((4 * $(nproc)))}
     # A test cannot time itself out while the code spins in its thread. The output names it after 60 seconds.
     local runner="target.'cfg(unix)'.runner = 'timeout --verbose --foreground $UNIT_TEST_LIMIT'"
-    local test=("$cargo" test --locked --config "$runner" "${everything[@]}")
-    "${test[@]}" "$@" && "${test[@]}" --lib -- --ignored
+    "$cargo" test --locked --config "$runner" "${everything[@]}" "$@"
+}
+
+# These are ignored by default. They get a process of their own, because each program that they start briefly holds
+# other tests' sockets.
+run_root_tests() {
+    run_unit_tests --lib -- --ignored
+}
+
+run_library_tests() {
+    run_unit_tests --lib
+    run_root_tests
 }
 
 # ---- static checks -------------------------------------------------------------------------------------------------
@@ -266,26 +277,29 @@ print_summary() {
     [ -z "${unchecked:-}" ] || say "$unchecked"
 }
 
-# print_count NAME LABEL PROGRAM: prints what the awk program finds in the log of a step.
+# print_count NAME PROGRAM LABEL..: prints what the awk program finds in the logs of these steps.
 print_count() {
-    local count
-    count=$(awk "$3" "$(log_file "$2")")
-    [ -n "$count" ] || die "found no count of $1 in $(log_file "$2")"
+    local label files=() count
+    for label in "${@:3}"; do
+        files+=("$(log_file "$label")")
+    done
+    count=$(awk "$2" "${files[@]}")
+    [ -n "$count" ] || die "found no count of $1 in ${files[*]}"
     printf '    %-11s%s\n' "$1:" "$count"
 }
 
 print_test_count() {
-    print_count tests "$1" '
+    print_count tests '
         /^test result: / { passed += $4; failed += $6 }
-        END { if (passed) print passed " passed, " failed " failed" }'
+        END { if (passed) print passed " passed, " failed " failed" }' "$@"
 }
 
 print_scenario_count() {
-    print_count scenarios "$1" '
+    print_count scenarios '
         /^[0-9]+ retried / { retried = $1 }
-        /^[0-9]+ passed, / { print $0 ", " retried " retried" }'
+        /^[0-9]+ passed, / { print $0 ", " retried " retried" }' "$1"
 }
 
 print_seed_count() {
-    print_count seeds "$1" 'sub(/^seeds [0-9.]+: /, "")'
+    print_count seeds 'sub(/^seeds [0-9.]+: /, "")' "$1"
 }
