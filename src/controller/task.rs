@@ -129,20 +129,9 @@ fn spawn_reservation(
     tasks.spawn("address reservation", task);
 }
 
-/// Starts the controller if Services are enabled. `interface` is the default interface.
+/// Starts the controller if Services are enabled. `interface` is the default interface. A `registry` takes the metrics
+/// of only one controller.
 pub fn start(
-    tasks: &mut Tasks,
-    config: &Config,
-    kubernetes: Option<&Kubernetes>,
-    nodes: &NodeWatch,
-    inputs: ControllerInputs,
-    interface: &str,
-) -> ControllerOutputs {
-    start_with_registry(tasks, config, kubernetes, nodes, inputs, interface, prometheus::default_registry())
-}
-
-/// A registry takes the metrics of only one controller.
-fn start_with_registry(
     tasks: &mut Tasks,
     config: &Config,
     kubernetes: Option<&Kubernetes>,

@@ -214,8 +214,7 @@ impl Node {
         let kubernetes = Kubernetes { api, notices: notices_tx };
         let registry = Registry::new();
         let inputs = daemon.inputs(links);
-        let mut outputs =
-            start_with_registry(&mut tasks, &config, Some(&kubernetes), &nodes, inputs, "eth0", &registry);
+        let mut outputs = start(&mut tasks, &config, Some(&kubernetes), &nodes, inputs, "eth0", &registry);
         let elections = daemon.elect(&mut tasks, &config, kubernetes.api, &outputs);
         let placement = outputs.placement.take().unwrap();
         let shutdown = placement.start(&mut tasks, daemon.condition.subscribe(), publish::constant(true), &elections);

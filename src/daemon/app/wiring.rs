@@ -68,8 +68,8 @@ pub(super) async fn start_components(
     tasks.spawn("password file watcher", passwords::follow(targets.current.subscribe(), speaker.clone()));
 
     // The inputs of ownership: the addresses of Services, this node's health and drain state, and the lease store.
-    let mut controller =
-        controller::task::start(tasks, &config, api, nodes, channels.for_controller(&facts), &interface);
+    let (inputs, registry) = (channels.for_controller(&facts), prometheus::default_registry());
+    let mut controller = controller::task::start(tasks, &config, api, nodes, inputs, &interface, registry);
     let return_path = start_return_path(tasks, &config, &channels, &controller, &interface);
     let conditions = monitor::watch(tasks, &config, api, controller.listed(), channels.for_health(), &interface);
     tasks.spawn("draining", drain::run(drain_control.drains(), speaker.clone(), drained));
