@@ -39,6 +39,8 @@ pub(super) enum State {
     /// As `SlowEtcd`, and the watch confirms each write before its response does.
     SlowEtcdWatchFirst(Duration),
     RecentPause,
+    /// Requests were late until a second before the event, so all API servers have just passed a probe.
+    RecentlySlowEtcd,
     NodeDown,
     OnlyOwnerHasSession,
     NoSession,
@@ -51,11 +53,12 @@ pub(super) enum State {
     SecondLink,
 }
 
-pub(super) const STATES: [(&str, State); 13] = [
+pub(super) const STATES: [(&str, State); 14] = [
     ("calm", State::Calm),
     ("etcd-takes-1.5s", State::SlowEtcd(Duration::from_millis(1500))),
     ("etcd-1.5s-watch-1st", State::SlowEtcdWatchFirst(Duration::from_millis(1500))),
     ("after-pause-3s", State::RecentPause),
+    ("after-late-requests", State::RecentlySlowEtcd),
     ("one-node-down", State::NodeDown),
     ("only-owner-session", State::OnlyOwnerHasSession),
     ("no-session", State::NoSession),
@@ -74,7 +77,7 @@ impl State {
             (_, Event::LinkDrops(_) | Event::LanFails(_)) => self == Self::SecondLink,
             (Self::SecondLink, _) => matches!(event, Event::None | Event::PowerLoss | Event::NeighborFails),
             (_, Event::NeighborFails) => false,
-            (Self::SlowElection(_), _) => {
+            (Self::SlowElection(_) | Self::RecentlySlowEtcd, _) => {
                 matches!(event, Event::PowerLossOfEtcdLeader { .. } | Event::EtcdLeaderFailsElsewhere { .. })
             }
             (Self::SlowEtcdWatchFirst(_), _) => matches!(event, Event::ServerStops { .. }),
@@ -94,6 +97,11 @@ impl State {
         matches!(self, Self::OnlyOwnerHasSession | Self::NoSession | Self::SessionReturns(_))
     }
 
+    /// How long before the event the state begins, unless it lasts for the whole warm-up.
+    pub(super) fn lead_time(self) -> Option<Duration> {
+        (self == Self::RecentlySlowEtcd).then_some(Duration::from_secs(3))
+    }
+
     /// The faults of a state that begins `lead_time` before the event.
     pub(super) fn faults(self, owner: usize, lead_time: Duration) -> Faults {
         let without_session = |node| (FaultKind::SessionLoss(node), FOR_GOOD);
@@ -107,6 +115,9 @@ impl State {
                 vec![(FaultKind::SlowApi { latency }, FOR_GOOD)]
             }
             Self::RecentPause => vec![(FaultKind::Pause(owner), Duration::from_secs(3))],
+            Self::RecentlySlowEtcd => {
+                vec![(FaultKind::SlowApi { latency: Duration::from_millis(500) }, Duration::from_secs(2))]
+            }
             Self::NodeDown => vec![(FaultKind::PowerLoss(next_node(owner)), FOR_GOOD)],
             Self::OnlyOwnerHasSession => (0..NODES).filter(|node| *node != owner).map(without_session).collect(),
             Self::NoSession => (0..NODES).map(without_session).collect(),

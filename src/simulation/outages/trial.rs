@@ -73,7 +73,9 @@ fn warm_up(case: &Case, delay: Duration, level: Level) -> WarmUp {
     let mut world = World::without_jitter(case.topology(), level);
     world.run_for(START_TIME);
     let first_owner = world.checker.owner(case.column.address).unwrap();
-    let lead_time = STATE_TIME + delay;
+    let warm_up_time = STATE_TIME + delay;
+    let lead_time = case.state.lead_time().unwrap_or(warm_up_time);
+    world.run_for(warm_up_time.saturating_sub(lead_time));
     inject(&mut world, case.state.faults(first_owner, lead_time));
     world.run_for(lead_time);
     WarmUp { world, first_owner }
