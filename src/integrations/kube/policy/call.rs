@@ -158,6 +158,11 @@ impl Call {
             return Step::Wait(next_at.min(oldest.late_at));
         }
         table.suspect(now);
+        // The write may be late because another server has just failed with etcd's leader. During a stall, further
+        // probes would add to the load.
+        if self.may_copy() && self.may_read(table) && !table.is_strained(now) {
+            table.reconfirm_others(now, &oldest.server, oldest.sent_at);
+        }
         if let Some(server) = self.proven_server(table, &oldest) {
             return Step::Send(self.add_attempt(now, server), Connection::Open);
         }
@@ -260,9 +265,7 @@ impl Call {
         let server = match &self.read {
             Read::Answered(name) => table.server(name)?,
             // Only one call at a time gets a new connection to the only server, and with it a read.
-            Read::Unsent if table.latency() <= self.max_read_latency => {
-                table.reconnected_server(&write.server, write.sent_at)?
-            }
+            Read::Unsent if self.may_read(table) => table.reconnected_server(&write.server, write.sent_at)?,
             Read::Needless | Read::Unsent | Read::InFlight(_) | Read::Spent => return None,
         };
         self.read = Read::Spent;
@@ -273,7 +276,7 @@ impl Call {
     fn start_copy(&mut self, now: Instant, table: &Table, target: &Server, connection: Connection) -> Step {
         // Such a probe has waited for the election already, or its server is slow.
         let has_passed_slowly = target.is_confirmed() && target.probe_time > self.timeout / LATE_DIVISOR;
-        if self.read == Read::Unsent && table.latency() <= self.max_read_latency && !has_passed_slowly {
+        if self.may_read(table) && !has_passed_slowly {
             self.read = Read::InFlight(target.name.clone());
             return Step::Read(target.name.clone(), connection);
         }
@@ -304,6 +307,10 @@ impl Call {
         }
         self.in_flight.clear();
         Some(Step::Move(self.add_attempt(now, target)))
+    }
+
+    fn may_read(&self, table: &Table) -> bool {
+        self.read == Read::Unsent && table.latency() <= self.max_read_latency
     }
 
     const fn may_copy(&self) -> bool {

@@ -361,6 +361,15 @@ impl Table {
         }
     }
 
+    /// Probes the confirmed servers other than `name` again, if their last probe started before `since`.
+    pub(super) fn reconfirm_others(&mut self, now: Instant, name: &str, since: Instant) {
+        for server in self.servers.iter_mut().filter(|server| server.name != name && server.is_confirmed()) {
+            if server.probed_at.is_none_or(|at| at < since) {
+                self.effects.extend(server.start_probe(now, Cause::Suspicion));
+            }
+        }
+    }
+
     /// Probes the first server now and then, while requests pass it over.
     pub(super) fn probe_for_failback(&mut self, now: Instant) {
         let [first, _, ..] = self.servers.as_mut_slice() else { return };

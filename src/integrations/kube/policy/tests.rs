@@ -358,6 +358,52 @@ fn the_copy_of_a_write_waits_for_a_read_although_readyz_passes() {
     assert!(f.call.is_duplicated());
 }
 
+/// All servers have passed a probe, because a request was late at 1000.
+fn recently_probed() -> Fixture {
+    let mut f = Fixture::renewal();
+    f.answer(10, "a");
+    f.pass_probe(20, "b");
+    f.table.suspect(at(1000));
+    for server in ["a", "b", "c"] {
+        f.pass_probe(1010, server);
+    }
+    f.probes();
+    f
+}
+
+#[test]
+fn a_server_that_has_died_since_its_last_probe_does_not_get_the_read() {
+    let mut f = recently_probed();
+    f.next_write(2000);
+    assert_eq!((f.poll(3000), f.probes().as_str()), (Step::Wait(at(3500)), "bc"));
+    f.pass_probe(3010, "c");
+    assert_eq!((f.poll(3010), f.probes().as_str()), (read("c"), ""));
+}
+
+#[test]
+fn a_recent_probe_suffices_during_a_stall_and_for_a_request_that_needs_no_read() {
+    let mut stalled = recently_probed();
+    stalled.table.record_strain(at(1500));
+    stalled.next_write(2000);
+    assert_eq!((stalled.poll(3000), stalled.probes().as_str()), (read("b"), ""));
+
+    let mut reading = recently_probed();
+    reading.next_call(2000);
+    assert_eq!((reading.poll(3000), reading.probes().as_str()), (send("b"), ""));
+
+    let mut background = recently_probed();
+    background.caller = Caller::new(Class::Background);
+    background.next_write(2000);
+    assert_eq!((background.poll(3000), background.probes().as_str()), (Step::Wait(at(3500)), ""));
+
+    let mut slow = recently_probed();
+    for _ in 0..2 {
+        slow.table.record_lease_answer(at(1500), "a", Duration::from_millis(1100));
+    }
+    slow.next_write(2000);
+    assert_eq!((slow.poll(4200), slow.probes().as_str()), (send("b"), ""));
+}
+
 #[test]
 fn during_a_stall_the_read_takes_the_place_of_the_copy() {
     let mut f = Fixture::reading();
