@@ -12,7 +12,7 @@ use std::time::Duration;
 use marker::Marker;
 pub(crate) use marker::MarkerError;
 use vipcast_base::time::Instant;
-use vipcast_protocols::bgp::SpeakerHandle;
+use vipcast_protocols::bgp::{PeerStatus, SpeakerHandle};
 use vipcast_runtime::clock::{Timer, now};
 use vipcast_runtime::publish;
 use vipcast_runtime::tasks::Error;
@@ -58,6 +58,13 @@ impl DrainState {
             self.is_effective = false;
         }
         *self != previous
+    }
+
+    /// When a pending drain takes effect. Without advertised routes, no traffic has to move first.
+    fn effective_at<'a>(&self, mut peers: impl Iterator<Item = &'a PeerStatus>, period: Duration) -> Option<Instant> {
+        let since = self.since.filter(|_| !self.is_effective)?;
+        let has_routes = peers.any(|peer| !peer.announced.is_empty());
+        Some(if has_routes { since + period } else { since })
     }
 
     /// Makes the drain that began at `since` effective, unless it was cancelled meanwhile. Returns whether it did.
@@ -142,16 +149,12 @@ pub async fn run(
         speaker.set_draining(current.is_wanted());
         drained.set(current.is_effective);
 
-        // Without advertised routes no traffic has to move first.
-        let has_routes = speaker.status().get().values().any(|status| !status.announced.is_empty());
-        let grace_period = if has_routes { speaker.graceful_shutdown() } else { Duration::ZERO };
-        let pending_since = if current.is_effective { None } else { current.since };
-        let effective_at = pending_since.map(|since| since + grace_period);
+        let effective_at = current.effective_at(speaker.status().get().values(), speaker.graceful_shutdown());
 
         tokio::select! {
             changed = changes.changed() => if changed.is_err() { return Ok(()) },
             () = timer.until(effective_at) => {
-                state.update_if(|state| state.take_effect(pending_since));
+                state.update_if(|state| state.take_effect(current.since));
             }
         }
     }
@@ -165,7 +168,7 @@ mod tests {
 
     use super::*;
     use vipcast_host::namespace::{closed_port, expect};
-    use vipcast_protocols::bgp::{PeerHost, PeerSettings, Speaker, SpeakerConfig};
+    use vipcast_protocols::bgp::{Advertised, PeerHost, PeerSettings, Speaker, SpeakerConfig};
 
     const PERSISTENT: ManualDrain = ManualDrain { persistent: true };
     const TEMPORARY: ManualDrain = ManualDrain { persistent: false };
@@ -269,6 +272,26 @@ mod tests {
         let mut state = DrainState { cordoned: true, since: at(2), ..DrainState::default() };
         assert_eq!((state.take_effect(at(1)), state.is_effective), (false, false));
         assert_eq!((state.take_effect(at(2)), state.is_effective), (true, true));
+    }
+
+    #[test]
+    fn a_drain_waits_for_the_graceful_shutdown_if_any_peer_has_a_route() {
+        let at = |secs| Instant::from_boot(Duration::from_secs(secs));
+        let idle = PeerStatus::unknown(at(0), false);
+        let route = ("192.0.2.1/32".parse().unwrap(), Advertised { since: at(0), term: None });
+        let advertising = PeerStatus { announced: [route].into(), ..idle.clone() };
+        let pending = DrainState { cordoned: true, since: Some(at(2)), ..DrainState::default() };
+        let effective = DrainState { is_effective: true, ..pending.clone() };
+
+        for (state, peers, expected) in [
+            (&pending, vec![&idle, &advertising], Some(at(7))),
+            (&pending, vec![&idle], Some(at(2))),
+            (&pending, vec![], Some(at(2))),
+            (&effective, vec![&advertising], None),
+            (&DrainState::default(), vec![&advertising], None),
+        ] {
+            assert_eq!(state.effective_at(peers.into_iter(), Duration::from_secs(5)), expected, "{state:?}");
+        }
     }
 
     #[tokio::test]

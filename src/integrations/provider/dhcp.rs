@@ -4,9 +4,9 @@ use std::net::IpAddr;
 
 use futures::future::join_all;
 
-use super::publisher::Publisher;
+use super::publisher::{Publisher, Reported};
 use vipcast_base::ip_version::IpVersion;
-use vipcast_protocols::dhcp::DhcpClient;
+use vipcast_protocols::dhcp::{DhcpClient, Error};
 use vipcast_runtime::clock::{now, sleep_until};
 use vipcast_settings::NamesConfig;
 
@@ -25,32 +25,32 @@ pub(super) async fn run(config: NamesConfig, interface: Option<String>, publishe
     join_all(leases).await;
 }
 
-/// Publishes the address of one lease. It stays published while no server responds.
+/// Publishes the address of one lease.
 async fn maintain_lease(name: &str, mut dhcp_client: DhcpClient, family: IpVersion, publisher: Publisher) {
     loop {
         let outcome = dhcp_client.ensure_lease().await;
-        publisher.change(|reported| {
-            let names = &mut reported.learned.names;
-            let mut errors = Vec::new();
-            match outcome {
-                Ok(address) => set_address(names.entry(name.to_owned()).or_default(), family, address),
-                Err(error) => {
-                    if error.revokes_address()
-                        && let Some(addresses) = names.get_mut(name)
-                    {
-                        remove_family(addresses, family);
-                    }
-                    errors.push(
-                        format!("failed to obtain or renew the {family} DHCP lease for VIP name {name}: {error}")
-                            .into(),
-                    );
-                }
-            }
-            reported.set_errors(&format!("{family} by DHCP for {name}"), errors);
-        });
-
+        publisher.change(|reported| report(reported, name, family, outcome));
         sleep_until(now() + dhcp_client.next_attempt_in()).await;
     }
+}
+
+/// Records the outcome of an attempt. The address stays published while no server responds.
+fn report(reported: &mut Reported, name: &str, family: IpVersion, outcome: Result<IpAddr, Error>) {
+    let names = &mut reported.learned.names;
+    let mut errors = Vec::new();
+    match outcome {
+        Ok(address) => set_address(names.entry(name.to_owned()).or_default(), family, address),
+        Err(error) => {
+            if error.revokes_address()
+                && let Some(addresses) = names.get_mut(name)
+            {
+                remove_family(addresses, family);
+            }
+            errors
+                .push(format!("failed to obtain or renew the {family} DHCP lease for VIP name {name}: {error}").into());
+        }
+    }
+    reported.set_errors(&format!("{family} by DHCP for {name}"), errors);
 }
 
 /// Replaces the address of one family, and keeps the list sorted.
@@ -70,12 +70,31 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_lease_changes_only_the_address_of_its_family() {
-        let [old, new, v6] = ["10.0.0.2", "10.0.0.1", "fd00::1"].map(|text| text.parse::<IpAddr>().unwrap());
-        let mut addresses = vec![old, v6];
-        set_address(&mut addresses, IpVersion::V4, new);
-        assert_eq!(addresses, [new, v6]);
-        remove_family(&mut addresses, IpVersion::V6);
-        assert_eq!(addresses, [new]);
+    fn an_outcome_changes_only_its_own_lease_and_silence_keeps_the_address() {
+        use IpVersion::{V4, V6};
+        let [old, new, v6, other] = ["10.0.0.2", "10.0.0.1", "fd00::1", "10.0.0.9"].map(|text| text.parse().unwrap());
+        let silent = || Err(Error::Silent("eth0".to_owned()));
+        let refused = || Err(Error::Refused("no".to_owned()));
+        let mut reported = Reported::default();
+        report(&mut reported, "other", V4, Ok(other));
+
+        for (step, (family, outcome, addresses, errors)) in [
+            (V6, Ok(v6), vec![v6], 0),
+            (V4, Ok(old), vec![old, v6], 0),
+            (V4, Ok(new), vec![new, v6], 0),
+            (V4, silent(), vec![new, v6], 1),
+            (V6, refused(), vec![new], 2),
+            (V6, Ok(v6), vec![new, v6], 1),
+            (V4, refused(), vec![v6], 1),
+            (V4, Ok(old), vec![old, v6], 0),
+        ]
+        .into_iter()
+        .enumerate()
+        {
+            report(&mut reported, "api", family, outcome);
+            report(&mut reported, "other", V4, Ok(other));
+            let expected = [("api".to_owned(), addresses), ("other".to_owned(), vec![other])].into();
+            assert_eq!((&reported.learned.names, reported.errors().len()), (&expected, errors), "step {step}");
+        }
     }
 }

@@ -152,6 +152,21 @@ mod tests {
         }
     }
 
+    /// An address and a name in the localhost domain resolve without a name server.
+    #[tokio::test]
+    async fn a_name_that_is_unusable_does_not_affect_the_others() {
+        let names = ["api.localhost", "10.0.0.1"].map(str::to_owned);
+        let (publisher, mut reported) = Publisher::new();
+        tokio::spawn(run(NamesConfig { names: names.to_vec(), mode: DnsMode::Dual, by_dhcp: false }, publisher));
+        reported.changed().await.unwrap();
+
+        let reported = reported.get();
+        assert_eq!(reported.learned.names, names.into_iter().zip([vec![], vec![LOW_V4]]).collect());
+        let errors = Vec::from_iter(reported.errors().iter().map(Message::to_string));
+        let cause = "VIP name api.localhost resolves to 127.0.0.1, which cannot be a VIP";
+        assert_eq!(errors, [format!("{cause}; correct it in DNS or /etc/hosts")]);
+    }
+
     #[test]
     fn a_record_that_cannot_be_a_vip_is_never_served() {
         let loopback = IpAddr::V4(Ipv4Addr::LOCALHOST);
