@@ -161,7 +161,7 @@ impl Call {
         // The write may be late because another server has just failed with etcd's leader. During a stall, further
         // probes would add to the load.
         if self.may_copy() && self.may_read(table) && !table.is_strained(now) {
-            table.reconfirm_others(now, &oldest.server, oldest.sent_at);
+            table.reconfirm_others(now, &oldest.server);
         }
         if let Some(server) = self.proven_server(table, &oldest) {
             return Step::Send(self.add_attempt(now, server), Connection::Open);

@@ -25,6 +25,8 @@ const MAX_SILENCE: Duration = Duration::from_millis(2500);
 const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 /// The same for a server that is down or starting, whose return may end an outage.
 const OUTAGE_PROBE_INTERVAL: Duration = Duration::from_secs(1);
+/// The same for a server that may get the read of a late write.
+const RECONFIRM_AFTER: Duration = Duration::from_secs(1);
 /// How often the first server is probed while another one is in use.
 const FAILBACK_INTERVAL: Duration = Duration::from_secs(10);
 /// A probe that is this fast allows a failback, however fast the server in use is.
@@ -361,10 +363,10 @@ impl Table {
         }
     }
 
-    /// Probes the confirmed servers other than `name` again, if their last probe started before `since`.
-    pub(super) fn reconfirm_others(&mut self, now: Instant, name: &str, since: Instant) {
+    /// Probes the confirmed servers other than `name` again, unless they have only just passed.
+    pub(super) fn reconfirm_others(&mut self, now: Instant, name: &str) {
         for server in self.servers.iter_mut().filter(|server| server.name != name && server.is_confirmed()) {
-            if server.probed_at.is_none_or(|at| at < since) {
+            if server.probed_at.is_none_or(|at| now >= at + server.probe_time + RECONFIRM_AFTER) {
                 self.effects.extend(server.start_probe(now, Cause::Suspicion));
             }
         }

@@ -381,6 +381,19 @@ fn a_server_that_has_died_since_its_last_probe_does_not_get_the_read() {
 }
 
 #[test]
+fn a_probe_that_ended_less_than_a_second_ago_is_not_repeated() {
+    for (poll_at, expected) in [(3499, ""), (3500, "c")] {
+        let mut f = Fixture::renewal();
+        f.table.suspect(at(1000));
+        f.pass_probe(2500, "c");
+        f.probes();
+        f.next_write(2000);
+        f.poll(poll_at);
+        assert_eq!(f.probes(), expected);
+    }
+}
+
+#[test]
 fn a_recent_probe_suffices_during_a_stall_and_for_a_request_that_needs_no_read() {
     let mut stalled = recently_probed();
     stalled.table.record_strain(at(1500));
