@@ -61,6 +61,15 @@ fn both_peers() -> String {
     format!("{},{}:x", first_peer(), peer(SECOND_ROUTER))
 }
 
+/// Waits until the new kubelet has kube-proxy's pod from the API. Before that, it puts off the deletion of a static pod,
+/// which can then take over two minutes.
+fn restart_kubelet(machine: &Node) -> Result<()> {
+    // The node's init process starts it again.
+    machine.run("pid=$(pidof kubelet) && kill $pid && while [ -e /proc/$pid ]; do sleep 0.1; done")?;
+    let check = "kubectl get --raw /api/v1/nodes/$(hostname)/proxy/pods | grep -c kube-proxy-";
+    wait::until("the kubelet to list the API's pods", POD_TIMEOUT, || machine.run(check)).map(drop)
+}
+
 /// The client must lose no ping during `change`.
 fn without_loss(probe: &Probe, change: impl FnOnce() -> Result<()>) -> Result<()> {
     let started = clock::now();
@@ -158,8 +167,8 @@ impl Changes {
 
         let replace = format!("s/{VIP}:/{NEW_VIP}:/");
         for machine in [&self.first, &self.second] {
-            // The node's init process restarts its kubelet.
-            machine.run(&format!("sed -i {replace} /etc/kubernetes/*.conf; kill $(pidof kubelet)"))?;
+            machine.run(&format!("sed -i {replace} /etc/kubernetes/*.conf"))?;
+            restart_kubelet(machine)?;
         }
         for object in ["kube-system kubeadm-config", "kube-system kube-proxy", "kube-public cluster-info"] {
             let get = format!("kubectl get configmap -o yaml -n {object}");
