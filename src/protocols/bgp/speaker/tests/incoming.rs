@@ -264,8 +264,10 @@ fn a_peer_is_accepted_only_on_its_source_address() {
     let running = Running::start(vec![peer], routes(Until::Forever));
     let end = running.handle.listen_addresses()[0];
     assert_eq!(end.ip(), IpAddr::V4(other));
-    let elsewhere = Script::try_dial(Ipv4Addr::LOCALHOST, end_of(&running), None).map(|_| ()).unwrap_err();
-    assert_eq!(elsewhere.kind(), ErrorKind::ConnectionRefused);
+    // At 127.0.0.1, another test may have the same port.
+    let elsewhere = SocketAddr::from(([127, 0, 0, 203], end.port()));
+    let error = Script::try_dial(Ipv4Addr::LOCALHOST, elsewhere, None).map(|_| ()).unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::ConnectionRefused);
     let script = Script::dial(end);
     script.expect(&our_open());
     drop(script);
