@@ -17,7 +17,7 @@ use super::fsm::hold_seconds;
 use super::other_speaker::{self, Endpoints, OtherSpeaker};
 use super::settings::{PeerSettings, SpeakerConfig};
 use super::socket::{STEP_CONNECT, STEP_FIND_ROUTE};
-use super::{BGP_PORT, Mismatch};
+use super::{BGP_PORT, Mismatch, Obstacle};
 use vipcast_base::peer::LAST_FALLBACK_HOLD_TIME;
 use vipcast_wire::bgp::{Inbox, MAX_LEN, Message, Notification, Open, Outgoing, Session, decode, encode};
 
@@ -173,9 +173,10 @@ async fn read_message(stream: &mut TcpStream, inbox: &mut Inbox) -> io::Result<O
 }
 
 fn classify_error(error: &io::Error) -> Reach {
-    match error.kind() {
-        io::ErrorKind::ConnectionRefused => Reach::Refused,
-        io::ErrorKind::TimedOut => Reach::TimedOut,
+    match Obstacle::of_handshake(error) {
+        Obstacle::Refused => Reach::Refused,
+        Obstacle::TimedOut => Reach::TimedOut,
+        Obstacle::Closed => Reach::Closes,
         _ => Reach::Failed(error.to_string()),
     }
 }

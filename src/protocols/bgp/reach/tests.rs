@@ -6,6 +6,7 @@ use super::*;
 use vipcast_base::peer::{Hops, LocalEnd};
 use vipcast_base::vip::PeerHost;
 use vipcast_host::net::tcp_sockets::{self, Selector};
+use vipcast_host::sockopt;
 use vipcast_wire::bgp::Open;
 
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -90,13 +91,20 @@ async fn a_router_that_waits_for_the_open_gets_one() {
 
 #[tokio::test]
 async fn a_router_that_closes_without_a_message_is_reported_as_closing() {
-    let (listener, peer) = router();
-    let config = config();
-    let mut reaching = Box::pin(reach(&peer, &config, Probe::Open, TIMEOUT));
-    assert!(futures::future::poll_immediate(&mut reaching).await.is_none());
-    let (stream, _) = listener.accept().unwrap();
-    stream.shutdown(Shutdown::Write).unwrap();
-    assert_eq!(reaching.await.unwrap(), Reach::Closes);
+    let fin = |stream: &std::net::TcpStream| stream.shutdown(Shutdown::Write).unwrap();
+    let reset = |stream: &std::net::TcpStream| sockopt::reset(stream).unwrap();
+    let endings: [&[fn(&std::net::TcpStream)]; 3] = [&[fin], &[reset], &[fin, reset]];
+    for (index, ending) in endings.into_iter().enumerate() {
+        let (listener, peer) = router();
+        let config = config();
+        let mut reaching = Box::pin(reach(&peer, &config, Probe::Open, TIMEOUT));
+        assert!(futures::future::poll_immediate(&mut reaching).await.is_none());
+        let (stream, _) = listener.accept().unwrap();
+        for send in ending {
+            send(&stream);
+        }
+        assert_eq!(reaching.await.unwrap(), Reach::Closes, "ending {index}");
+    }
 }
 
 #[tokio::test]
