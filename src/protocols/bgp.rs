@@ -46,7 +46,7 @@ pub use adj_out::Advertised;
 pub use error::Error;
 pub use mismatch::Mismatch;
 pub use obstacle::Obstacle;
-pub use other_speaker::REMEDY as CONFLICT_REMEDY;
+pub use other_speaker::{OtherSpeaker, REMEDY as CONFLICT_REMEDY};
 pub use peer::{Direction, StatusMessage};
 pub use peer::{GracefulRestart, Loading, PeerStatus, Relay, SessionProbe};
 pub use reach::connected_speaker;

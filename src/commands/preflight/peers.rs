@@ -1,5 +1,6 @@
 //! Preflight checks of BGP peers: reachability, AS numbers, and sessions of other speakers on this host.
 
+use std::io;
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 
@@ -14,7 +15,8 @@ use vipcast_announcer::bgp::speaker;
 use vipcast_host::net::{Identity, router_id};
 use vipcast_protocols::bgp::fsm::needed_family;
 use vipcast_protocols::bgp::{
-    CONFLICT_REMEDY, Error, Mismatch, Obstacle, PeerSettings, Probe, Reach, SpeakerConfig, connected_speaker, reach,
+    CONFLICT_REMEDY, Error, Mismatch, Obstacle, OtherSpeaker, PeerSettings, Probe, Reach, SpeakerConfig,
+    connected_speaker, reach,
 };
 use vipcast_runtime::clock::now;
 use vipcast_settings::{Config, Connect};
@@ -23,8 +25,10 @@ use vipcast_settings::{Config, Connect};
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long GoBGP rejects connections after an aborted one, such as that of a previous check.
 const IDLE_HOLD_TIME: Duration = Duration::from_secs(5);
-/// The pause between connection attempts during that time.
+/// The pause between connection attempts during that time, and between searches for another process's connection.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// A speaker that has a new connection after each of so many pauses counts as having a session.
+const MAX_PAUSES: u8 = 3;
 
 /// Checks the router ID, and probes all peers concurrently.
 pub(super) async fn run_checks(config: &Config, running: Option<&NodeStatus>) -> Vec<Check> {
@@ -131,6 +135,21 @@ fn existing_session(subject: String, owner: &str) -> PeerCheck {
     PeerCheck { check, reachability }
 }
 
+/// Finds another process's session with a peer. A connection counts if it outlasts a pause, because a speaker that the
+/// router rejects is also connected for a moment. So is the running vipcast, if its settings are outdated.
+async fn lasting_session(peer: &PeerSettings, speaker: &SpeakerConfig) -> io::Result<Option<OtherSpeaker>> {
+    let mut connection = connected_speaker(peer, speaker)?;
+    for _ in 0..MAX_PAUSES {
+        let Some(earlier) = connection else { break };
+        sleep(RETRY_INTERVAL).await;
+        connection = connected_speaker(peer, speaker)?;
+        if connection == Some(earlier) {
+            break;
+        }
+    }
+    Ok(connection)
+}
+
 /// Connects to a peer, unless a process on this host already has a session with it. A peer that closes the connection
 /// is retried for [`IDLE_HOLD_TIME`].
 async fn probe(subject: String, peer: &PeerSettings, speaker: &SpeakerConfig, depth: Probe) -> PeerCheck {
@@ -139,10 +158,10 @@ async fn probe(subject: String, peer: &PeerSettings, speaker: &SpeakerConfig, de
     }
 
     let mut attempt = peer.clone();
-    let mut deadline = now() + IDLE_HOLD_TIME;
+    let mut deadline = None;
     let outcome = loop {
         // This precedes every attempt, because a speaker may have connected during the pause.
-        match connected_speaker(peer, speaker) {
+        match lasting_session(peer, speaker).await {
             Ok(Some(local_speaker)) => {
                 let process = local_speaker.process_name();
                 return existing_session(subject, process.as_deref().unwrap_or("another process"));
@@ -158,21 +177,23 @@ async fn probe(subject: String, peer: &PeerSettings, speaker: &SpeakerConfig, de
         if peer.connect == Connect::Passive {
             return PeerCheck::not_probed(subject, "passive peer, which connects once vipcast is running");
         }
+        // The router's idle time may have begun during the search for a session.
+        let retry_until = *deadline.get_or_insert_with(|| now() + IDLE_HOLD_TIME);
         let may_fall_back = peer.chooses_families() && attempt.families == peer.families;
         match reach(&attempt, speaker, depth, CONNECT_TIMEOUT).await {
             // A session would offer other families too.
             Ok(Reach::Mismatch(Mismatch::Capabilities(objection))) if may_fall_back => {
                 attempt.families = objection.next_offer(&peer.families, peer.transport());
-                deadline = now() + IDLE_HOLD_TIME;
+                deadline = Some(now() + IDLE_HOLD_TIME);
                 sleep(RETRY_INTERVAL).await;
             }
             // FRR rejects a family with a Cease that has no subcode.
             Ok(Reach::Rejects(cease)) if cease.error() == (6, 0) && may_fall_back && peer.families.len() > 1 => {
                 attempt.families = [needed_family(peer.avoid_source.iter().copied(), peer.host.address())].into();
-                deadline = now() + IDLE_HOLD_TIME;
+                deadline = Some(now() + IDLE_HOLD_TIME);
                 sleep(RETRY_INTERVAL).await;
             }
-            Ok(Reach::Closes) if now() < deadline => sleep(RETRY_INTERVAL).await,
+            Ok(Reach::Closes) if now() < retry_until => sleep(RETRY_INTERVAL).await,
             outcome => break outcome,
         }
     };

@@ -1,7 +1,10 @@
 use std::io::{ErrorKind, Read as _};
-use std::net::{TcpListener, TcpStream};
+use std::net::{Shutdown, TcpListener, TcpStream};
 use std::os::fd::OwnedFd;
-use std::process::Command;
+use std::pin::pin;
+use std::process::{Child, Command};
+
+use futures::future::poll_immediate;
 
 use super::*;
 use crate::daemon::testing::{peer, status};
@@ -58,6 +61,76 @@ async fn router() -> (Neighbor, TcpListener) {
     (router, listener)
 }
 
+/// A connection with the router that belongs to another process. Dropping it closes it from the router's side.
+struct OtherConnection {
+    process: Child,
+    accepted: TcpStream,
+}
+
+impl OtherConnection {
+    fn open(listener: &TcpListener) -> Self {
+        let connection = OwnedFd::from(TcpStream::connect("10.0.0.1:179").unwrap());
+        let process = Command::new("cat").stdin(connection).spawn().unwrap();
+        let (accepted, _) = listener.accept().unwrap();
+        Self { process, accepted }
+    }
+}
+
+impl Drop for OtherConnection {
+    fn drop(&mut self) {
+        self.accepted.shutdown(Shutdown::Both).unwrap();
+        self.process.wait().unwrap();
+    }
+}
+
+/// Checks the router while another process has one connection after another. Each lasts for so many of the check's
+/// searches, and only the very last search may conclude it. Returns the finding.
+async fn check_beside(searches: &[u8]) -> String {
+    let (_router, listener) = router().await;
+    let speaker = speaker::settings(&config(&[("interface", "lo")], &[]), Ipv4Addr::new(10, 0, 0, 11));
+    let mut check = pin!(probe(String::new(), &speaker.peers[0], &speaker, Probe::Connect));
+    let mut result = None;
+    for count in searches {
+        let _connection = OtherConnection::open(&listener);
+        for _ in 0..*count {
+            assert!(result.is_none(), "the check has ended too early");
+            // The check advances only when it is polled, so each poll is one search.
+            result = poll_immediate(&mut check).await;
+            sleep(RETRY_INTERVAL).await;
+        }
+    }
+    match result {
+        Some(result) => result.check.finding,
+        None => check.await.check.finding,
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs root"]
+async fn a_peer_is_probed_after_it_has_rejected_another_process() {
+    assert_eq!(check_beside(&[1]).await, "is reachable from 10.0.0.11");
+}
+
+#[tokio::test]
+#[ignore = "needs root"]
+async fn a_peer_is_probed_after_three_rejections() {
+    assert_eq!(check_beside(&[1, 1, 1]).await, "is reachable from 10.0.0.11");
+}
+
+#[tokio::test]
+#[ignore = "needs root"]
+async fn a_session_that_follows_a_rejection_is_left_alone() {
+    let finding = check_beside(&[1, 2]).await;
+    assert!(finding.starts_with("already has a session"), "{finding}");
+}
+
+#[tokio::test]
+#[ignore = "needs root"]
+async fn a_speaker_that_always_has_a_new_connection_is_left_alone() {
+    let finding = check_beside(&[1, 1, 1, 1]).await;
+    assert!(finding.starts_with("already has a session"), "{finding}");
+}
+
 #[tokio::test]
 #[ignore = "needs root"]
 async fn a_peer_that_has_a_session_with_this_host_gets_no_connection() {
@@ -66,13 +139,8 @@ async fn a_peer_that_has_a_session_with_this_host_gets_no_connection() {
     let running = NodeStatus { peers: vec![peer("10.0.0.1:179", "Established")], ..status("fit") };
     assert_eq!(verdicts(&run_checks(&config, Some(&running)).await), [Verdict::Pass; 2]);
 
-    // Another process has the connection, and ends with it.
-    let connection = OwnedFd::from(TcpStream::connect("10.0.0.1:179").unwrap());
-    let mut other_speaker = Command::new("cat").stdin(connection).spawn().unwrap();
-    let session = listener.accept().unwrap();
+    let _session = OtherConnection::open(&listener);
     let checks = run_checks(&config, None).await;
-    drop(session);
-    other_speaker.wait().unwrap();
     assert!(checks[1].finding.ends_with("not probed"), "{checks:?}");
 
     listener.set_nonblocking(true).unwrap();
