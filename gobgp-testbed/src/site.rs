@@ -220,7 +220,10 @@ impl Site {
         self.lab.restore_carrier(node, Net::Management)?;
         Lab::remove_leftovers(node, number)?;
         node.nft("flush ruleset")?;
-        // Enabled by kubeadm nodes and kube-proxy.
+        // A node follows an ICMP redirect to a VIP's earlier owner for 5 minutes.
+        node.ip("-4 route flush cache")?;
+        node.ip("-6 route flush cache")?;
+        // Enabled by kubeadm nodes, k3s and kube-proxy.
         node.sysctl(&["net.ipv4.ip_forward=0", "net.ipv4.conf.all.route_localnet=0"])?;
         // A failed scenario may have left the file that keeps a node drained across restarts. Usually there is none.
         let _ = std::fs::remove_file(vipcast::socket("vipcast", node).with_extension("drained"));

@@ -9,6 +9,7 @@
 //! | Without `--node-ip`, each start takes the uplink's first IPv6 address. With `--flannel-iface`, it fails if that interface has two IPv4 addresses. | `pkg/util/net.go` | [`Options::node_addresses`] |
 //! | Drop-in files extend the configuration, and a key that ends in `+` appends to a list. | `pkg/configfilearg/parser.go` | [`Options::read`] |
 //! | kube-proxy's health port is on `::1` if the node's first address is IPv6, and otherwise on 127.0.0.1. | `pkg/daemons/agent/agent_linux.go` | [`start_kube_proxy`] |
+//! | Each start turns IPv4 forwarding on. | `pkg/agent/syssetup/setup.go` | [`enable_forwarding`] |
 //! | Stopping k3s ends its API server, and leaves the pods running. Uninstalling kills them with signal 9. | `install.sh` | [`Action`] |
 //!
 //! | Fact | File in rancher/rke2 | Imitation |
@@ -46,6 +47,11 @@ const KUBE_PROXY_HEALTH_PORT: u16 = 10256;
 /// Accepts connections at the port through which RKE2's nodes join, until the listener is dropped.
 pub(crate) fn open_supervisor_port(node: &Host) -> Result<TcpListener> {
     node.in_namespace(|| Ok(TcpListener::bind((Ipv4Addr::UNSPECIFIED, SUPERVISOR_PORT))?))
+}
+
+/// A node that forwards ignores ICMP redirects. It also passes on the packets of a host that has followed one.
+pub(crate) fn enable_forwarding(node: &Host) -> Result<()> {
+    node.sysctl(&["net.ipv4.ip_forward=1"])
 }
 
 /// Starts kube-proxy as k3s does on a node with these addresses, and waits until it is healthy.

@@ -126,6 +126,7 @@ impl<'a> Rig<'a> {
     pub(super) fn start(&mut self, number: u8, options: Options) -> Result<()> {
         let addresses = options.node_addresses(self.host(number)?)?;
         self.node_mut(number)?.running = None;
+        k3s::enable_forwarding(self.host(number)?)?;
         let mut supervisor = None;
         let mut labels = json!({});
         if options.role == Role::Server {
