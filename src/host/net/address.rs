@@ -96,7 +96,7 @@ pub struct Addresses {
     /// recognized by being on one of these.
     used_interfaces: Arc<Mutex<BTreeSet<String>>>,
     /// The addresses that this process has bound, each with its configured interface.
-    bound: Arc<Mutex<BTreeMap<IpAddr, BoundAddress>>>,
+    bound: Arc<BoundAddresses>,
     /// The addresses that are bound on `lo` or as routes instead of on their configured interface.
     pub relocated: publish::Sender<Set<IpAddr>>,
     /// The anchor, and the addresses that are local routes.
@@ -125,6 +125,16 @@ struct BoundAddress {
     /// The configured interface, which differs from the placement if the address is relocated.
     interface: String,
     placement: Placement,
+    /// When the kernel will have removed it. `Forever` if that is unknown, as during a request or after a delayed one.
+    expires_by: Until,
+}
+
+type BoundAddresses = Mutex<BTreeMap<IpAddr, BoundAddress>>;
+
+fn record_expiry(bound: &BoundAddresses, address: IpAddr, expires_by: Until) {
+    if let Some(bound_address) = locked(bound).get_mut(&address) {
+        bound_address.expires_by = expires_by;
+    }
 }
 
 fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

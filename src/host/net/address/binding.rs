@@ -10,7 +10,7 @@ use ipnetwork::IpNetwork;
 
 use super::placement::{Placement, Topology};
 use super::verification::LOCAL_ROUTE_TIMEOUT;
-use super::{Addresses, Binding, BoundAddress, locked};
+use super::{Addresses, Binding, BoundAddress, locked, record_expiry};
 use crate::net::error::Error;
 use crate::net::interface::LOOPBACK;
 use crate::net::listed::{AddressEntry, AddressList, MarkedBy, entry_on};
@@ -90,6 +90,10 @@ impl Addresses {
             if existing_entry.is_some() && !can_update {
                 self.remove_from_interface(address, placement.index, host_addresses).await?;
             }
+            let is_as_recorded = can_update && previous == Some(placement);
+            if !is_as_recorded || usable_entry.is_some_and(|entry| !entry.has_lifetime) {
+                record_expiry(&self.bound, address, Until::Forever);
+            }
             let is_bound = existing_entry.is_some_and(|entry| entry.marked_by == MarkedBy::ThisProcess);
             self.add(binding, placement, is_bound).await?;
         }
@@ -136,7 +140,7 @@ impl Addresses {
     }
 
     /// Adds the address, or updates its mark and lifetime. `is_bound` is set if this process has already bound it, in
-    /// which case it is removed if no lifetime fits before the deadline.
+    /// which case it is removed if it could outlast the deadline and no shorter lifetime fits.
     async fn add(&self, binding: &Binding, placement: Placement, mut is_bound: bool) -> Result<(), Error> {
         let address = binding.address;
         let Placement { index, length, scope } = placement;
@@ -147,6 +151,10 @@ impl Addresses {
         loop {
             let sent_at = clock::now();
             let Some(lifetime) = lifetime(until, sent_at) else {
+                // The lifetime cannot be extended any more, but the lease may yet be renewed before it ends.
+                if locked(&self.bound).get(&address).is_some_and(|bound| bound.expires_by <= until) {
+                    return Ok(());
+                }
                 // A delayed request may have extended the lifetime beyond the lease.
                 if is_bound {
                     self.delete_address(address, index, length).await?;
@@ -157,15 +165,17 @@ impl Addresses {
             let mut request = self.handle.address().add(index, address, length).replace();
             request.message_mut().header.scope = scope;
             mark(request.message_mut(), &self.owner, lifetime);
+            record_expiry(&self.bound, address, Until::Forever);
             request.execute().await.map_err(self.on_rejection("bind", address))?;
             is_bound = true;
 
             let interface = self.interface_of(binding).to_owned();
-            locked(&self.bound).insert(address, BoundAddress { interface, placement });
+            locked(&self.bound).insert(address, BoundAddress { interface, placement, expires_by: Until::Forever });
 
             // The lifetime starts when the kernel processes the request, and allows only for a delay of `LATE`. A slower
             // request is repeated with a shorter lifetime.
             if lifetime == FOREVER || clock::now() < sent_at + LATE {
+                record_expiry(&self.bound, address, until);
                 return Ok(());
             }
         }

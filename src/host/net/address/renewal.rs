@@ -9,7 +9,7 @@ use rtnetlink::packet_route::RouteNetlinkMessage;
 use rtnetlink::packet_route::address::AddressMessage;
 use rtnetlink::sys::protocols::NETLINK_ROUTE;
 
-use super::{Addresses, Binding, BoundAddress, locked};
+use super::{Addresses, Binding, BoundAddress, BoundAddresses, locked, record_expiry};
 use crate::net::mark::{host_prefix_length, mark};
 use crate::net::netlink::Socket;
 use crate::net::owner::Owner;
@@ -55,6 +55,7 @@ impl Addresses {
         let mut request = self.handle.address().add(placement.index, address, placement.length).replace();
         request.message_mut().header.scope = placement.scope;
         mark(request.message_mut(), &self.owner, lifetime);
+        record_expiry(&self.bound, address, Until::Forever);
         request.execute().await.map_err(self.on_rejection("set the lifetime of", address))?;
         Ok(true)
     }
@@ -63,10 +64,11 @@ impl Addresses {
     async fn renew_each(&self, bindings: &[Binding]) -> Result<Vec<Result<bool, Error>>, Error> {
         // If one address needs a full bind, all get one.
         let requests: Option<Vec<_>> =
-            bindings.iter().map(|binding| Some((self.renewal_request(binding)?, binding.until))).collect();
+            bindings.iter().map(|binding| Some((self.renewal_request(binding)?, binding.clone()))).collect();
         if let Some(requests) = requests {
             let owner = self.owner.clone();
-            let result = tokio::task::spawn_blocking(move || send_renewals(requests, &owner)).await;
+            let bound = self.bound.clone();
+            let result = tokio::task::spawn_blocking(move || send_renewals(requests, &owner, &bound)).await;
             if matches!(result, Ok(Ok(()))) {
                 return Ok(bindings.iter().map(|_| Ok(false)).collect());
             }
@@ -76,7 +78,7 @@ impl Addresses {
 
     /// The unmarked renewal request, or `None` if the address needs a full bind.
     fn renewal_request(&self, binding: &Binding) -> Option<AddressMessage> {
-        let BoundAddress { interface, placement } = locked(&self.bound).get(&binding.address)?.clone();
+        let BoundAddress { interface, placement, .. } = locked(&self.bound).get(&binding.address)?.clone();
         // A shorter prefix is only safe next to a node address, which `bind` checks.
         let is_host = placement.length == host_prefix_length(binding.address);
         let has_moved = interface != self.interface_of(binding);
@@ -93,17 +95,19 @@ impl Addresses {
 /// Sends each request with a lifetime that ends by its deadline. Blocks.
 ///
 /// The caller treats all errors alike, so their kinds carry no meaning.
-fn send_renewals(requests: Vec<(AddressMessage, Until)>, owner: &Owner) -> io::Result<()> {
+fn send_renewals(requests: Vec<(AddressMessage, Binding)>, owner: &Owner, bound: &BoundAddresses) -> io::Result<()> {
     let mut socket = Socket::open(NETLINK_ROUTE)?;
-    for (mut message, until) in requests {
+    for (mut message, Binding { address, until, .. }) in requests {
         let sent_at = now();
         let lifetime = lifetime(until, sent_at).ok_or(io::ErrorKind::TimedOut)?;
         mark(&mut message, owner, lifetime);
+        record_expiry(bound, address, Until::Forever);
         socket.replace(RouteNetlinkMessage::NewAddress(message))?;
         // The lifetime starts when the kernel processes the request. After a delay, a full bind corrects it.
         if now() >= sent_at + LATE {
             return Err(io::ErrorKind::Other.into());
         }
+        record_expiry(bound, address, until);
     }
     Ok(())
 }

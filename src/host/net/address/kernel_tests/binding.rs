@@ -76,6 +76,69 @@ async fn an_address_whose_lease_is_over_is_not_bound_and_does_not_stay() {
     assert_eq!(routing(), [""; 0]);
 }
 
+fn expires_by(addresses: &Addresses, vip: &str) -> Until {
+    locked(&addresses.bound)[&parse::<IpAddr>(vip)].expires_by
+}
+
+/// Binds a VIP, and returns a request whose deadline is too close for a new lifetime. The recorded expiry precedes that
+/// deadline. The real lifetime is long, so that the test does not race the kernel.
+async fn bind_for_last_second(addresses: &Addresses, vip: &str) -> [Binding; 1] {
+    unwrapped(addresses.bind(&[binding(vip, in_hours(1))]).await);
+    let until = Until::At(now());
+    record_expiry(&addresses.bound, parse(vip), until);
+    [binding(vip, until)]
+}
+
+#[tokio::test]
+#[ignore = "needs root"]
+async fn the_expiry_is_known_after_a_bind_or_a_renewal_but_not_after_a_limit() {
+    let addresses = host(Form::default(), &["10.0.0.1/24"]).await;
+    let [first, second] = [1, 2].map(in_hours);
+    unwrapped(addresses.bind(&[binding(VIP, first)]).await);
+    assert_eq!(expires_by(&addresses, VIP), first);
+    unwrapped(addresses.renew(&[binding(VIP, second)]).await);
+    assert_eq!(expires_by(&addresses, VIP), second);
+    unwrapped(Ok(addresses.limit_lifetimes(&[binding(VIP, in_hours(3))]).await));
+    assert_eq!(expires_by(&addresses, VIP), Until::Forever);
+}
+
+#[tokio::test]
+#[ignore = "needs root"]
+async fn a_late_renewal_or_verification_leaves_an_address_that_expires_in_time() {
+    for (form, vip) in [(Form::default(), VIP), (Form::default(), VIP6), (ARP, VIP), (ARP, VIP6)] {
+        let addresses = host(form, &["10.0.0.1/24"]).await;
+        let late = bind_for_last_second(&addresses, vip).await;
+        assert_eq!(unwrapped(addresses.renew(&late).await), [false]);
+        assert_eq!(unwrapped(addresses.bind(&late).await), [false]);
+        assert_eq!(hours_left(vip), Some(1), "{vip} as {form:?}");
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs root"]
+async fn a_late_verification_fails_for_an_address_that_has_changed() {
+    let changes = [
+        format!("address del {VIP}/32 dev eth0"),
+        format!("address change {VIP}/32 dev eth0 scope host valid_lft forever preferred_lft 0"),
+    ];
+    for change in changes {
+        let addresses = host(Form::default(), &["10.0.0.1/24"]).await;
+        let late = bind_for_last_second(&addresses, VIP).await;
+        ip(&change);
+        let outcomes = addresses.bind(&late).await.unwrap();
+        assert!(matches!(outcomes[..], [Err(Error::TooLate(_))]), "{change}: {outcomes:?}");
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs root"]
+async fn a_late_move_to_another_interface_fails() {
+    let addresses = host(Form::default(), &["10.0.0.1/24"]).await;
+    let [late] = bind_for_last_second(&addresses, VIP).await;
+    let outcomes = addresses.renew(&[Binding { interface: Some("peer0".into()), ..late }]).await.unwrap();
+    assert!(matches!(outcomes[..], [Err(Error::TooLate(_))]), "{outcomes:?}");
+}
+
 #[tokio::test]
 #[ignore = "needs root"]
 async fn a_renewal_moves_an_address_to_its_new_interface_if_that_exists() {
