@@ -140,7 +140,7 @@ impl Addresses {
     }
 
     /// Adds the address, or updates its mark and lifetime. `is_bound` is set if this process has already bound it, in
-    /// which case it is removed if it could outlast the deadline and no shorter lifetime fits.
+    /// which case it is removed if the deadline has passed, or if it could outlast that and no shorter lifetime fits.
     async fn add(&self, binding: &Binding, placement: Placement, mut is_bound: bool) -> Result<(), Error> {
         let address = binding.address;
         let Placement { index, length, scope } = placement;
@@ -152,7 +152,8 @@ impl Addresses {
             let sent_at = clock::now();
             let Some(lifetime) = lifetime(until, sent_at) else {
                 // The lifetime cannot be extended any more, but the lease may yet be renewed before it ends.
-                if locked(&self.bound).get(&address).is_some_and(|bound| bound.expires_by <= until) {
+                let expires_in_time = locked(&self.bound).get(&address).is_some_and(|bound| bound.expires_by <= until);
+                if expires_in_time && !until.is_over(sent_at) {
                     return Ok(());
                 }
                 // A delayed request may have extended the lifetime beyond the lease.

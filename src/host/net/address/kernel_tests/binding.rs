@@ -5,6 +5,7 @@ use std::net::{TcpListener, TcpStream};
 use super::*;
 use crate::net::ANCHOR;
 use crate::net::testing::{index, routing};
+use vipcast_base::time::LATE;
 
 const VIP6: &str = "fd00::40";
 
@@ -80,11 +81,11 @@ fn expires_by(addresses: &Addresses, vip: &str) -> Until {
     locked(&addresses.bound)[&parse::<IpAddr>(vip)].expires_by
 }
 
-/// Binds a VIP, and returns a request whose deadline is too close for a new lifetime. The recorded expiry precedes that
+/// Binds a VIP, and returns a request whose deadline is too close for a new lifetime. The recorded expiry meets that
 /// deadline. The real lifetime is long, so that the test does not race the kernel.
 async fn bind_for_last_second(addresses: &Addresses, vip: &str) -> [Binding; 1] {
     unwrapped(addresses.bind(&[binding(vip, in_hours(1))]).await);
-    let until = Until::At(now());
+    let until = Until::At(now() + LATE + Duration::from_millis(999));
     record_expiry(&addresses.bound, parse(vip), until);
     [binding(vip, until)]
 }
@@ -107,10 +108,31 @@ async fn the_expiry_is_known_after_a_bind_or_a_renewal_but_not_after_a_limit() {
 async fn a_late_renewal_or_verification_leaves_an_address_that_expires_in_time() {
     for (form, vip) in [(Form::default(), VIP), (Form::default(), VIP6), (ARP, VIP), (ARP, VIP6)] {
         let addresses = host(form, &["10.0.0.1/24"]).await;
-        let late = bind_for_last_second(&addresses, vip).await;
-        assert_eq!(unwrapped(addresses.renew(&late).await), [false]);
-        assert_eq!(unwrapped(addresses.bind(&late).await), [false]);
+        let (renewal, verification) = loop {
+            let late = bind_for_last_second(&addresses, vip).await;
+            let renewal = addresses.renew(&late).await;
+            let verification = addresses.bind(&late).await;
+            // If the machine has stalled beyond the deadline, this was another case.
+            if !late[0].until.is_over(now()) {
+                break (renewal, verification);
+            }
+        };
+        assert_eq!([renewal, verification].map(unwrapped), [[false], [false]]);
         assert_eq!(hours_left(vip), Some(1), "{vip} as {form:?}");
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs root"]
+async fn a_late_renewal_removes_an_address_whose_lease_is_over_or_whose_expiry_is_unknown() {
+    let addresses = host(Form::default(), &["10.0.0.1/24"]).await;
+    let over = Until::At(now());
+    for (expires_by, until) in [(over, Some(over)), (Until::Forever, None)] {
+        let [late] = bind_for_last_second(&addresses, VIP).await;
+        record_expiry(&addresses.bound, parse(VIP), expires_by);
+        let outcomes = addresses.renew(&[binding(VIP, until.unwrap_or(late.until))]).await.unwrap();
+        assert!(matches!(outcomes[..], [Err(Error::TooLate(_))]), "{outcomes:?}");
+        assert_eq!(shown(VIP), "");
     }
 }
 
