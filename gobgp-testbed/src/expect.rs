@@ -19,8 +19,8 @@ pub(crate) use network::{
 pub(crate) use objects::{MAIN_SLICE, dual_stack, policy_local, register_node, wait_warning};
 pub(crate) use routers::{Peering, start_md5_router, start_multipath_router};
 pub(crate) use routes::{
-    DEFAULT_LOCAL_PREF, Fence, GRACEFUL_SHUTDOWN, PREFIX6, RESTING_MED, external, fence, host_prefix, wait_equal,
-    wait_leader_route, wait_only_route, wait_paths,
+    DEFAULT_LOCAL_PREF, Fence, GRACEFUL_SHUTDOWN, PREFIX6, RESTING_MED, external, fence, host_prefix,
+    wait_current_leader_route, wait_equal, wait_leader_route, wait_only_route, wait_paths,
 };
 pub(crate) use undo::NetworkChange;
 pub(crate) use volume::MountedFile;

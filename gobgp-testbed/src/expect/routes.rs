@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::net::IpAddr;
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
@@ -83,9 +84,22 @@ pub(crate) fn wait_paths(router: &Router, prefix: &str, expected: &[BgpPath]) ->
 /// Waits until an eBGP peer has only the leader's route. Its MED is that in the Lease, which can return to rest meanwhile.
 pub(crate) fn wait_leader_route(cluster: &Cluster, router: &Router, leader: u8) -> Result<()> {
     wait::until(&format!("{} to have only the route of n{leader}", router.kind()), TIMEOUT, || {
-        let expected = external(node_address(leader), Some(fence(cluster)?.med));
-        expect_same_paths(router.kind(), router.paths(PREFIX)?, &[expected])
+        expect_leader_route(cluster, router, leader)
     })
+}
+
+/// Like [`wait_leader_route`], for a Lease that can move during the wait. Returns the leader.
+pub(crate) fn wait_current_leader_route(cluster: &Cluster, router: &Router) -> Result<u8> {
+    wait::until(&format!("{} to have only the leader's route", router.kind()), TIMEOUT, || {
+        let leader = cluster.wait_leader(Duration::ZERO)?;
+        expect_leader_route(cluster, router, leader)?;
+        Ok(leader)
+    })
+}
+
+fn expect_leader_route(cluster: &Cluster, router: &Router, leader: u8) -> Result<()> {
+    let expected = external(node_address(leader), Some(fence(cluster)?.med));
+    expect_same_paths(router.kind(), router.paths(PREFIX)?, &[expected])
 }
 
 /// Waits until the router has the IPv4 VIP from exactly these nodes with equal attributes, as in anycast mode.

@@ -9,17 +9,15 @@ use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
 use crate::cluster::Cluster;
-use crate::expect::{LO, VIP_ADDRESS, wait_leader_route};
+use crate::expect::{LO, VIP_ADDRESS, wait_current_leader_route};
 use crate::host::{Host, capture};
 use crate::http_status::{CONFLICT, CREATED};
 use crate::parts::api::Api;
 use crate::parts::readme::install_pages;
 use crate::parts::router::{RouterConfig, RouterKind};
 use crate::paths;
-use crate::site::PREFIX;
 use crate::support::manifests::{collection, documents, make_account, run};
 use crate::support::markdown::leading_arguments;
-use crate::wait::{self, TIMEOUT};
 
 /// Validates every `vipcast manifest` command of the install pages, and runs the README's static pod for BGP on three nodes.
 pub(super) fn static_pod(cluster: &mut Cluster) -> Result<()> {
@@ -39,9 +37,10 @@ pub(super) fn static_pod(cluster: &mut Cluster) -> Result<()> {
     for kind in [RouterKind::Gobgpd, RouterKind::Bird, RouterKind::Frr] {
         let conf = RouterConfig { asn: RouterKind::Gobgpd.asn(), ..RouterConfig::new(kind) };
         let router = cluster.site.router_on(&host, kind, conf)?;
-        wait::until(&format!("a route at {kind}"), TIMEOUT, || router.best(PREFIX)?.context("there is none"))?;
-        let leader = cluster.wait_leader(TIMEOUT)?;
-        wait_leader_route(cluster, &router, leader)?;
+
+        // A leader hands over if its session returns later than a follower's. That happens when the previous router's
+        // BFD session expires and resets the new BGP session.
+        let leader = wait_current_leader_route(cluster, &router)?;
         cluster.site.node(leader)?.expect_bound(LO, VIP_ADDRESS)?;
         router.stop()?;
     }
