@@ -57,9 +57,19 @@ pub(crate) fn many(cluster: &mut Cluster) -> Result<()> {
     // Check the session now. A slow machine may not send all withdrawals before the lease ends, which resets it.
     expect_one_session(&vipcast.output())?;
 
+    let outcome = expect_release_without_api(cluster, &bird);
+
+    // After so long an outage, the server would be ready before it had reconnected to etcd for every resource.
+    cluster.server(NODE)?.kill();
+    outcome
+}
+
+/// Cuts the node off from etcd, and waits until it has withdrawn and unbound all VIPs.
+fn expect_release_without_api(cluster: &Cluster, bird: &Router) -> Result<()> {
+    let node = cluster.site.node(NODE)?;
     let cut_at = clock::now();
-    cluster.site.lab.cut(&node, Net::Management, Cut::Both)?;
-    wait::until("no routes", BULK_TIMEOUT, || expect_route_count(&bird, 0))?;
+    cluster.site.lab.cut(node, Net::Management, Cut::Both)?;
+    wait::until("no routes", BULK_TIMEOUT, || expect_route_count(bird, 0))?;
     print_timing("API partition to all VIPs withdrawn", clock::since(cut_at));
     wait::until("all to be unbound", TIMEOUT * 2, || {
         let bound_count = node.addresses("lo")?.len();
