@@ -131,6 +131,8 @@ pub(super) struct Topology {
     pub(super) api_model: ApiModel,
     /// With [`ApiModel::PerServer`], whether a write's event arrives before its response. Real servers use both orders.
     pub(super) is_watch_first: bool,
+    /// With [`ApiModel::PerServer`], whether a kubelet requests each server's `/readyz`.
+    pub(super) has_kubelet_probes: bool,
     /// Whether the API is reached over the data link. Otherwise there is a management network.
     pub(super) is_api_in_band: bool,
     /// The round-trip time of an API request without a fault.
@@ -175,6 +177,7 @@ impl Topology {
             spreads_services: matches!(protocol, Protocol::Bgp),
             api_model: ApiModel::Shared,
             is_watch_first: false,
+            has_kubelet_probes: true,
             is_api_in_band: false,
             api_latency: Duration::from_millis(10),
             expiry_delay: Duration::ZERO,

@@ -201,7 +201,7 @@ impl World {
 
     fn boot(&mut self, node: usize, delay: Duration) {
         self.schedule(self.now + delay, Event::Start(node));
-        if self.topology.api_model == ApiModel::PerServer {
+        if self.topology.api_model == ApiModel::PerServer && self.topology.has_kubelet_probes {
             self.schedule(self.now + delay / 2, Event::KubeletProbe(node));
         }
     }

@@ -12,6 +12,7 @@ const FOR_GOOD: Duration = Duration::from_secs(600);
 const ETCD_ELECTION: Duration = Duration::from_millis(1800);
 /// With the timers of k3s and RKE2, that takes 5 to 10 s.
 const K3S_ELECTION: Duration = Duration::from_secs(7);
+const SHORTEST_K3S_ELECTION: Duration = Duration::from_secs(5);
 
 /// Faults that begin together, each with its duration.
 pub(super) type Faults = Vec<(FaultKind, Duration)>;
@@ -46,6 +47,8 @@ pub(super) enum State {
     NoSession,
     /// etcd needs this long to elect a leader.
     SlowElection(Duration),
+    /// The same on k3s. No kubelet probes its API servers, so vipcast's probes seldom get an earlier result.
+    K3sElection(Duration),
     /// Only the owner has a session. That of one follower returns this long after the event.
     SessionReturns(Duration),
     CheckByUrl(HealthCheck),
@@ -53,7 +56,7 @@ pub(super) enum State {
     SecondLink,
 }
 
-pub(super) const STATES: [(&str, State); 14] = [
+pub(super) const STATES: [(&str, State); 15] = [
     ("calm", State::Calm),
     ("etcd-takes-1.5s", State::SlowEtcd(Duration::from_millis(1500))),
     ("etcd-1.5s-watch-1st", State::SlowEtcdWatchFirst(Duration::from_millis(1500))),
@@ -63,6 +66,7 @@ pub(super) const STATES: [(&str, State); 14] = [
     ("only-owner-session", State::OnlyOwnerHasSession),
     ("no-session", State::NoSession),
     ("etcd-elects-in-7s", State::SlowElection(K3S_ELECTION)),
+    ("k3s-elects-in-5s", State::K3sElection(SHORTEST_K3S_ELECTION)),
     ("session-back-in-5s", State::SessionReturns(Duration::from_secs(5))),
     ("url-period-1s", State::CheckByUrl(HealthCheck::UrlWithPeriod(1))),
     ("url-timeout-10s", State::CheckByUrl(HealthCheck::UrlWithTimeout(10))),
@@ -77,7 +81,7 @@ impl State {
             (_, Event::LinkDrops(_) | Event::LanFails(_)) => self == Self::SecondLink,
             (Self::SecondLink, _) => matches!(event, Event::None | Event::PowerLoss | Event::NeighborFails),
             (_, Event::NeighborFails) => false,
-            (Self::SlowElection(_) | Self::RecentlySlowEtcd, _) => {
+            (Self::SlowElection(_) | Self::K3sElection(_) | Self::RecentlySlowEtcd, _) => {
                 matches!(event, Event::PowerLossOfEtcdLeader { .. } | Event::EtcdLeaderFailsElsewhere { .. })
             }
             (Self::SlowEtcdWatchFirst(_), _) => matches!(event, Event::ServerStops { .. }),
@@ -106,7 +110,9 @@ impl State {
     pub(super) fn faults(self, owner: usize, lead_time: Duration) -> Faults {
         let without_session = |node| (FaultKind::SessionLoss(node), FOR_GOOD);
         match self {
-            Self::Calm | Self::SlowElection(_) | Self::CheckByUrl(_) | Self::SecondLink => Vec::new(),
+            Self::Calm | Self::SlowElection(_) | Self::K3sElection(_) | Self::CheckByUrl(_) | Self::SecondLink => {
+                Vec::new()
+            }
             Self::SessionReturns(delay) => {
                 let follower = next_node(owner);
                 vec![(FaultKind::SessionLoss(follower), lead_time + delay), without_session(next_node(follower))]
@@ -229,10 +235,10 @@ pub(super) struct Case {
 impl Case {
     pub(super) fn event_faults(&self, owner: usize) -> Faults {
         let event = match (self.state, self.event) {
-            (State::SlowElection(election), Event::PowerLossOfEtcdLeader { .. }) => {
+            (State::SlowElection(election) | State::K3sElection(election), Event::PowerLossOfEtcdLeader { .. }) => {
                 Event::PowerLossOfEtcdLeader { election }
             }
-            (State::SlowElection(election), Event::EtcdLeaderFailsElsewhere { .. }) => {
+            (State::SlowElection(election) | State::K3sElection(election), Event::EtcdLeaderFailsElsewhere { .. }) => {
                 Event::EtcdLeaderFailsElsewhere { election }
             }
             (_, event) => event,
@@ -269,6 +275,7 @@ impl Case {
             has_second_link: self.state == State::SecondLink,
             api_model: ApiModel::PerServer,
             is_watch_first: matches!(self.state, State::SlowEtcdWatchFirst(_)),
+            has_kubelet_probes: !matches!(self.state, State::K3sElection(_)),
             timers: self.timers,
             health_check: if let State::CheckByUrl(check) = self.state { check } else { HealthCheck::Default },
             has_fast_heartbeats: true,
