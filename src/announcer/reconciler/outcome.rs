@@ -2,6 +2,7 @@
 //!
 //! The result for each VIP is `Ok(true)` if the job added, removed or found the address, and `Ok(false)` otherwise.
 
+use super::pending::Step;
 use super::{ANCHOR, RETRY_INTERVAL, Reconciler};
 use crate::operation::{FinishedJob, JobError, Operation};
 use vipcast_base::observed::{BindCause, BindFailure};
@@ -21,7 +22,7 @@ impl Reconciler {
             self.lifetimes.record(ANCHOR, until, now);
         }
 
-        for (vip, outcome) in vips.into_iter().zip(outcomes) {
+        for (&vip, outcome) in vips.iter().zip(outcomes) {
             if vip == ANCHOR {
                 self.record_anchor(&outcome);
                 continue;
@@ -60,6 +61,31 @@ impl Reconciler {
                 }
             }
             self.record_outcome(now, operation, vip, outcome);
+            self.dirty.insert(vip);
+        }
+
+        if operation == Operation::Unbind {
+            self.record_blocked_routes(now, &vips);
+        }
+    }
+
+    /// Passes on the failure of an overdue member that is among the VIPs of an unbind. No route can be added while it
+    /// stays, so no job would report the routes that are gone or new.
+    fn record_blocked_routes(&mut self, now: Instant, vips: &[Vip]) {
+        let mut blockers = vips.iter().filter(|vip| self.overdue.contains(vip) && self.sharing.contains(vip));
+        let Some(failure) = blockers.find_map(|vip| self.state.failures.get(vip)).cloned() else { return };
+
+        let is_served = |vip: &Vip| self.state.bound.contains(vip) && self.to_be_bound(vip).is_some();
+        let absent_members = self.absent.iter().copied().filter(|vip| self.sharing.contains(vip));
+        let lost_vips: Vec<Vip> = absent_members.filter(is_served).collect();
+        for vip in lost_vips {
+            self.record_outcome(now, Operation::Renew, vip, Err(JobError::Unknown(failure.clone())));
+            self.dirty.insert(vip);
+        }
+
+        // The kernel has had no request for these, so their state is as it was.
+        for vip in self.pending.ready(Step::Share, false) {
+            self.state.failures.insert(vip, failure.clone());
             self.dirty.insert(vip);
         }
     }

@@ -94,7 +94,7 @@ pub(super) fn on_all_nodes(cluster: &mut Cluster) -> Result<()> {
     Ok(())
 }
 
-/// n1 owns one Service, and later n2 enough to share a lifetime. Each starts before its successor.
+/// n1 owns one Service, and later n2 and n3 enough to share a lifetime. Each starts before its successor.
 pub(super) fn services(cluster: &mut Cluster) -> Result<()> {
     let api = cluster.api(1)?;
     let neighbor = neighbor_host(&mut cluster.site)?;
@@ -123,13 +123,27 @@ pub(super) fn services(cluster: &mut Cluster) -> Result<()> {
         arp::service(&api, number)?;
     }
     wait_local_routes(cluster, 2, SHARING_COUNT)?;
-    start_lan_node(cluster, 3)?.wait_log(&event("placement_active"), TIMEOUT)?;
+    let n3 = start_lan_node(cluster, 3)?;
+    n3.wait_log(&event("placement_active"), TIMEOUT)?;
     let from = clock::now();
     let limit = FileLimit::exhaust(&n2)?;
     expect_takeover(&probe, 2, from, "Services that share a lifetime")?;
     wait_local_routes(cluster, 3, SHARING_COUNT)?;
     drop(limit);
-    wait_local_routes(cluster, 2, 0)
+    wait_local_routes(cluster, 2, 0)?;
+
+    n2.terminate(TIMEOUT)?;
+    fail_after_one_address(cluster, &n3, &probe)
+}
+
+/// One of n3's addresses fails first and moves to n1. That n3 cannot remove it must not keep the others there.
+fn fail_after_one_address(cluster: &mut Cluster, n3: &Process, probe: &Probe) -> Result<()> {
+    start_lan_node(cluster, 1)?.wait_log(&event("placement_active"), TIMEOUT)?;
+    let from = clock::now();
+    let _limit = FileLimit::exhaust(n3)?;
+    cluster.site.node(3)?.ip(&format!("route del local {} table local", arp::address(1)))?;
+    expect_takeover(probe, 3, from, "Services of which one has moved first")?;
+    wait_local_routes(cluster, 1, SHARING_COUNT)
 }
 
 /// Leaves the process without descriptors until it has logged a failed renewal.

@@ -154,6 +154,45 @@ fn a_route_that_cannot_be_unbound_is_retried_because_its_anchor_may_be_renewed()
     assert_eq!((node.counts(), node.shared.len()), ([0, 0, 0], 0));
 }
 
+/// The first address of a shared lifetime has moved to another node. It cannot be unbound, and its deadline has passed.
+fn owner_with_overdue_route(failure: &BindFailure) -> Node {
+    let mut node = owner(true, SHARED);
+    node.facts.services.insert(vip(0), Arc::from([service(0, lease("elsewhere"))]));
+    for _ in 0..6 {
+        node.fail_jobs(failure);
+    }
+    assert_eq!(node.reconciler.overdue, [vip(0)].into());
+    node
+}
+
+#[test]
+fn routes_fail_once_they_have_expired_behind_one_that_cannot_be_unbound() {
+    for failure in [no_descriptors(), timeout()] {
+        let mut node = owner_with_overdue_route(&failure);
+        assert_eq!(node.counts()[..2], [SHARED, SHARED - 1]);
+
+        node.expire(SHARED);
+        node.fail_jobs(&failure);
+        assert_eq!(node.counts(), [1, 0, SHARED]);
+
+        node.pass_second();
+        node.settle();
+        assert_eq!(node.counts(), [SHARED - 1, SHARED - 1, 0]);
+    }
+}
+
+#[test]
+fn a_new_address_fails_behind_a_route_that_cannot_be_unbound() {
+    let mut node = owner_with_overdue_route(&no_descriptors());
+    node.facts.services.insert(vip(SHARED), Arc::from([service(SHARED, placed())]));
+    node.fail_jobs(&no_descriptors());
+    assert_eq!(node.reconciler.state.failures.get(&vip(SHARED)), Some(&no_descriptors()));
+
+    node.pass_second();
+    node.settle();
+    assert_eq!(node.counts(), [SHARED, SHARED, 0]);
+}
+
 #[test]
 fn an_address_whose_binds_have_failed_is_released_only_if_the_kernel_would_expire_it() {
     for (expires, failure, bound) in [(true, no_descriptors(), 0), (true, timeout(), 1), (false, no_descriptors(), 1)] {
