@@ -8,7 +8,7 @@
 
 use std::time::Duration;
 
-use super::table::{Server, Tier};
+use super::table::{MAX_SILENCE, Server, Tier};
 use super::{Caller, Class, Table};
 use vipcast_base::call::Fault;
 use vipcast_base::time::Instant;
@@ -172,7 +172,7 @@ impl Call {
         {
             return self.start_copy(now, table, &server, Connection::New);
         }
-        self.rescue(now, table, caller).unwrap_or(Step::Wait(next_at.min(now + SUSPICION_INTERVAL)))
+        self.rescue(now, table, caller, oldest.late_at).unwrap_or(Step::Wait(next_at.min(now + SUSPICION_INTERVAL)))
     }
 
     /// Records the result or rejection that ends the call.
@@ -283,13 +283,15 @@ impl Call {
         Step::Send(self.add_attempt(now, target), connection)
     }
 
-    /// Finds another server for a late request.
-    fn rescue(&mut self, now: Instant, table: &Table, caller: &Caller) -> Option<Step> {
+    /// Finds another server for a request that has been late since `late_at`.
+    fn rescue(&mut self, now: Instant, table: &Table, caller: &Caller, late_at: Instant) -> Option<Step> {
         let mut target = self.best_untried(now, table, caller, Server::is_confirmed);
         if self.may_start_copy() {
             // A server can fail `/readyz` and still serve Leases.
             let is_last_chance = now >= self.started_at + self.timeout / 2;
-            if target.is_none() && is_last_chance {
+            // All of them fail it during a long election of etcd, whose end the read must not miss.
+            let is_read_due = self.may_read(table) && now >= late_at + MAX_SILENCE;
+            if target.is_none() && (is_last_chance || is_read_due) {
                 target = self.best_untried(now, table, caller, |server| server.tier() == Tier::Impaired);
             }
             return Some(self.start_copy(now, table, target?, Connection::Open));

@@ -20,7 +20,7 @@ pub const PROBE_TIMEOUT: Duration = Duration::from_secs(8);
 /// How often the driver calls [`Table::check_silence`] during a probe.
 pub const SILENCE_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// How long a server may stay silent while another one answers. An API with 2 s of latency is still usable.
-const MAX_SILENCE: Duration = Duration::from_millis(2500);
+pub(super) const MAX_SILENCE: Duration = Duration::from_millis(2500);
 /// How long the answer to a probe spares a server the next one.
 const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 /// The same for a server that is down or starting, whose return may end an outage.

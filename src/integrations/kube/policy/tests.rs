@@ -358,6 +358,23 @@ fn the_copy_of_a_write_waits_for_a_read_although_readyz_passes() {
     assert!(f.call.is_duplicated());
 }
 
+#[test]
+fn the_read_of_a_write_waits_only_briefly_for_a_server_that_passes_readyz() {
+    // A probe that has taken so long to pass replaces the read.
+    let cases = [(None, read("b")), (Some(Readiness::Unready), read("b")), (Some(Readiness::Ready), send("c"))];
+    for (c, expected) in cases {
+        let mut f = Fixture::renewal();
+        f.next_write(0);
+        f.poll(1000);
+        f.table.record_probe(at(3000), "b", Readiness::Unready);
+        assert_eq!(f.poll(3499), Step::Wait(at(3999)));
+        if let Some(readiness) = c {
+            f.table.record_probe(at(3500), "c", readiness);
+        }
+        assert_eq!(f.poll(3500), expected);
+    }
+}
+
 /// All servers have passed a probe, because a request was late at 1000.
 fn recently_probed() -> Fixture {
     let mut f = Fixture::renewal();
