@@ -1,5 +1,7 @@
 //! Logs the results of kernel jobs without flooding the log.
 
+use std::collections::BTreeSet;
+
 use super::operation::{FinishedJob, Operation};
 use vipcast_base::keyed::Map;
 use vipcast_base::observed::BindFailure;
@@ -9,15 +11,22 @@ use vipcast_host::net::ANCHOR;
 /// The number of VIPs that get a line of their own. The others are counted.
 const MAX_LINES: usize = 50;
 
-/// Logs new failures.
-pub(super) fn log_failures(operation: Operation, before: &Map<Vip, BindFailure>, failures: &Map<Vip, BindFailure>) {
+/// Logs the failures that are new after a job for `vips`. Any other VIP has one because the job has blocked its bind.
+pub(super) fn log_failures(
+    operation: Operation,
+    vips: &BTreeSet<Vip>,
+    before: &Map<Vip, BindFailure>,
+    failures: &Map<Vip, BindFailure>,
+) {
     let mut new_failures = Vec::new();
     for change in failures.changes_since(before) {
         if let Some(failure) = change.new {
             new_failures.push((change.key, failure));
         }
     }
+    let operation_of = |vip| if vips.contains(vip) { operation } else { Operation::Bind };
     for (vip, failure) in new_failures.iter().take(MAX_LINES) {
+        let operation = operation_of(*vip);
         tracing::error!(
             %vip,
             reason = failure.to_string(),
@@ -25,7 +34,8 @@ pub(super) fn log_failures(operation: Operation, before: &Map<Vip, BindFailure>,
             "failed to {operation} the address; retrying"
         );
     }
-    if new_failures.len() > MAX_LINES {
+    if let Some((vip, _)) = new_failures.get(MAX_LINES) {
+        let operation = operation_of(*vip);
         tracing::error!(
             count = new_failures.len() - MAX_LINES,
             event = "address_change_failed",
@@ -102,9 +112,10 @@ mod tests {
     fn a_failure_is_logged_once_and_a_flood_is_counted() {
         let log = CapturedLog::start();
         let failures = |count| (0..count).map(|last| (vip(last), BindFailure::local("bind"))).collect();
-        log_failures(Operation::Bind, &failures(1), &failures(2));
+        log_failures(Operation::Unbind, &[vip(0)].into(), &failures(1), &failures(2));
         assert_eq!(log.values("address_change_failed", "vip"), ["192.0.2.1/32"]);
-        log_failures(Operation::Bind, &failures(2), &failures(200));
+        assert_eq!(log.values("address_change_failed", "message"), ["failed to bind the address; retrying"]);
+        log_failures(Operation::Bind, &(0..200).map(vip).collect(), &failures(2), &failures(200));
         assert_eq!(log.values("address_change_failed", "level"), ["ERROR"; 1 + MAX_LINES + 1]);
     }
 }

@@ -130,12 +130,12 @@ pub struct Reconciler {
     last_operation: Option<Operation>,
     /// Whether a renewal of the anchor runs beside `job`.
     is_renewing_anchor: bool,
-    /// The earliest time to retry a failed operation.
-    retry_at: Instant,
+    /// For each step that has failed, the earliest time to retry it and the more urgent ones.
+    retry_at: BTreeMap<Step, Instant>,
     /// The IPv4 routes take turns in periodic verifications.
     route_turns: RoundRobin,
     /// The VIPs with an address conflict take turns in being probed again.
-    conflict_turns: RoundRobin,
+    conflict_turns: BTreeMap<Step, RoundRobin>,
 }
 
 impl Reconciler {
@@ -169,9 +169,9 @@ impl Reconciler {
             job: None,
             last_operation: None,
             is_renewing_anchor: false,
-            retry_at: now,
+            retry_at: BTreeMap::new(),
             route_turns: RoundRobin::default(),
-            conflict_turns: RoundRobin::default(),
+            conflict_turns: BTreeMap::new(),
         }
     }
 
@@ -399,7 +399,7 @@ impl Reconciler {
         let mut timers = Vec::new();
         if self.job.is_none() {
             timers.extend(self.verification.times());
-            timers.push(self.retry_at);
+            timers.extend(self.retry_at.values());
             timers.extend(self.expiry.next_refresh());
             timers.retain(|timer| now < *timer);
         }

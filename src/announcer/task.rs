@@ -153,8 +153,9 @@ impl<B: Binder, M: Backend, R: Stream<Item = Option<IpAddr>> + Unpin> Announcer<
     fn finish(&mut self, job: FinishedJob) {
         log_changes(&job);
         let operation = job.operation;
+        let vips = job.vips.iter().copied().collect();
         let failures = self.reconciler.state().failures.clone();
         self.reconciler.finish(now(), job, |vip| self.binder.is_shared(vip.address()));
-        log_failures(operation, &failures, &self.reconciler.state().failures);
+        log_failures(operation, &vips, &failures, &self.reconciler.state().failures);
     }
 }

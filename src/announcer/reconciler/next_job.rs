@@ -126,11 +126,10 @@ impl Reconciler {
 
     /// In order of urgency: renew the shared lifetime, unbind, renew, refresh, bind, verify, probe, retain, and check.
     fn most_urgent_job(&mut self, now: Instant, renewals: Vec<Vip>, max_probes: usize) -> Option<NextJob> {
-        let may_retry = now >= self.retry_at;
-
         let is_anchor_due = renewals.first() == Some(&ANCHOR);
         // Every VIP with the shared lifetime depends on the anchor, so its renewal precedes even an unbind.
         if !is_anchor_due {
+            let may_retry = self.may_retry(now, Step::Unbind);
             let evictions = self.pending.ready(Step::Evict, may_retry);
             let unbinds = self.pending.ready(Step::Unbind, may_retry);
             let batch = evictions.chain(unbinds).take(BATCH_SIZE).collect();
@@ -163,16 +162,22 @@ impl Reconciler {
             return Some(job);
         }
 
+        let may_retry = self.may_retry(now, Step::Retain);
         let retained_vips = self.pending.ready(Step::Retain, may_retry).take(BATCH_SIZE).collect();
         if let Some(job) = NextJob::new(Operation::Retain, retained_vips) {
             return Some(job);
         }
 
         // A failed check does not mark its VIP as failed, so all checks wait for the retry time.
-        if !may_retry {
+        if !self.may_retry(now, Step::Check) {
             return None;
         }
-        NextJob::new(Operation::Check, self.pending.ready(Step::Check, may_retry).collect())
+        NextJob::new(Operation::Check, self.pending.ready(Step::Check, true).collect())
+    }
+
+    /// A failure does not delay the less urgent steps, or one that keeps failing would never leave them a turn.
+    fn may_retry(&self, now: Instant, step: Step) -> bool {
+        self.retry_at.range(step..).all(|(_, at)| now >= *at)
     }
 
     /// Binds precede a verification. With a shared lifetime they do so only briefly, because verification restores
@@ -247,7 +252,7 @@ impl Reconciler {
 
     /// The VIPs that wait for this step, except those that failed a moment ago or are about to expire.
     fn bindable_vips(&self, now: Instant, step: Step) -> impl Iterator<Item = Vip> {
-        self.pending.ready(step, now >= self.retry_at).filter(move |vip| self.has_time_for(now, step, vip))
+        self.pending.ready(step, self.may_retry(now, step)).filter(move |vip| self.has_time_for(now, step, vip))
     }
 
     /// Selects the VIPs of the next bind job. To limit the packet rate, only some may need a probe, and VIPs with a
@@ -277,7 +282,7 @@ impl Reconciler {
 
     /// Takes the next turn among the VIPs with an address conflict, and returns the one to probe again.
     fn next_conflict(&mut self, now: Instant, step: Step) -> Option<Vip> {
-        if now < self.retry_at {
+        if !self.may_retry(now, step) {
             return None;
         }
         let conflicting_vips: BTreeSet<Vip> = self
@@ -285,7 +290,8 @@ impl Reconciler {
             .failed(step)
             .filter(|vip| self.has_conflict(vip) && self.has_time_for(now, step, vip))
             .collect();
-        self.conflict_turns.take(1, |range| conflicting_vips.range(range).copied()).pop()
+        let turns = self.conflict_turns.entry(step).or_default();
+        turns.take(1, |range| conflicting_vips.range(range).copied()).pop()
     }
 
     /// Whether the last bind found another user of the address.

@@ -79,12 +79,14 @@ impl Reconciler {
         let absent_members = self.absent.iter().copied().filter(|vip| self.sharing.contains(vip));
         let lost_vips: Vec<Vip> = absent_members.filter(is_served).collect();
         for vip in lost_vips {
-            self.record_outcome(now, Operation::Renew, vip, Err(JobError::Unknown(failure.clone())));
+            let failure = self.record_failure(now, Operation::Renew, vip, JobError::Unknown(failure.clone()));
+            self.state.failures.insert(vip, failure);
             self.dirty.insert(vip);
         }
 
         // The kernel has had no request for these, so their state is as it was.
-        for vip in self.pending.ready(Step::Share, false) {
+        let new_vips = self.pending.ready(Step::Share, false).filter(|vip| !self.state.bound.contains(vip));
+        for vip in new_vips {
             self.state.failures.insert(vip, failure.clone());
             self.dirty.insert(vip);
         }
@@ -139,14 +141,27 @@ impl Reconciler {
                 if !self.is_claimed(vip) {
                     self.unclaimed_unchecked.insert(vip);
                 }
-                self.retry_at = now + RETRY_INTERVAL;
+                self.delay_retry(now, operation);
             }
             Err(error) => {
                 failure = Some(self.record_failure(now, operation, vip, error));
-                self.retry_at = now + RETRY_INTERVAL;
+                self.delay_retry(now, operation);
             }
         }
         self.state.failures.put(vip, failure);
+    }
+
+    /// Lets the VIPs for which this operation has failed wait before their next attempt.
+    fn delay_retry(&mut self, now: Instant, operation: Operation) {
+        let step = match operation {
+            Operation::Bind | Operation::Renew | Operation::Refresh => Step::Bind,
+            Operation::Share(_) => Step::Share,
+            Operation::Probe => Step::Probe,
+            Operation::Retain => Step::Retain,
+            Operation::Unbind => Step::Unbind,
+            Operation::Check => Step::Check,
+        };
+        self.retry_at.insert(step, now + RETRY_INTERVAL);
     }
 
     fn record_success(&mut self, operation: Operation, vip: Vip, is_changed: bool) {
@@ -202,7 +217,8 @@ impl Reconciler {
             return None;
         }
         self.taken_over.remove(&vip);
-        self.retry_at = now + RETRY_INTERVAL;
+        // That delays a bind too.
+        self.delay_retry(now, Operation::Probe);
         let text = format!("keep {vip}: another host has announced the address, or the link has failed");
         Some(BindFailure::everywhere(text))
     }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use vipcast_base::vip::Vip;
 
-/// What the kernel has to do for a VIP.
+/// What the kernel has to do for a VIP, in order of urgency.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Step {
     /// Unbind it, because it would end the shared lifetime.

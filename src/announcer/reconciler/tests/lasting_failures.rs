@@ -193,6 +193,69 @@ fn a_new_address_fails_behind_a_route_that_cannot_be_unbound() {
     assert_eq!(node.counts(), [SHARED, SHARED, 0]);
 }
 
+impl Node {
+    /// Runs the jobs of the next second, in which only those of one operation fail. Returns how many have.
+    fn fail_only(&mut self, failing: Operation, error: &JobError) -> usize {
+        self.pass_second();
+        let mut failed_jobs = 0;
+        loop {
+            self.reconcile();
+            self.start_job();
+            let Some(job) = &self.job else { return failed_jobs };
+            failed_jobs += usize::from(job.operation == failing);
+            self.finish_job(|operation| if operation == failing { Err(error.clone()) } else { Ok(false) });
+        }
+    }
+}
+
+#[test]
+fn a_conflict_of_the_control_plane_does_not_keep_failed_routes_from_their_retry() {
+    let conflict = JobError::Refused(BindFailure::everywhere("bind"));
+    for mut node in [owner(true, SHARED), owner_with_overdue_route(&no_descriptors())] {
+        let routes = node.counts()[1];
+        node.expire(SHARED);
+        node.fail_jobs(&no_descriptors());
+        node.facts.control_plane = vec![Claim::new(vip(SHARED), lease("a"))].into();
+        node.facts.grants.insert(lease("a"), advertise(Until::At(node.now + Duration::from_secs(60)), Tenure::First));
+
+        assert_eq!(node.fail_only(Operation::Bind, &conflict), 1);
+        assert_eq!(node.counts(), [routes, routes, 1]);
+    }
+}
+
+#[test]
+fn an_address_that_cannot_be_unbound_does_not_keep_a_failed_bind_from_its_retry() {
+    let mut node = owner(true, SEPARATE);
+    node.facts.services.insert(vip(1), Arc::from([service(1, placed())]));
+    node.fail_jobs(&no_descriptors());
+    node.facts.services.remove(&vip(0));
+
+    assert_eq!(node.fail_only(Operation::Unbind, &JobError::Refused(BindFailure::local("unbind"))), 1);
+    assert_eq!(node.counts(), [2, 1, 1]);
+}
+
+#[test]
+fn an_unbind_and_a_bind_that_keep_timing_out_leave_other_jobs_a_turn() {
+    let mut node = owner(false, SEPARATE);
+    node.facts.services = [(vip(1), Arc::from([service(1, placed())]))].into();
+    node.fail_jobs(&timeout());
+
+    // Each job outlasts the retry interval.
+    let mut operations = Vec::new();
+    node.pass_second();
+    node.reconcile();
+    node.start_job();
+    while let Some(job) = &node.job {
+        operations.push(job.operation);
+        assert!(operations.len() <= 2, "{operations:?}");
+        node.pass_second();
+        node.finish_job(|_| Err(JobError::Refused(timeout())));
+        node.reconcile();
+        node.start_job();
+    }
+    assert_eq!(operations, [Operation::Unbind, Operation::Bind]);
+}
+
 #[test]
 fn an_address_whose_binds_have_failed_is_released_only_if_the_kernel_would_expire_it() {
     for (expires, failure, bound) in [(true, no_descriptors(), 0), (true, timeout(), 1), (false, no_descriptors(), 1)] {
