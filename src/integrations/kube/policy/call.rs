@@ -8,7 +8,7 @@
 
 use std::time::Duration;
 
-use super::table::{MAX_SILENCE, Server, Tier};
+use super::table::{Server, Tier};
 use super::{Caller, Class, Table};
 use vipcast_base::call::Fault;
 use vipcast_base::time::Instant;
@@ -21,6 +21,8 @@ const STALL_READ_DIVISOR: u32 = 30;
 const LATENCY_FACTOR: u32 = 2;
 /// A lease request that takes this fraction of its timeout limits the background requests.
 const STRAIN_DIVISOR: u32 = 3;
+/// The longest that `/readyz` takes to pass. Each of its two checks of etcd fails after 2 s.
+const MAX_READYZ_TIME: Duration = Duration::from_secs(4);
 /// How often a late call renews its suspicion. The table limits the rate of probes.
 const SUSPICION_INTERVAL: Duration = Duration::from_millis(500);
 /// How often a lease request may take a new connection to the only server, and how often a list may.
@@ -172,7 +174,13 @@ impl Call {
         {
             return self.start_copy(now, table, &server, Connection::New);
         }
-        self.rescue(now, table, caller, oldest.late_at).unwrap_or(Step::Wait(next_at.min(now + SUSPICION_INTERVAL)))
+        // The first probes have started when the request became late.
+        let probes_end_at = oldest.late_at + MAX_READYZ_TIME;
+        let mut poll_at = next_at.min(now + SUSPICION_INTERVAL);
+        if now < probes_end_at && self.may_read(table) {
+            poll_at = poll_at.min(probes_end_at);
+        }
+        self.rescue(now, table, caller, probes_end_at).unwrap_or(Step::Wait(poll_at))
     }
 
     /// Records the result or rejection that ends the call.
@@ -283,16 +291,18 @@ impl Call {
         Step::Send(self.add_attempt(now, target), connection)
     }
 
-    /// Finds another server for a request that has been late since `late_at`.
-    fn rescue(&mut self, now: Instant, table: &Table, caller: &Caller, late_at: Instant) -> Option<Step> {
+    /// Finds another server for a late request. A probe that has not passed by `probes_end_at` is not waited for.
+    fn rescue(&mut self, now: Instant, table: &Table, caller: &Caller, probes_end_at: Instant) -> Option<Step> {
         let mut target = self.best_untried(now, table, caller, Server::is_confirmed);
         if self.may_start_copy() {
             // A server can fail `/readyz` and still serve Leases.
             let is_last_chance = now >= self.started_at + self.timeout / 2;
-            // All of them fail it during a long election of etcd, whose end the read must not miss.
-            let is_read_due = self.may_read(table) && now >= late_at + MAX_SILENCE;
-            if target.is_none() && (is_last_chance || is_read_due) {
+            if target.is_none() && is_last_chance {
                 target = self.best_untried(now, table, caller, |server| server.tier() == Tier::Impaired);
+            }
+            // All servers fail it during a long election of etcd, whose end the read must not miss.
+            if target.is_none() && self.may_read(table) && now >= probes_end_at {
+                target = self.only_unready_server(now, table, caller);
             }
             return Some(self.start_copy(now, table, target?, Connection::Open));
         }
@@ -309,6 +319,13 @@ impl Call {
         }
         self.in_flight.clear();
         Some(Step::Move(self.add_attempt(now, target)))
+    }
+
+    /// The untried server that fails `/readyz`, unless there is a choice that a later probe may decide.
+    fn only_unready_server<'a>(&self, now: Instant, table: &'a Table, caller: &Caller) -> Option<&'a Server> {
+        let server = self.best_untried(now, table, caller, Server::is_unready)?;
+        let is_alternative = |other: &Server| other.name != server.name && other.tier() == Tier::Impaired;
+        self.best_untried(now, table, caller, is_alternative).is_none().then_some(server)
     }
 
     fn may_read(&self, table: &Table) -> bool {

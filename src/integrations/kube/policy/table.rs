@@ -20,7 +20,7 @@ pub const PROBE_TIMEOUT: Duration = Duration::from_secs(8);
 /// How often the driver calls [`Table::check_silence`] during a probe.
 pub const SILENCE_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// How long a server may stay silent while another one answers. An API with 2 s of latency is still usable.
-pub(super) const MAX_SILENCE: Duration = Duration::from_millis(2500);
+const MAX_SILENCE: Duration = Duration::from_millis(2500);
 /// How long the answer to a probe spares a server the next one.
 const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 /// The same for a server that is down or starting, whose return may end an outage.
@@ -138,6 +138,10 @@ impl Server {
     /// Whether it is ready, and no probe puts that in doubt. Two names can lead to the same dead server.
     pub(super) fn is_confirmed(&self) -> bool {
         self.readiness == Readiness::Ready && matches!(self.probe, Probe::Idle { .. })
+    }
+
+    pub(super) fn is_unready(&self) -> bool {
+        self.readiness == Readiness::Unready
     }
 
     /// Its usual latency. One slow answer does not raise it, because that would delay the next failover.

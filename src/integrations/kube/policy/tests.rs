@@ -358,21 +358,39 @@ fn the_copy_of_a_write_waits_for_a_read_although_readyz_passes() {
     assert!(f.call.is_duplicated());
 }
 
+/// A write that is late at 1500. Half of its timeout has passed at 6750.
+fn long_write() -> Fixture {
+    let mut f = Fixture::renewal();
+    f.call = Call::new(at(0), &f.table, &f.caller, Operation::Object, TIMEOUT * 3 / 2).for_write();
+    f.poll(0);
+    f.poll(1500);
+    f
+}
+
 #[test]
-fn the_read_of_a_write_waits_only_briefly_for_a_server_that_passes_readyz() {
-    // A probe that has taken so long to pass replaces the read.
-    let cases = [(None, read("b")), (Some(Readiness::Unready), read("b")), (Some(Readiness::Ready), send("c"))];
-    for (c, expected) in cases {
-        let mut f = Fixture::renewal();
-        f.next_write(0);
-        f.poll(1000);
-        f.table.record_probe(at(3000), "b", Readiness::Unready);
-        assert_eq!(f.poll(3499), Step::Wait(at(3999)));
+fn a_server_that_fails_readyz_gets_the_read_once_no_other_can_pass() {
+    for (c, expected) in [
+        (None, read("b")),
+        (Some(Readiness::Unreachable), read("b")),
+        (Some(Readiness::Unready), Step::Wait(at(6000))),
+        // A probe that has taken so long to pass replaces the read.
+        (Some(Readiness::Ready), send("c")),
+    ] {
+        let mut f = long_write();
+        f.table.record_probe(at(3500), "b", Readiness::Unready);
+        assert_eq!(f.poll(5400), Step::Wait(at(5500)));
         if let Some(readiness) = c {
-            f.table.record_probe(at(3500), "c", readiness);
+            f.table.record_probe(at(5450), "c", readiness);
         }
-        assert_eq!(f.poll(3500), expected);
+        assert_eq!(f.poll(5500), expected);
     }
+}
+
+#[test]
+fn a_server_that_is_starting_gets_the_read_only_as_a_last_resort() {
+    let mut f = long_write();
+    f.table.record_probe(at(1510), "b", Readiness::Starting);
+    assert_eq!([f.poll(5500), f.poll(6750)], [Step::Wait(at(6000)), read("b")]);
 }
 
 /// All servers have passed a probe, because a request was late at 1000.
