@@ -26,6 +26,7 @@ struct Tally {
     requests: usize,
     failed_renewals: usize,
     slowest_renewal: Duration,
+    allocations: usize,
     background_writes: usize,
 }
 
@@ -43,6 +44,16 @@ impl Cluster {
         let mut random = Xoshiro256PlusPlus::seed_from_u64(seed);
         let nodes = (0..nodes).map(|index| Node::new(now, index % SERVERS, &mut random)).collect();
         Self { now, random, servers: (0..SERVERS).map(|_| Server::new(service_time)).collect(), nodes }
+    }
+
+    /// Three nodes, each of which starts eight writers that never pause.
+    fn with_backlog(seed: u64, service_millis: u64) -> Self {
+        let mut cluster = Self::new(seed, 3, Duration::from_millis(service_millis));
+        cluster.run(5);
+        for node in &mut cluster.nodes {
+            node.add_busy_writers(cluster.now, 8, &mut cluster.random);
+        }
+        cluster
     }
 
     fn run(&mut self, seconds: u64) -> Tally {
@@ -111,15 +122,23 @@ fn steady_or_changing_latency_adds_little_load_and_fails_no_renewal() {
 fn a_backlog_of_writes_makes_progress_and_fails_no_renewal() {
     for seed in SEEDS {
         for service_millis in [20, 100, 300] {
-            let mut cluster = Cluster::new(seed, 3, Duration::from_millis(service_millis));
-            cluster.run(5);
-            for node in &mut cluster.nodes {
-                node.add_busy_writers(cluster.now, 8, &mut cluster.random);
-            }
-            let tally = cluster.run(60);
+            let tally = Cluster::with_backlog(seed, service_millis).run(60);
             let capacity = SERVERS * usize::try_from(60_000 / service_millis).unwrap();
             assert_eq!(tally.failed_renewals, 0, "seed {seed}, {service_millis} ms: {tally:?}");
             assert!(tally.background_writes > capacity / 2, "seed {seed}, {service_millis} ms: {tally:?}");
+        }
+    }
+}
+
+#[test]
+fn allocation_beside_a_backlog_of_writes_makes_progress_and_fails_no_renewal() {
+    for seed in SEEDS {
+        for service_millis in [20, 100, 300] {
+            let mut cluster = Cluster::with_backlog(seed, service_millis);
+            cluster.nodes[0].add_busy_allocator(cluster.now, &mut cluster.random);
+            let tally = cluster.run(60);
+            assert_eq!(tally.failed_renewals, 0, "seed {seed}, {service_millis} ms: {tally:?}");
+            assert!(tally.allocations > 30, "seed {seed}, {service_millis} ms: {tally:?}");
         }
     }
 }

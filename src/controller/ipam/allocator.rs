@@ -33,6 +33,7 @@ use vipcast_base::vip::{Facts, Grant, Nodes, ObjectName, Tenure};
 use vipcast_integrations::kube::Route;
 use vipcast_integrations::kube::events::Notice;
 use vipcast_integrations::kube::follow::list_all;
+use vipcast_integrations::kube::policy::Class;
 use vipcast_ownership_core::election::record::RESUMED;
 use vipcast_runtime::clock::{Timer, now, sleep_until};
 use vipcast_runtime::publish;
@@ -87,7 +88,7 @@ impl Allocator {
         let mut timer = Timer::new()?;
         let nodes = Nodes::Holder(self.lease.clone());
         let mut state = AllocatorState {
-            route: self.writer.api.background_route("addresses for Services").with_strict_timeout(),
+            route: self.writer.api.route_in_class("addresses for Services", Class::Allocation),
             ledger: Ledger::default(),
             pools: self.source.get_and_update(),
             term: None,

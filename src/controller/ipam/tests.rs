@@ -258,6 +258,8 @@ fn lease() -> ObjectName {
 /// The inputs of a task that writes to Services. At first the node does not hold the lease.
 struct Node {
     api: Api,
+    /// Shares its request slots with the task.
+    endpoints: Endpoints,
     pool: publish::Sender<Pool>,
     desired: publish::Sender<DesiredServices>,
     facts: publish::Sender<Facts>,
@@ -270,14 +272,15 @@ impl Node {
         let (desired, desired_rx) = publish::channel(DesiredServices::default());
         let (facts, facts_rx) = publish::channel(Facts::default());
         let (notices_tx, notices) = mpsc::channel(100);
+        let endpoints = api.endpoints();
         let writer = ServiceWriter {
-            api: api.endpoints(),
+            api: endpoints.clone(),
             node: "n1".to_owned(),
             desired: desired_rx,
             facts: facts_rx,
             notices: notices_tx,
         };
-        (Self { api, pool: publish::Sender::new(pool), desired, facts, notices }, writer)
+        (Self { api, endpoints, pool: publish::Sender::new(pool), desired, facts, notices }, writer)
     }
 
     /// Delivers the stored Services. The watch shows no write before this.

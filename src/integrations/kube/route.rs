@@ -31,8 +31,6 @@ pub struct Route {
     purpose: &'static str,
     caller: Caller,
     retry: Retry,
-    /// See [`Self::with_strict_timeout`].
-    has_strict_timeout: bool,
     servers: Servers,
     /// Requests a new endpoint list after a failure.
     trigger: RefreshTrigger,
@@ -53,17 +51,7 @@ impl Route {
     ) -> Self {
         let caller = Caller::new(class);
         let retry = Retry::new(rand::random());
-        Self {
-            purpose,
-            caller,
-            retry,
-            has_strict_timeout: false,
-            servers,
-            trigger,
-            staleness,
-            last_server: None,
-            errors: BTreeMap::new(),
-        }
+        Self { purpose, caller, retry, servers, trigger, staleness, last_server: None, errors: BTreeMap::new() }
     }
 
     /// Marks the route as renewing a lease, with the renew deadline as the timeout of its calls. For one deadline after
@@ -71,12 +59,6 @@ impl Route {
     #[must_use]
     pub fn for_lease_renewal(self) -> Self {
         Self { caller: Caller::renewing(), ..self }
-    }
-
-    /// Counts the waits for a server and for a slot towards the timeout, for a task whose right to write expires.
-    #[must_use]
-    pub fn with_strict_timeout(self) -> Self {
-        Self { has_strict_timeout: true, ..self }
     }
 
     /// Calls the API with the timeout `limit`, honouring `Retry-After`. If the server fails or is late, the request may
@@ -147,8 +129,12 @@ impl Route {
             None
         };
 
-        // The wait for a slot normally does not shorten a request, because one that is cancelled only adds load.
-        let spent = if self.has_strict_timeout { now() - started_at } else { throttled_for };
+        // The wait for a slot does not shorten a request, because one that is cancelled only adds load.
+        let spent = match self.caller.class() {
+            Class::Lease | Class::Background => throttled_for,
+            // The right to allocate expires.
+            Class::Allocation => now() - started_at,
+        };
         if spent >= limit {
             return Err(CallError::timeout(limit));
         }

@@ -15,6 +15,7 @@ use vipcast_integrations::kube::policy::{
 pub(super) const RENEW_DEADLINE: Duration = Duration::from_secs(3);
 /// The period of renewals and of health checks.
 const PERIOD: Duration = Duration::from_secs(1);
+const ALLOCATION_TIMEOUT: Duration = Duration::from_secs(2);
 const BACKGROUND_TIMEOUT: Duration = Duration::from_secs(5);
 const BACKGROUND_PERIOD: Duration = Duration::from_secs(10);
 
@@ -104,8 +105,9 @@ impl Task {
                 tally.failed_renewals += usize::from(!has_succeeded);
                 tally.slowest_renewal = tally.slowest_renewal.max(duration);
             }
+            Class::Allocation if has_succeeded => tally.allocations += 1,
             Class::Background if has_succeeded => tally.background_writes += 1,
-            Class::Background => self.due_at = self.retry.after_failure(now),
+            Class::Allocation | Class::Background => self.due_at = self.retry.after_failure(now),
         }
     }
 }
@@ -134,6 +136,11 @@ impl Node {
         self.tasks.extend((0..count).map(|_| Task::new(now, Caller::new(Class::Background), Duration::ZERO, random)));
     }
 
+    /// Adds an allocator that never runs out of Services.
+    pub(super) fn add_busy_allocator(&mut self, now: Instant, random: &mut Xoshiro256PlusPlus) {
+        self.tasks.push(Task::new(now, Caller::new(Class::Allocation), Duration::ZERO, random));
+    }
+
     pub(super) fn advance(&mut self, now: Instant, servers: &mut [Server], tally: &mut Tally) {
         if now >= self.health_check_at {
             servers[self.own_server].readyz(now);
@@ -158,6 +165,7 @@ impl Node {
         for task in self.tasks.iter_mut().filter(|task| task.running.is_none() && now >= task.due_at) {
             let (slots, timeout) = match task.caller.class() {
                 Class::Lease => (0, RENEW_DEADLINE),
+                Class::Allocation => (0, ALLOCATION_TIMEOUT),
                 Class::Background => (self.table.slots_per_request(now), BACKGROUND_TIMEOUT),
             };
             if slots <= free_slots {

@@ -1,5 +1,6 @@
 //! No address is allocated twice, whatever happens to a write or to the lease.
 
+use std::future::pending;
 use std::time::Duration;
 
 use super::*;
@@ -9,6 +10,7 @@ use crate::ipam::source::PoolSource;
 use crate::pools::model::Model;
 use crate::pools::model::tests::pool;
 use vipcast_base::annotations::{ADDRESSES, ALLOCATED, ALLOCATED_FROM, REPLACED, VIP_HOST};
+use vipcast_integrations::kube::policy::SLOTS;
 use vipcast_ownership_core::election::record::RESUMED;
 
 /// How long after a takeover a write of the previous holder can still be stored.
@@ -147,6 +149,25 @@ async fn a_write_that_never_completes_blocks_no_other_service_and_keeps_its_addr
     assert_eq!(node.address_of("failing").await, "10.0.0.2");
     node.api.set_faults(|_, _| Response::Normal);
     assert_eq!(node.address_of("silent").await, "10.0.0.1");
+}
+
+#[tokio::test]
+async fn allocation_continues_while_other_requests_take_all_slots() {
+    let (node, _) = start("10.0.0.1-10.0.0.9", &["web", "mail"]);
+    for _ in 0..SLOTS {
+        let mut route = node.endpoints.background_route("test");
+        let (sent, mut is_sent) = publish::channel(false);
+        let hang = move |_| {
+            sent.send(true);
+            pending::<kube::Result<()>>()
+        };
+        tokio::spawn(async move { route.call(Duration::from_secs(3600), hang).await });
+        expect("a slot", is_sent.wait_for(|is_sent| *is_sent)).await.unwrap();
+    }
+
+    node.lead(1, Tenure::First);
+    assert_eq!(node.address_of("web").await, "10.0.0.1");
+    assert_eq!(node.address_of("mail").await, "10.0.0.2");
 }
 
 #[tokio::test]

@@ -364,7 +364,7 @@ impl Call {
         let may_be_slow = match self.operation {
             Operation::Object => false,
             Operation::Collection => true,
-            Operation::NamedCollection => caller.class() == Class::Background,
+            Operation::NamedCollection => caller.class() != Class::Lease,
         };
         if may_be_slow && !is_down { self.timeout.max(LIST_TIMEOUT) } else { self.timeout }
     }

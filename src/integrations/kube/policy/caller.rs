@@ -21,6 +21,9 @@ const RENEWAL_RETRY_DIVISOR: u32 = 4;
 pub enum Class {
     /// Renewals, claims and whatever else a failover waits for. They take no slot, and a late one is copied.
     Lease,
+    /// The requests of the task that allocates addresses, which sends one at a time. They take no slot, because their
+    /// timeout is too short for a queue of status writes. All waits count towards it. They are never copied.
+    Allocation,
     /// All other requests. They share a few slots, and are never copied.
     Background,
 }
@@ -90,7 +93,7 @@ impl Caller {
 
     /// Shortens a `Retry-After` that would withdraw an address, or leave it without an owner.
     fn limit_delay(&self, now: Instant, requested: Duration, timeout: Duration) -> Duration {
-        if self.class == Class::Background {
+        if self.class != Class::Lease {
             return requested;
         }
         let delay = requested.min(MAX_LEASE_DELAY);

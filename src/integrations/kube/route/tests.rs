@@ -119,12 +119,12 @@ fn an_outage_does_not_delay_the_report_of_a_missing_permission() {
 }
 
 #[tokio::test]
-async fn a_write_is_not_sent_if_its_strict_timeout_has_passed_while_it_waited() {
+async fn an_allocation_is_not_sent_if_its_timeout_has_passed_while_it_waited() {
     let (_list, empty) = publish::channel(Vec::new());
-    let route =
-        Route::new("test", Class::Background, Servers::new(empty), RefreshTrigger::default(), Staleness::default());
+    let mut route =
+        Route::new("test", Class::Allocation, Servers::new(empty), RefreshTrigger::default(), Staleness::default());
     let limit = LIMIT / 100;
-    assert_eq!(route.with_strict_timeout().call(limit, get_root).await, Err(CallError::timeout(limit)));
+    assert_eq!(route.call(limit, get_root).await, Err(CallError::timeout(limit)));
 }
 
 #[tokio::test]
