@@ -105,9 +105,10 @@ impl Task {
                 tally.failed_renewals += usize::from(!has_succeeded);
                 tally.slowest_renewal = tally.slowest_renewal.max(duration);
             }
-            Class::Allocation if has_succeeded => tally.allocations += 1,
+            // After a timeout, the allocator goes on to the next Service.
+            Class::Allocation => tally.allocations += usize::from(has_succeeded),
             Class::Background if has_succeeded => tally.background_writes += 1,
-            Class::Allocation | Class::Background => self.due_at = self.retry.after_failure(now),
+            Class::Background => self.due_at = self.retry.after_failure(now),
         }
     }
 }
