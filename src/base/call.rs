@@ -31,7 +31,7 @@ pub struct ServerFailure {
 /// Why a server has not answered a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
-    /// No connection could be opened, so the request was not sent.
+    /// The request was not sent. For an attempt at one server, no connection could be opened.
     Unreachable,
     /// The server has not loaded its RBAC rules yet.
     Starting,
@@ -78,6 +78,11 @@ impl CallError {
     /// A failure that shows nothing in particular about the server.
     pub fn unavailable(message: impl Into<Message>) -> Self {
         Self::Unavailable(ServerFailure { fault: Fault::Other, message: message.into() })
+    }
+
+    /// The client has held the request back, so its content cannot be the cause.
+    pub fn not_sent(message: impl Into<Message>) -> Self {
+        Self::Unavailable(ServerFailure { fault: Fault::Unreachable, message: message.into() })
     }
 
     pub fn forbidden(message: impl Into<Message>) -> Self {

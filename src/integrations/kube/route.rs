@@ -124,7 +124,7 @@ impl Route {
         let needs_slot = self.caller.class() == Class::Background && operation == Operation::Object;
         let slot = if needs_slot {
             let slot = timeout(limit / 2, self.servers.acquire_slot()).await;
-            slot.map_err(|_| CallError::unavailable("not sent, because the API is slow and other requests wait"))?
+            slot.map_err(|_| CallError::not_sent("not sent, because the API is slow and other requests wait"))?
         } else {
             None
         };
@@ -136,7 +136,7 @@ impl Route {
             Class::Allocation => now() - started_at,
         };
         if spent >= limit {
-            return Err(CallError::timeout(limit));
+            return Err(CallError::not_sent("timed out before it was sent"));
         }
         let limit = limit.saturating_sub(spent);
         let call = self.servers.edit(|table| Call::new(now(), table, &self.caller, operation, limit));
@@ -186,7 +186,7 @@ impl Route {
                 Step::Wait(at) => at,
                 Step::TimedOut(server, limit) => return Err(self.report_timeout(&server, limit)),
                 Step::GiveUp => {
-                    return Err(last_error.unwrap_or(CallError::unavailable("no API endpoint is known yet")));
+                    return Err(last_error.unwrap_or(CallError::not_sent("no API endpoint is known yet")));
                 }
             };
 
@@ -237,7 +237,7 @@ impl Route {
         // Even a call that is going to fail waits, so that its caller does not retry in a busy loop.
         sleep(wait.min(limit)).await;
         if wait > limit / 2 {
-            return Err(CallError::unavailable("throttled by the API server; waiting for Retry-After to pass"));
+            return Err(CallError::not_sent("throttled by the API server; waiting for Retry-After to pass"));
         }
         Ok(wait)
     }

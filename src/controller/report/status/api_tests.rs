@@ -138,3 +138,10 @@ async fn the_task_repeats_a_failed_write_and_records_one_event_for_a_series() {
     let reasons = Vec::from_iter(std::iter::from_fn(|| notices.try_recv().ok()).map(|notice| notice.reason));
     assert_eq!(reasons, ["WriteFailed"]);
 }
+
+#[test]
+fn a_write_that_was_not_sent_is_no_failure_of_its_service() {
+    let (_, update) = prepare(|_| ());
+    assert!(update.verdict.write_failure("status", &CallError::not_sent("queued")).is_none());
+    assert!(update.verdict.write_failure("status", &CallError::timeout(REQUEST_TIMEOUT)).is_some());
+}

@@ -5,6 +5,7 @@ use tokio::net::TcpListener;
 
 use super::*;
 use crate::kube::client::tests::Server;
+use crate::kube::policy::SLOTS;
 use crate::kube::{Endpoint, Endpoints};
 
 /// The timeout of one call.
@@ -80,8 +81,8 @@ async fn a_throttled_route_waits_and_other_routes_do_not() {
     let endpoints = Endpoints::fixed(vec![server.endpoint()]);
     let mut list = endpoints.background_route("list");
     assert!(list.call(LIMIT * 10, get_root).await.unwrap_err().to_string().contains("429 Too Many Requests"));
-    let error = list.call(LIMIT / 100, get_root).await.unwrap_err().to_string();
-    assert_eq!(error, "throttled by the API server; waiting for Retry-After to pass");
+    let error = list.call(LIMIT / 100, get_root).await.unwrap_err();
+    assert_eq!(error, CallError::not_sent("throttled by the API server; waiting for Retry-After to pass"));
     assert_eq!(server.requests().len(), 1);
     assert_eq!(endpoints.route_in_class("lease", Class::Lease).call(LIMIT * 10, get_root).await, Ok("ok".to_owned()));
 }
@@ -119,12 +120,36 @@ fn an_outage_does_not_delay_the_report_of_a_missing_permission() {
 }
 
 #[tokio::test]
+async fn only_a_background_request_waits_for_a_slot() {
+    let server = Server::start(|_, _| "200 OK").await;
+    let endpoints = Endpoints::fixed(vec![server.endpoint()]);
+    let mut background = endpoints.background_route("test");
+    let mut slots = Vec::new();
+    for _ in 0..SLOTS {
+        slots.push(background.servers.acquire_slot().await);
+    }
+
+    let error = background.call(LIMIT / 100, get_root).await.unwrap_err();
+    assert_eq!(error, CallError::not_sent("not sent, because the API is slow and other requests wait"));
+    assert_eq!(server.requests().len(), 0);
+    for class in [Class::Lease, Class::Allocation] {
+        let mut route = endpoints.route_in_class("test", class);
+        assert_eq!(route.call(LIMIT * 10, get_root).await, Ok("ok".to_owned()), "{class:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_request_is_not_sent_before_a_server_is_known() {
+    let error = Endpoints::fixed(Vec::new()).background_route("test").call(LIMIT / 100, get_root).await.unwrap_err();
+    assert_eq!(error, CallError::not_sent("no API endpoint is known yet"));
+}
+
+#[tokio::test]
 async fn an_allocation_is_not_sent_if_its_timeout_has_passed_while_it_waited() {
     let (_list, empty) = publish::channel(Vec::new());
     let mut route =
         Route::new("test", Class::Allocation, Servers::new(empty), RefreshTrigger::default(), Staleness::default());
-    let limit = LIMIT / 100;
-    assert_eq!(route.call(limit, get_root).await, Err(CallError::timeout(limit)));
+    assert_eq!(route.call(LIMIT / 100, get_root).await, Err(CallError::not_sent("timed out before it was sent")));
 }
 
 #[tokio::test]
