@@ -7,17 +7,19 @@
 //! routers keep its *stale route* until their hold timer expires, and must prefer n2's route for its lower MED.
 
 use std::rc::Rc;
+use std::thread::sleep;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
-use super::offset::Offset;
+use super::offset::{Offset, Tolerance};
 use crate::clock;
 use crate::cluster::{ADVERTISE_WINDOW, Cluster};
 use crate::expect::{LO, VIP_ADDRESS, external, wait_paths};
 use crate::heartbeats::{self, Role};
-use crate::lab::node_address;
+use crate::lab::{Net, node_address};
 use crate::parts::api::Lease;
+use crate::parts::capture::{Capture, EventKind};
 use crate::parts::probe::Probe;
 use crate::parts::router::{BgpPath, Router, RouterConfig, RouterKind};
 use crate::parts::vipcast::VipcastSpec;
@@ -27,6 +29,9 @@ use crate::wait::{self, TIMEOUT};
 
 /// A Lease that is not renewed for two retry periods is considered abandoned.
 const RENEWAL_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a route may outlive the leader's grant: the watchdog's 100 ms, and a stall of up to 400 ms, which does not
+/// starve a scenario.
+const ROUTE_OVERRUN: Duration = Duration::from_millis(500);
 /// How long to watch for traffic returning to the former leader.
 const OBSERVATION: Duration = Duration::from_secs(3);
 /// Interval between the client's pings.
@@ -159,16 +164,27 @@ impl Pair {
         })
     }
 
-    /// Waits until every router has lost n1's route, and returns the time of each withdrawal relative to `deadline`.
-    pub(crate) fn wait_withdrawn(&self, deadline: Duration) -> Result<Vec<Offset>> {
-        let mut offsets = Vec::new();
-        for router in &self.routers {
-            router.wait_gone(PREFIX, Some(node_address(1)), TIMEOUT)?;
-            let offset = Offset::of(clock::now(), deadline);
-            println!("    figure: route gone from {} {offset} the grant deadline", router.kind());
-            offsets.push(offset);
+    /// Starts to capture the BGP traffic of each router, for [`Self::expect_withdrawn`].
+    pub(crate) fn capture_at_routers(&self) -> Result<Vec<Capture>> {
+        self.routers.iter().map(|router| Capture::start(router.host(), Net::Data)).collect()
+    }
+
+    /// Checks that n1 ends its route at every router near `deadline`, at most `early` before it.
+    ///
+    /// The times are those of packets, because polling the routers can add more than 500 ms on a busy machine.
+    pub(crate) fn expect_withdrawn(&self, captures: &[Capture], deadline: Duration, early: Duration) -> Result<()> {
+        for (router, capture) in self.routers.iter().zip(captures) {
+            let ending = capture.wait("n1's withdrawal or reset", Duration::ZERO, TIMEOUT, |event| {
+                event.from == node_address(1) && matches!(event.kind, EventKind::Withdraw | EventKind::Reset)
+            })?;
+            let offset = Offset::of(ending.at, deadline);
+            println!("    figure: {:?} reaches {} {offset} the grant deadline", ending.kind, router.kind());
+            offset.expect_within(Tolerance { early, late: ROUTE_OVERRUN }, "a route was withdrawn")?;
         }
-        Ok(offsets)
+
+        // The packets must have had their effect by then, so each table is read only once.
+        sleep((deadline + ROUTE_OVERRUN).saturating_sub(clock::now()));
+        self.routers.iter().try_for_each(|router| router.wait_gone(PREFIX, Some(node_address(1)), Duration::ZERO))
     }
 
     /// Waits until n2 holds the Lease, announces with a lower MED and answers the client.

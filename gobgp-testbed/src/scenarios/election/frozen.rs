@@ -13,7 +13,7 @@ use crate::events::event;
 use crate::expect::{LO, VIP_ADDRESS};
 use crate::lab::node_address;
 use crate::parts::router::RouterKind;
-use crate::support::offset::Tolerance;
+use crate::support::isolation::RETRY_PERIOD;
 use crate::support::pair::{Pair, Takeover};
 use crate::wait::{self, TIMEOUT};
 
@@ -26,10 +26,6 @@ const HANG_SIGNAL: Signal = Signal::USR2;
 /// BGP hold times in seconds: one that outlasts the freeze, and one that expires during it.
 const LONG_HOLD: u16 = 60;
 const SHORT_HOLD: u16 = 6;
-/// How long a route may outlive the leader's grant, even if the process hangs.
-const WATCHDOG_BOUND: Duration = Duration::from_millis(200);
-/// The tolerance for reading two routing tables on a busy machine.
-const POLLING_DELAY: Duration = Duration::from_millis(500);
 
 /// The session stays up and the stale route remains. The new leader's lower MED keeps the traffic away from it.
 pub(super) fn within_the_hold_time(cluster: &mut Cluster) -> Result<()> {
@@ -85,6 +81,7 @@ fn resume_leader(cluster: &Cluster, pair: &Pair, takeover: &Takeover, frozen_at:
 /// Every runtime thread blocks. The watchdog's own thread must remove the routes without them.
 pub(super) fn hung(cluster: &mut Cluster) -> Result<()> {
     let pair = Pair::start_without_heartbeats(cluster, &ROUTERS, LONG_HOLD)?;
+    let captures = pair.capture_at_routers()?;
     let mark = pair.n1.log().mark();
     let hung_at = clock::now();
     pair.n1.signal(HANG_SIGNAL)?;
@@ -93,11 +90,8 @@ pub(super) fn hung(cluster: &mut Cluster) -> Result<()> {
 
     // The routes disappear when the grant of the last renewal ends.
     let deadline = Pair::wait_grant_deadline(cluster)?;
-    for offset in pair.wait_withdrawn(deadline)? {
-        // An earlier withdrawal would not be the watchdog's. The lower bound allows for a renewal in flight.
-        let tolerance = Tolerance { early: Duration::from_secs(1), late: WATCHDOG_BOUND + POLLING_DELAY };
-        offset.expect_within(tolerance, "a route was withdrawn")?;
-    }
+    // An earlier withdrawal would not be the watchdog's. The lower bound allows for a renewal in flight.
+    pair.expect_withdrawn(&captures, deadline, RETRY_PERIOD)?;
 
     let takeover = pair.wait_takeover(cluster)?;
     println!("    figure: outage {:.2?}", pair.probe.longest_gap(hung_at, takeover.first_reply)?);

@@ -1,5 +1,7 @@
 //! Scenario 4: network partitions without carrier loss.
 
+use std::time::Duration;
+
 use anyhow::{Result, ensure};
 
 use crate::clock;
@@ -11,15 +13,14 @@ use crate::parts::router::{DEFAULT_HOLD, RouterKind};
 use crate::support::isolation::{
     LEADER, LONG_HOLD, RETRY_PERIOD, SLACK, expect_reset_by_session, heal_and_expect_follower, session_reset,
 };
-use crate::support::offset::Tolerance;
 use crate::support::pair::Pair;
 use crate::wait::{self, TIMEOUT};
 
 /// The minimum hold time, so that a one-way link closes the sessions soon.
 const SHORT_HOLD: u16 = 3;
 
-/// For withdrawals, which are observed by polling the routers.
-const WITHDRAWAL_TOLERANCE: Tolerance = Tolerance { early: RETRY_PERIOD.saturating_add(SLACK), late: SLACK };
+/// How long before the grant deadline a withdrawal may arrive.
+const WITHDRAWAL_LEAD: Duration = RETRY_PERIOD.saturating_add(SLACK);
 
 /// Partitions the leader from the API only. It withdraws its routes and keeps its sessions.
 pub(super) fn management_cut(cluster: &mut Cluster) -> Result<()> {
@@ -27,15 +28,13 @@ pub(super) fn management_cut(cluster: &mut Cluster) -> Result<()> {
     let node = cluster.site.node(LEADER)?.clone();
     // The watchdog resets a session whose withdrawal is 100 ms late.
     pair.n1.prefer_realtime();
+    let captures = pair.capture_at_routers()?;
 
     let mark = pair.n1.log().mark();
     let cut_at = clock::now();
     cluster.site.lab.cut(&node, Net::Management, Cut::Both)?;
     let deadline = Pair::wait_grant_deadline(cluster)?;
-
-    for offset in pair.wait_withdrawn(deadline)? {
-        offset.expect_within(WITHDRAWAL_TOLERANCE, "a route was gone")?;
-    }
+    pair.expect_withdrawn(&captures, deadline, WITHDRAWAL_LEAD)?;
 
     wait::until("n1 to unbind the VIP", TIMEOUT, || node.expect_unbound(LO, VIP_ADDRESS))?;
 
@@ -51,15 +50,13 @@ pub(super) fn management_cut(cluster: &mut Cluster) -> Result<()> {
 pub(super) fn inbound_dropped(cluster: &mut Cluster) -> Result<()> {
     let pair = Pair::start_without_heartbeats(cluster, &[RouterKind::Gobgpd, RouterKind::Bird], LONG_HOLD)?;
     let node = cluster.site.node(LEADER)?.clone();
+    let captures = pair.capture_at_routers()?;
 
     let mark = pair.n1.log().mark();
     cluster.site.lab.cut(&node, Net::Data, Cut::ToHost)?;
     cluster.site.lab.cut(&node, Net::Management, Cut::Both)?;
     let deadline = Pair::wait_grant_deadline(cluster)?;
-
-    for offset in pair.wait_withdrawn(deadline)? {
-        offset.expect_within(WITHDRAWAL_TOLERANCE, "a route was gone")?;
-    }
+    pair.expect_withdrawn(&captures, deadline, WITHDRAWAL_LEAD)?;
 
     // An unacknowledged withdrawal does not count, so the address stays bound until the connections are reset.
     let reset_line = pair.n1.wait_log_since(mark, &session_reset(), TIMEOUT)?;
