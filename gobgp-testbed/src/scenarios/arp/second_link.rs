@@ -248,6 +248,8 @@ pub(super) fn beside_release(cluster: &mut Cluster) -> Result<()> {
     })?;
     step("that node restarts, and finds its link dead again", || {
         nodes.vipcast(1)?.terminate(TIMEOUT)?;
+        // The kernel forgets silent neighbors within seconds, and all of them in a reboot.
+        cluster.site.node(1)?.ip(&format!("neighbor flush dev {}", Net::Data.device()))?;
         nodes.restart(&mut cluster.site, 1)?;
         wait_finding(cluster, 1, true)
     })?;

@@ -253,6 +253,28 @@ fn a_restarted_process_finds_its_link_dead_again() {
 }
 
 #[test]
+fn restarted_processes_probe_a_host_that_the_kernel_has_forgotten() {
+    for pattern in [V4, "fd00::1#/64", "fe80::1#/64"] {
+        for role in [LinkRole::Owner, LinkRole::Standby] {
+            // The only other member needs the router to confirm the silence.
+            let mut lan = Lan::new(2, pattern);
+            lan.run(&[], SECOND * 5);
+            assert_eq!(lan.run(&[0], SECOND * 5), [0]);
+            lan.nodes[0].knows_router = false;
+            lan.nodes[0].role = role;
+            for restart in 1..=2 {
+                let previous = std::mem::take(&mut lan.nodes[0].monitor).reports();
+                lan.nodes[0].probe = None;
+                assert_eq!(lan.run(&[0], SECOND), NOBODY);
+                lan.nodes[0].monitor.inherit(&previous);
+                assert_eq!(lan.run(&[0], SECOND * 2), [0], "{pattern} {role:?}, restart {restart}");
+            }
+            assert_eq!(lan.run(&[], SECOND * 2), NOBODY);
+        }
+    }
+}
+
+#[test]
 fn a_node_with_heartbeats_on_the_link_only_probes_for_others() {
     let mut lan = Lan::new(2, V4);
     lan.nodes[1].role = LinkRole::Heartbeats;

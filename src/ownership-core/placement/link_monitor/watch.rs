@@ -101,6 +101,8 @@ pub(super) struct Watch {
     member_count: usize,
     /// The other neighbors that the kernel knew at the last miss.
     known: Vec<IpAddr>,
+    /// The neighbors in the previous process's silence, until a probe succeeds. The kernel may have forgotten them.
+    inherited: Vec<IpAddr>,
     is_survey_due: bool,
     /// The number of consecutive probes without an answer.
     misses: u32,
@@ -121,6 +123,7 @@ impl Watch {
             member_addresses: BTreeSet::new(),
             member_count: 0,
             known: Vec::new(),
+            inherited: Vec::new(),
             is_survey_due: false,
             misses: 0,
             probed_at: None,
@@ -183,7 +186,7 @@ impl Watch {
             && let Some(silence) = &stored.silence
         {
             self.witness = silence.neighbors.first().copied();
-            self.known.clone_from(&silence.neighbors);
+            self.inherited.clone_from(&silence.neighbors);
             self.misses = 0;
             // An earlier probe had no witness, so the next one must not wait for its interval.
             self.probed_at = None;
@@ -265,7 +268,7 @@ impl Watch {
 
         let foreign = self.foreign.values().flat_map(|silence| &silence.neighbors);
         let reported = self.silence.iter().flat_map(|(silence, _)| &silence.neighbors);
-        let others = self.witness.iter().chain(foreign).chain(&self.known).chain(reported);
+        let others = self.witness.iter().chain(foreign).chain(&self.known).chain(reported).chain(&self.inherited);
         let (members, hosts): (Vec<_>, Vec<_>) = others.partition(|other| self.member_addresses.contains(other));
         let mut targets = Vec::new();
         for neighbor in self.peers.iter().chain(hosts).chain(members) {
@@ -292,6 +295,9 @@ impl Watch {
         if responder.is_none() && !result.answers.is_empty() {
             self.record_miss(at, probe);
             return;
+        }
+        if responder.is_some() {
+            self.inherited.clear();
         }
         // If nobody could be probed, nothing is known against the link.
         self.is_survey_due = responder.is_none();
