@@ -13,7 +13,8 @@ use crate::host::Host;
 use crate::json::Lookup as _;
 use crate::lab::{Net, OPS_HOST, node_address6, node_numbers};
 use crate::lan;
-use crate::nodes::Nodes;
+use crate::nodes::{Fault, Nodes};
+use crate::parts::router::RouterKind;
 use crate::support::services::observe::status_document;
 use crate::support::services::{WEB_HOST, lan_address, lan_spec, ready_service};
 use crate::wait::{self, TIMEOUT};
@@ -87,22 +88,60 @@ fn start_nodes(cluster: &mut Cluster, vip: IpAddr) -> Result<Nodes> {
     Ok(nodes)
 }
 
-/// The leader and another node start before their IPv4 addresses have come.
-pub(super) fn late_ipv4(cluster: &mut Cluster) -> Result<()> {
-    let early = [1, 2];
-    for number in early {
+/// Starts all nodes, the `early` ones before their IPv4 addresses have come.
+fn start_early(cluster: &mut Cluster, early: &[u8]) -> Result<Nodes> {
+    for &number in early {
         cluster.site.lab.remove_address(cluster.site.node(number)?, number)?;
     }
     let nodes = start_nodes(cluster, lan::vip())?;
-    for number in early {
+    expect_ipv6(cluster, early)?;
+    Ok(nodes)
+}
+
+fn expect_ipv6(cluster: &Cluster, numbers: &[u8]) -> Result<()> {
+    for &number in numbers {
         ensure!(heartbeat_address(cluster, number)?.is_ipv6(), "n{number} does not use IPv6");
     }
+    Ok(())
+}
 
-    for number in early {
+/// No Lease relies on the heartbeats of the `early` nodes, so each changes once its IPv4 address has come.
+fn late_ipv4(cluster: &mut Cluster, early: &[u8]) -> Result<()> {
+    let nodes = start_early(cluster, early)?;
+    for &number in early {
         cluster.site.lab.restore_address(cluster.site.node(number)?, number)?;
         nodes.vipcast(number)?.wait_log(&event("heartbeat_family_changed"), TIMEOUT)?;
     }
     let leader = cluster.wait_leader(TIMEOUT)?;
+    heartbeats::wait_ready(nodes.vipcast(leader)?, Role::Leader, MAX_SUCCESSORS, TIMEOUT).map(drop)
+}
+
+pub(super) fn late_ipv4_on_leader(cluster: &mut Cluster) -> Result<()> {
+    late_ipv4(cluster, &[1])
+}
+
+pub(super) fn late_ipv4_on_followers(cluster: &mut Cluster) -> Result<()> {
+    late_ipv4(cluster, &[2, 3])
+}
+
+/// The leader has named n2 as its successor before their IPv4 addresses come.
+pub(super) fn late_ipv4_on_pair(cluster: &mut Cluster) -> Result<()> {
+    // A leader names a single successor only if its gateway answers.
+    cluster.site.router_host(RouterKind::Bird)?;
+    let pair = [1, 2];
+    let mut nodes = start_early(cluster, &pair)?;
+    let successor_count = 1;
+    heartbeats::wait_ready(nodes.vipcast(1)?, Role::Leader, successor_count, TIMEOUT)?;
+    for number in pair {
+        cluster.site.lab.restore_address(cluster.site.node(number)?, number)?;
+        wait::holds("heartbeats over IPv6", QUIET_TIME, || expect_ipv6(cluster, &pair))?;
+    }
+
+    // Without n1, no Lease relies on IPv6.
+    nodes.inject(&cluster.site, 1, Fault::Killed)?;
+    let leader = cluster.wait_holder_other_than(1, TIMEOUT)?;
+    nodes.vipcast(2)?.wait_log(&event("heartbeat_family_changed"), TIMEOUT)?;
+    nodes.heal(&mut cluster.site, 1, Fault::Killed)?;
     heartbeats::wait_ready(nodes.vipcast(leader)?, Role::Leader, MAX_SUCCESSORS, TIMEOUT).map(drop)
 }
 

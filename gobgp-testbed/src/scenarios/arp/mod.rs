@@ -192,9 +192,21 @@ pub(super) const SCENARIOS: &[Scenario] = &[
     },
     Scenario {
         name: "71-lan-late-ipv4",
-        description: "nodes that start before their IPv4 address has come move their heartbeats to it",
+        description: "a leader that starts before its IPv4 address has come moves its heartbeats to it",
         tags: Tags::full(),
-        run: Run::Cluster(|cluster| heartbeats::restoring(cluster, heartbeats::late_ipv4)),
+        run: Run::Cluster(|cluster| heartbeats::restoring(cluster, heartbeats::late_ipv4_on_leader)),
+    },
+    Scenario {
+        name: "71-lan-late-ipv4-followers",
+        description: "followers that start before their IPv4 address has come move their heartbeats to it",
+        tags: Tags::full(),
+        run: Run::Cluster(|cluster| heartbeats::restoring(cluster, heartbeats::late_ipv4_on_followers)),
+    },
+    Scenario {
+        name: "71-lan-late-ipv4-pair",
+        description: "a leader and its successor keep IPv6 for heartbeats until no Lease relies on it",
+        tags: Tags::full(),
+        run: Run::Cluster(|cluster| heartbeats::restoring(cluster, heartbeats::late_ipv4_on_pair)),
     },
     Scenario {
         name: "71-lan-late-link",
