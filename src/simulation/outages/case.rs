@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use crate::fault::FaultKind;
 use crate::scenario::{ApiModel, CONTROL_PLANE, HealthCheck, Protocol, Schedule, Timers, Topology};
+use vipcast_base::time::SESSION_LOSS_GRACE;
 
 const NODES: usize = 3;
 /// The duration of a fault that outlasts the trial.
@@ -43,6 +44,10 @@ pub(super) enum State {
     /// Requests were late until a second before the event, so all API servers have just passed a probe.
     RecentlySlowEtcd,
     NodeDown,
+    /// As `Calm`, and ARP runs beside BGP.
+    AllHaveSessions,
+    /// The owner has lost its session, and its offer is on the way when the event occurs.
+    OwnerLostSession,
     OnlyOwnerHasSession,
     NoSession,
     /// etcd needs this long to elect a leader.
@@ -56,13 +61,15 @@ pub(super) enum State {
     SecondLink,
 }
 
-pub(super) const STATES: [(&str, State); 15] = [
+pub(super) const STATES: [(&str, State); 17] = [
     ("calm", State::Calm),
     ("etcd-takes-1.5s", State::SlowEtcd(Duration::from_millis(1500))),
     ("etcd-1.5s-watch-1st", State::SlowEtcdWatchFirst(Duration::from_millis(1500))),
     ("after-pause-3s", State::RecentPause),
     ("after-late-requests", State::RecentlySlowEtcd),
     ("one-node-down", State::NodeDown),
+    ("all-have-sessions", State::AllHaveSessions),
+    ("owner-lost-session", State::OwnerLostSession),
     ("only-owner-session", State::OnlyOwnerHasSession),
     ("no-session", State::NoSession),
     ("etcd-elects-in-7s", State::SlowElection(K3S_ELECTION)),
@@ -81,6 +88,8 @@ impl State {
             (_, Event::LinkDrops(_) | Event::LanFails(_)) => self == Self::SecondLink,
             (Self::SecondLink, _) => matches!(event, Event::None | Event::PowerLoss | Event::NeighborFails),
             (_, Event::NeighborFails) => false,
+            (_, Event::StopAsSessionsEnd { .. }) => self == Self::AllHaveSessions,
+            (Self::AllHaveSessions | Self::OwnerLostSession, _) => matches!(event, Event::RouterRestarts(_)),
             (Self::SlowElection(_) | Self::K3sElection(_) | Self::RecentlySlowEtcd, _) => {
                 matches!(event, Event::PowerLossOfEtcdLeader { .. } | Event::EtcdLeaderFailsElsewhere { .. })
             }
@@ -98,11 +107,21 @@ impl State {
     }
 
     const fn concerns_sessions(self) -> bool {
-        matches!(self, Self::OnlyOwnerHasSession | Self::NoSession | Self::SessionReturns(_))
+        matches!(
+            self,
+            Self::AllHaveSessions
+                | Self::OwnerLostSession
+                | Self::OnlyOwnerHasSession
+                | Self::NoSession
+                | Self::SessionReturns(_)
+        )
     }
 
     /// How long before the event the state begins, unless it lasts for the whole warm-up.
     pub(super) fn lead_time(self) -> Option<Duration> {
+        if self == Self::OwnerLostSession {
+            return Some(SESSION_LOSS_GRACE + Duration::from_millis(3));
+        }
         (self == Self::RecentlySlowEtcd).then_some(Duration::from_secs(3))
     }
 
@@ -110,9 +129,12 @@ impl State {
     pub(super) fn faults(self, owner: usize, lead_time: Duration) -> Faults {
         let without_session = |node| (FaultKind::SessionLoss(node), FOR_GOOD);
         match self {
-            Self::Calm | Self::SlowElection(_) | Self::K3sElection(_) | Self::CheckByUrl(_) | Self::SecondLink => {
-                Vec::new()
-            }
+            Self::Calm
+            | Self::AllHaveSessions
+            | Self::SlowElection(_)
+            | Self::K3sElection(_)
+            | Self::CheckByUrl(_)
+            | Self::SecondLink => Vec::new(),
             Self::SessionReturns(delay) => {
                 let follower = next_node(owner);
                 vec![(FaultKind::SessionLoss(follower), lead_time + delay), without_session(next_node(follower))]
@@ -120,6 +142,7 @@ impl State {
             Self::SlowEtcd(latency) | Self::SlowEtcdWatchFirst(latency) => {
                 vec![(FaultKind::SlowApi { latency }, FOR_GOOD)]
             }
+            Self::OwnerLostSession => vec![(FaultKind::SessionLoss(owner), Duration::from_secs(3))],
             Self::RecentPause => vec![(FaultKind::Pause(owner), Duration::from_secs(3))],
             Self::RecentlySlowEtcd => {
                 vec![(FaultKind::SlowApi { latency: Duration::from_millis(500) }, Duration::from_secs(2))]
@@ -136,6 +159,10 @@ impl State {
 pub(super) enum Event {
     None,
     Stop,
+    /// The owner stops just as this many nodes, from the next one on, lose their sessions for 5 s.
+    StopAsSessionsEnd {
+        nodes: usize,
+    },
     Drain,
     Kill {
         restart_after: Duration,
@@ -163,9 +190,11 @@ pub(super) enum Event {
     NeighborFails,
 }
 
-pub(super) const EVENTS: [(&str, Event); 21] = [
+pub(super) const EVENTS: [(&str, Event); 23] = [
     ("none", Event::None),
     ("stop", Event::Stop),
+    ("stop-next-session-ends", Event::StopAsSessionsEnd { nodes: 1 }),
+    ("stop-all-sessions-end", Event::StopAsSessionsEnd { nodes: NODES }),
     ("drain", Event::Drain),
     ("kill", Event::Kill { restart_after: FOR_GOOD }),
     ("kill-restart-1s", Event::Kill { restart_after: Duration::from_secs(1) }),
@@ -192,6 +221,10 @@ impl Event {
         match self {
             Self::None => Vec::new(),
             Self::Stop => vec![(FaultKind::Shutdown(owner), FOR_GOOD)],
+            Self::StopAsSessionsEnd { nodes } => {
+                let loss = |step| (FaultKind::SessionLoss((owner + step) % NODES), Duration::from_secs(5));
+                (1..=nodes).map(loss).chain(Self::Stop.faults(owner)).collect()
+            }
             Self::Drain => vec![(FaultKind::Drain(owner), FOR_GOOD)],
             Self::NetlinkFails(duration) => vec![(FaultKind::NetlinkFailure(owner), duration)],
             Self::LinkDrops(duration) => vec![(FaultKind::DeadSecondLink(owner), duration)],
