@@ -27,6 +27,8 @@ pub enum NodeHealth {
 pub enum HealthImpairment {
     /// The node is healthy, but its BGP sessions carry only one of the two address families of its VIPs.
     MissingFamily,
+    /// The node has just lost its last BGP session, and counts as healthy only until the grace period ends.
+    LostSession,
     /// The node is disconnected, but its check passes and its link works. It lacks a session, or some of its VIPs.
     Degraded,
     /// The node is unhealthy, but its API server may only be slow.

@@ -68,7 +68,7 @@ pub const fn encode_impairment(impairment: HealthImpairment) -> Option<&'static 
     match impairment {
         HealthImpairment::MissingFamily => Some("missing-family"),
         HealthImpairment::Degraded => Some("degraded"),
-        HealthImpairment::CheckTimedOut | HealthImpairment::CheckFailed => None,
+        HealthImpairment::LostSession | HealthImpairment::CheckTimedOut | HealthImpairment::CheckFailed => None,
     }
 }
 

@@ -34,6 +34,7 @@ pub fn next_write_at(now: Instant, is_written: bool, retry_period: Duration, jit
 #[cfg(test)]
 mod tests {
     use super::*;
+    use vipcast_base::vip::HealthImpairment;
 
     #[test]
     fn silent_sessions_do_not_count_and_a_leaving_node_is_drained() {
@@ -45,6 +46,13 @@ mod tests {
         assert_eq!(published(1, false), (NodeHealth::Healthy, 1));
         assert_eq!(published(3, false), (NodeHealth::Healthy, 0));
         assert_eq!(published(0, true), (NodeHealth::Drained, 0));
+    }
+
+    #[test]
+    fn a_lost_session_is_published_only_in_the_number_of_sessions() {
+        let plain = Condition { health: NodeHealth::Healthy, ..Condition::default() };
+        let lost = Condition { impairment: Some(HealthImpairment::LostSession), ..plain.clone() };
+        assert_eq!(published_condition(&lost, 0, false), plain);
     }
 
     #[test]

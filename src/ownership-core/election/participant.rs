@@ -418,8 +418,10 @@ impl Participant {
     /// Notes in an offer or a release why this node gives the lease up, and remembers what a claim rests on.
     fn explain_write(&mut self, record: &mut Record) {
         let is_release = record.spec.holder().is_none();
-        let reason = if is_release || record.offered_to().is_some() { Some(self.departure_reason()) } else { None };
-        Departure::write(record, &self.identity, reason.as_deref());
+        let is_offer = record.offered_to().is_some();
+        let reason = if is_release || is_offer { Some(self.departure_reason()) } else { None };
+        let needs_session = is_offer && self.elector.only_lacks_session();
+        Departure::write(record, &self.identity, reason.as_deref(), needs_session);
 
         if let Some((basis, replaced)) = self.elector.claim_basis() {
             let last_holder = self.history.holder.as_ref().map(|holder| holder.node.as_str());

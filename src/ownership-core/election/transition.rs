@@ -1,9 +1,10 @@
-//! Why the lease has passed to this node, for its Event and the status. It decides nothing. Pure.
+//! Why the lease has passed to this node, for its Event and the status. Pure.
 //!
 //! Only a leader knows why it gives the lease up, and it may exit before it can record an Event. It therefore leaves a
 //! note in the record that offers or releases the lease.
 
 use std::fmt;
+use std::ops::Not;
 
 use serde::{Deserialize, Serialize};
 
@@ -16,15 +17,24 @@ const MAX_REASON: usize = 256;
 
 /// A leader's note in the record that offers or releases the lease. It is stored as JSON.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
 pub(super) struct Departure {
     /// The record's `renewTime` in Unix microseconds. Other programs copy the annotation, but change the time.
     renewed: i64,
     node: String,
     /// Text for humans.
     reason: String,
+    /// Whether the leader hands over only because it has no BGP session.
+    #[serde(default, skip_serializing_if = "Not::not")]
+    needs_session: bool,
 }
 
 impl Departure {
+    /// Whether the offer in `record` is meant only for a node with a BGP session.
+    pub(super) fn needs_session(record: &Record) -> bool {
+        Self::of(record).is_some_and(|note| note.needs_session)
+    }
+
     /// The note that was written for this very record.
     fn of(record: &Record) -> Option<Self> {
         let note: Self = serde_json::from_str(record.annotations.get(DEPARTURE)?).ok()?;
@@ -32,11 +42,11 @@ impl Departure {
     }
 
     /// Stores the note of `node` in a record, or removes an earlier one if there is no `reason`.
-    pub(super) fn write(record: &mut Record, node: &str, reason: Option<&str>) {
+    pub(super) fn write(record: &mut Record, node: &str, reason: Option<&str>, needs_session: bool) {
         record.annotations.remove(DEPARTURE);
         let (Some(reason), Some(renew_time)) = (reason, record.spec.renew_time) else { return };
-        let note =
-            Self { renewed: renew_time.0, node: node.to_owned(), reason: elide(reason, MAX_REASON).into_owned() };
+        let reason = elide(reason, MAX_REASON).into_owned();
+        let note = Self { renewed: renew_time.0, node: node.to_owned(), reason, needs_session };
         if let Ok(text) = serde_json::to_string(&note) {
             record.annotations.insert(DEPARTURE.to_owned(), text);
         }
@@ -117,7 +127,7 @@ mod tests {
         let describe = |basis, record: &Record| Transition::new(basis, Some(record), Some("n3")).to_string();
         let mut record = Record::default();
         record.spec.renew_time = Some(MicroTime(7));
-        Departure::write(&mut record, "n1", Some("drained"));
+        Departure::write(&mut record, "n1", Some("drained"), false);
         assert_eq!(record.annotations[DEPARTURE], r#"{"renewed":7,"node":"n1","reason":"drained"}"#);
         assert_eq!(describe(Basis::Offered, &record), "handover from n1 (drained)");
         assert_eq!(describe(Basis::Released, &record), "released by n1 (drained)");
@@ -129,7 +139,27 @@ mod tests {
         record.annotations.insert(DEPARTURE.to_owned(), "{".to_owned());
         assert_eq!(describe(Basis::Released, &record), "released by n3");
 
-        Departure::write(&mut record, "n1", None);
+        Departure::write(&mut record, "n1", None, false);
         assert!(record.annotations.is_empty());
+    }
+
+    #[test]
+    fn an_offer_needs_a_session_only_if_its_own_note_says_so() {
+        let mut record = Record::default();
+        record.spec.renew_time = Some(MicroTime(7));
+        assert!(!Departure::needs_session(&record));
+        Departure::write(&mut record, "n1", Some("drained"), false);
+        assert!(!Departure::needs_session(&record));
+
+        Departure::write(&mut record, "n1", Some("drained"), true);
+        assert_eq!(
+            record.annotations[DEPARTURE],
+            r#"{"renewed":7,"node":"n1","reason":"drained","needsSession":true}"#
+        );
+        assert!(Departure::needs_session(&record));
+
+        // An older release has copied the note into an offer of its own.
+        record.spec.renew_time = Some(MicroTime(8));
+        assert!(!Departure::needs_session(&record));
     }
 }

@@ -172,6 +172,7 @@ impl ConditionTracker {
             NodeHealth::Unhealthy => Some(HealthImpairment::CheckFailed),
             NodeHealth::Disconnected if self.could_serve(now, observation) => Some(HealthImpairment::Degraded),
             NodeHealth::Healthy if observation.lacks_family => Some(HealthImpairment::MissingFamily),
+            NodeHealth::Healthy if observation.sessions() == Sessions::None => Some(HealthImpairment::LostSession),
             NodeHealth::Healthy
             | NodeHealth::Disconnected
             | NodeHealth::Unknown
@@ -315,6 +316,41 @@ mod tests {
         assert!(publish(64, NodeHealth::Unhealthy, "500"));
     }
 
+    /// The observation of an idle node whose check passes.
+    fn idle_observation<'a>(path: &'a PathState, provider: &'a ProviderStatus) -> Observation<'a> {
+        Observation {
+            health: &Health::OFF,
+            has_timed_out: false,
+            check_cause: HealthCause::CheckFailed,
+            path,
+            provider,
+            outage: None,
+            is_drained: false,
+            coverage: Some(Coverage::Idle),
+            lacks_family: false,
+        }
+    }
+
+    #[test]
+    fn a_lost_session_is_an_impairment_at_once_if_the_node_needs_one() {
+        let mut tracker = ConditionTracker::new(Instant::from_boot(Duration::ZERO), true);
+        for (millis, sessions, expected) in [
+            (0, Some(Sessions::None), (NodeHealth::Starting, None)),
+            (100, None, (NodeHealth::Healthy, None)),
+            (200, Some(Sessions::Established), (NodeHealth::Healthy, None)),
+            (300, Some(Sessions::None), (NodeHealth::Healthy, Some(HealthImpairment::LostSession))),
+            (400, Some(Sessions::Established), (NodeHealth::Healthy, None)),
+            (500, Some(Sessions::None), (NodeHealth::Healthy, Some(HealthImpairment::LostSession))),
+            (1500, Some(Sessions::None), (NodeHealth::Disconnected, Some(HealthImpairment::Degraded))),
+        ] {
+            let path = PathState { sessions, ..PathState::default() };
+            let now = Instant::from_boot(Duration::from_millis(millis));
+            tracker.update(now, idle_observation(&path, &ProviderStatus::default()));
+            let Condition { health, impairment, .. } = *tracker.condition();
+            assert_eq!((health, impairment), expected, "at {millis} ms");
+        }
+    }
+
     /// The impairment of a node whose check passes, after these steps of 3 s.
     fn impairment_after(
         steps: &[(Sessions, Coverage)],
@@ -324,17 +360,10 @@ mod tests {
         let mut now = Instant::from_boot(Duration::ZERO);
         let mut tracker = ConditionTracker::new(now, true);
         for (sessions, coverage) in steps.iter().flat_map(|step| [step; 3]).cloned() {
-            let observation = Observation {
-                health: &Health::OFF,
-                has_timed_out: false,
-                check_cause: HealthCause::CheckFailed,
-                path: &PathState { sessions: Some(sessions), ..PathState::default() },
-                provider: &ProviderStatus::default(),
-                outage,
-                is_drained,
-                coverage: Some(coverage),
-                lacks_family: false,
-            };
+            let path = PathState { sessions: Some(sessions), ..PathState::default() };
+            let provider = ProviderStatus::default();
+            let idle = idle_observation(&path, &provider);
+            let observation = Observation { outage, is_drained, coverage: Some(coverage), ..idle };
             tracker.update(now, observation);
             now = now + Duration::from_secs(1);
         }

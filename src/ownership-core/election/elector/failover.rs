@@ -14,6 +14,7 @@ use super::requests::Request;
 use super::types::Situation;
 use super::view::{Provenance, View};
 use crate::election::record::Record;
+use crate::election::transition::Departure;
 use crate::liveness::{Evidence, Group};
 use crate::session::PatienceNotice;
 use vipcast_base::time::Instant;
@@ -171,7 +172,10 @@ impl Failover {
             // There is no other leader, or head starts are off.
             ClaimGate::Open
         };
-        let was_failing = matches!(situation.health, NodeHealth::Disconnected | NodeHealth::Unhealthy);
+        let has_lost_session = situation.impairment == Some(HealthImpairment::LostSession);
+        // Any other offer is still accepted, because with ARP this node can serve and the leader may not.
+        let shares_fault = has_lost_session && Departure::needs_session(record);
+        let was_failing = shares_fault || matches!(situation.health, NodeHealth::Disconnected | NodeHealth::Unhealthy);
         let was_degraded = situation.impairment == Some(HealthImpairment::Degraded);
         self.leader = Some(WatchedLeader { seen_at: now, group, gate, was_failing, was_degraded });
     }

@@ -134,6 +134,12 @@ impl Elector {
         is_stopping || is_check_failing || (health == NodeHealth::Drained && lacks_session)
     }
 
+    /// Whether this leader could go on, and only lacks a BGP session. A successor without one would be no better.
+    pub(crate) fn only_lacks_session(&self) -> bool {
+        let Situation { impairment, lacks_session, .. } = self.situation;
+        self.shutdown == Shutdown::Running && impairment == Some(HealthImpairment::Degraded) && lacks_session
+    }
+
     /// The candidates that may receive an offer, most preferred first.
     fn successors(&self) -> impl Iterator<Item = &Candidate> {
         // A healthy leader hands over only to the one candidate that is known to be better.

@@ -9,6 +9,7 @@ use vipcast_settings::Priority;
 struct Node {
     participant: Participant,
     at: Moment,
+    peering: Option<Peering>,
 }
 
 impl Node {
@@ -28,7 +29,7 @@ impl Node {
         let policy = Policy { priority: Some(100), ..Policy::plain(name, &config) };
         let mut participant = Participant::new(config, name, instance.to_owned(), Fence::default(), policy);
         participant.elector_mut().observe(at, Situation { health: NodeHealth::Healthy, ..Situation::default() });
-        Self { participant, at }
+        Self { participant, at, peering: None }
     }
 
     /// Advances the time until the next write, and answers reads with `stored`. Passes on what `respond` returns for
@@ -101,7 +102,7 @@ impl Node {
             rivals: &Rivals::from([(candidate.node.clone(), rival)]),
             others: &OtherCandidates { healthy, ..OtherCandidates::default() },
             evidence: Arc::default(),
-            peering: None,
+            peering: self.peering.as_ref(),
             is_synced: false,
             stale: Duration::ZERO,
             is_withdrawn: false,
@@ -262,6 +263,51 @@ fn transition_from(stored: Option<&Record>) -> String {
     node.write(stored, |record| Ok(Record { version: Version("200".to_owned()), ..record }));
     while node.participant.poll_action(node.at.now).is_some() {}
     node.participant.history().transition.as_ref().unwrap().to_string()
+}
+
+/// Whether n2 accepts `offer` when it first sees it with this impairment.
+fn accepts(offer: &Record, impairment: Option<HealthImpairment>) -> bool {
+    let mut node = Node::named("n2", "n2/b");
+    let situation = Situation { health: NodeHealth::Healthy, impairment, ..Situation::default() };
+    node.participant.elector_mut().observe(node.at, situation);
+    let seen_at = node.at.now;
+    node.write(Some(offer), |record| Ok(Record { version: Version("200".to_owned()), ..record }));
+    // Otherwise its first write is a claim, after the lease has expired.
+    node.at.now == seen_at
+}
+
+#[test]
+fn a_node_that_has_just_lost_its_session_declines_only_if_the_leader_has_the_same_fault() {
+    let healthy = Condition { health: NodeHealth::Healthy, established_sessions: 1, ..Condition::default() };
+    let offer_of = |health, impairment, established_sessions, stops: bool| {
+        let own = Condition { health, impairment, established_sessions, ..Condition::default() };
+        departure(|node| {
+            node.peering = Some(Peering::default());
+            if stops {
+                node.participant.elector_mut().hand_over(node.at);
+            }
+            node.observe_conditions(&own, &healthy, Priority::default(), None)
+        })
+    };
+    let degraded = Some(HealthImpairment::Degraded);
+    let no_session = offer_of(NodeHealth::Disconnected, degraded, 0, false);
+    let mut without_note = no_session.clone();
+    Departure::write(&mut without_note, "n1", None, false);
+
+    for (cause, offer, expected) in [
+        ("no session", no_session, false),
+        ("no session, in an older release", without_note, true),
+        ("no carrier", offer_of(NodeHealth::Disconnected, None, 0, false), true),
+        ("a VIP is not bound", offer_of(NodeHealth::Disconnected, degraded, 1, false), true),
+        ("drain", offer_of(NodeHealth::Drained, None, 0, false), true),
+        ("failed check", offer_of(NodeHealth::Unhealthy, Some(HealthImpairment::CheckFailed), 0, false), true),
+        ("stop without a session", offer_of(NodeHealth::Disconnected, degraded, 0, true), true),
+    ] {
+        assert_eq!(offer.offered_to(), Some("n2/b"), "{cause}");
+        assert_eq!(accepts(&offer, Some(HealthImpairment::LostSession)), expected, "{cause}");
+        assert!(accepts(&offer, None), "{cause}");
+        assert!(accepts(&offer, Some(HealthImpairment::MissingFamily)), "{cause}");
+    }
 }
 
 #[test]
