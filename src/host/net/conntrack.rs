@@ -4,9 +4,9 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::ops::RangeInclusive;
 
-use netlink_packet_netfilter::conntrack::{ConntrackAttribute, ConntrackMessage, IPTuple, ProtoTuple, Tuple};
+use netlink_packet_netfilter::conntrack::{ConntrackAttribute, ConntrackMessage};
 use netlink_packet_netfilter::{NetfilterHeader, NetfilterMessage, NetfilterProtoFamily};
-use rtnetlink::packet_core::{DefaultNla, NLA_F_NESTED, NlasIterator, Parseable as _};
+use rtnetlink::packet_core::{DefaultNla, NLA_F_NESTED, NlasIterator};
 use rtnetlink::sys::protocols::NETLINK_NETFILTER;
 
 use super::netlink::{Socket, nested_attribute};
@@ -19,6 +19,15 @@ const CTA_STATUS: u16 = 3;
 const CTA_PROTOINFO: u16 = 4;
 const CTA_ID: u16 = 12;
 const CTA_ZONE: u16 = 18;
+const CTA_TUPLE_IP: u16 = 1;
+const CTA_TUPLE_PROTO: u16 = 2;
+const CTA_IP_V4_SRC: u16 = 1;
+const CTA_IP_V4_DST: u16 = 2;
+const CTA_IP_V6_SRC: u16 = 3;
+const CTA_IP_V6_DST: u16 = 4;
+const CTA_PROTO_NUM: u16 = 1;
+const CTA_PROTO_SRC_PORT: u16 = 2;
+const CTA_PROTO_DST_PORT: u16 = 3;
 const CTA_PROTOINFO_TCP: u16 = 1;
 const CTA_PROTOINFO_TCP_STATE: u16 = 1;
 // From linux/netfilter/nf_conntrack_tcp.h.
@@ -56,11 +65,12 @@ pub fn delete(is_stale: impl Fn(&Flow) -> bool) -> Result<usize, StepError> {
     delete_entries(|entry| parse_flow(entry).is_some_and(|flow| is_stale(&flow)))
 }
 
-/// Like [`delete`], for the TCP connections that have ended.
-pub fn delete_closed(is_stale: impl Fn(&Flow) -> bool) -> Result<usize, StepError> {
+/// Like [`delete`], for the TCP connections that have ended. A move waits for this, so `is_stale` gets only the
+/// destination, and nothing else is decoded of the entries that it rejects.
+pub fn delete_closed(is_stale: impl Fn(SocketAddr) -> bool) -> Result<usize, StepError> {
     delete_entries(|entry| {
-        let is_closed = tcp_state(entry).is_some_and(|state| CLOSED_STATES.contains(&state));
-        is_closed && parse_flow(entry).is_some_and(|flow| is_stale(&flow))
+        let destination = tuple(entry, CTA_TUPLE_ORIG).and_then(|original| DESTINATION.read(original));
+        destination.is_some_and(&is_stale) && tcp_state(entry).is_some_and(|state| CLOSED_STATES.contains(&state))
     })
 }
 
@@ -107,69 +117,43 @@ fn message(family: NetfilterProtoFamily, message: ConntrackMessage) -> Netfilter
 }
 
 fn parse_flow(entry: &[u8]) -> Option<Flow> {
-    let attributes = NlasIterator::new(entry.get(HEADER_LENGTH..)?).map_while(Result::ok);
-    let tuples = attributes.filter(|attribute| matches!(attribute.kind(), CTA_TUPLE_ORIG | CTA_TUPLE_REPLY));
-    let mut tuples = tuples.filter_map(|attribute| ConntrackAttribute::parse(&attribute).ok());
-    let ConntrackAttribute::CtaTupleOrig(original) = tuples.next()? else { return None };
-    let ConntrackAttribute::CtaTupleReply(reply) = tuples.next()? else { return None };
-    let original = Direction::parse(&original)?;
-    let reply = Direction::parse(&reply)?;
+    let original = tuple(entry, CTA_TUPLE_ORIG)?;
+    let reply = tuple(entry, CTA_TUPLE_REPLY)?;
 
     // Replies travel between the translated addresses, in reverse.
     Some(Flow {
-        protocol: original.protocol,
-        source: original.source.ip(),
-        destination: original.destination,
-        final_source: reply.destination.ip(),
-        final_destination: reply.source,
+        protocol: *nested_attribute(original, &[CTA_TUPLE_PROTO, CTA_PROTO_NUM])?.first()?,
+        source: SOURCE.read(original)?.ip(),
+        destination: DESTINATION.read(original)?,
+        final_source: DESTINATION.read(reply)?.ip(),
+        final_destination: SOURCE.read(reply)?,
     })
 }
 
-/// The tuple of one direction of a connection.
-struct Direction {
-    protocol: u8,
-    source: SocketAddr,
-    destination: SocketAddr,
+/// The attributes of one direction of a connection.
+fn tuple(entry: &[u8], direction: u16) -> Option<&[u8]> {
+    nested_attribute(entry.get(HEADER_LENGTH..)?, &[direction])
 }
 
-impl Direction {
-    fn parse(tuple: &[Tuple]) -> Option<Self> {
-        let mut protocol = None;
-        let mut source = None;
-        let mut destination = None;
-        let mut source_port = 0;
-        let mut destination_port = 0;
+/// The attributes that hold one end of a tuple. The library's parser can only decode a whole tuple.
+struct Endpoint {
+    ipv4: u16,
+    ipv6: u16,
+    port: u16,
+}
 
-        for part in tuple {
-            match part {
-                Tuple::Ip(fields) => {
-                    for field in fields {
-                        match field {
-                            IPTuple::SourceAddress(address) => source = Some(*address),
-                            IPTuple::DestinationAddress(address) => destination = Some(*address),
-                            _ => {}
-                        }
-                    }
-                }
-                Tuple::Proto(fields) => {
-                    for field in fields {
-                        match field {
-                            ProtoTuple::Protocol(number) => protocol = Some(u8::from(*number)),
-                            ProtoTuple::SourcePort(port) => source_port = *port,
-                            ProtoTuple::DestinationPort(port) => destination_port = *port,
-                            _ => {}
-                        }
-                    }
-                }
-                _ => {}
-            }
-        }
+const SOURCE: Endpoint = Endpoint { ipv4: CTA_IP_V4_SRC, ipv6: CTA_IP_V6_SRC, port: CTA_PROTO_SRC_PORT };
+const DESTINATION: Endpoint = Endpoint { ipv4: CTA_IP_V4_DST, ipv6: CTA_IP_V6_DST, port: CTA_PROTO_DST_PORT };
 
-        Some(Self {
-            protocol: protocol?,
-            source: SocketAddr::new(source?, source_port),
-            destination: SocketAddr::new(destination?, destination_port),
-        })
+impl Endpoint {
+    fn read(&self, tuple: &[u8]) -> Option<SocketAddr> {
+        let addresses = nested_attribute(tuple, &[CTA_TUPLE_IP])?;
+        let address = match nested_attribute(addresses, &[self.ipv4]) {
+            Some(octets) => IpAddr::from(*octets.first_chunk::<4>()?),
+            None => IpAddr::from(*nested_attribute(addresses, &[self.ipv6])?.first_chunk::<16>()?),
+        };
+        let port = nested_attribute(tuple, &[CTA_TUPLE_PROTO, self.port]).and_then(<[u8]>::first_chunk);
+        Some(SocketAddr::new(address, port.copied().map_or(0, u16::from_be_bytes)))
     }
 }
 
@@ -201,9 +185,10 @@ fn delete_request(entry: &[u8]) -> Option<NetfilterMessage> {
 
 #[cfg(test)]
 mod tests {
+    use std::cell::RefCell;
     use std::collections::BTreeSet;
     use std::io::Read as _;
-    use std::net::{Shutdown, TcpListener, TcpStream};
+    use std::net::{Shutdown, TcpListener, TcpStream, UdpSocket};
 
     use super::*;
     use crate::namespace::{isolate, run, until};
@@ -232,9 +217,50 @@ mod tests {
         assert_eq!(open(), [addresses[0], addresses[1]].into());
         assert_eq!(open_connections(|flow| flow.destination.ip() == addresses[1]).unwrap(), [addresses[1]]);
 
-        assert_eq!(delete_closed(|flow| flow.destination.ip() != addresses[2]).unwrap(), 0);
+        assert_eq!(delete_closed(|destination| destination.ip() != addresses[2]).unwrap(), 0);
         until("the last ACK", || delete_closed(|_| true).unwrap() == 1).await;
         assert_eq!(delete(|flow| flow.destination.ip() == addresses[0]).unwrap(), 1);
         assert_eq!(open(), [addresses[1]].into());
+    }
+
+    fn flows_to(address: IpAddr) -> Vec<Flow> {
+        let flows = RefCell::new(Vec::new());
+        let record = |flow: &Flow| {
+            flows.borrow_mut().extend((flow.destination.ip() == address).then_some(*flow));
+            false
+        };
+        delete(record).unwrap();
+        flows.into_inner()
+    }
+
+    #[tokio::test]
+    #[ignore = "needs root"]
+    async fn a_flow_has_its_addresses_before_and_after_translation() {
+        isolate();
+        run("nft", "add table inet t ; add chain inet t d { type nat hook output priority 0 ; }");
+        run("nft", "add chain inet t s { type nat hook postrouting priority 0 ; }");
+        for (family, prefix) in [("ip", "192.0.2."), ("ip6", "2001:db8::")] {
+            let addresses = [1, 2, 3, 4].map(|last| format!("{prefix}{last}").parse::<IpAddr>().unwrap());
+            for address in addresses {
+                run("ip", &format!("address add {address} dev lo nodad"));
+            }
+            let [source, destination, final_source, final_destination] = addresses;
+            let destination = SocketAddr::new(destination, 53);
+            let final_destination = SocketAddr::new(final_destination, 5353);
+            let selector = format!("{family} saddr {source} meta l4proto udp");
+            run("nft", &format!("add rule inet t d {selector} dnat {family} to {final_destination}"));
+            run("nft", &format!("add rule inet t s {selector} snat {family} to {final_source}"));
+
+            UdpSocket::bind((source, 1000)).unwrap().send_to(&[0], destination).unwrap();
+            let expected = Flow { protocol: 17, source, destination, final_source, final_destination };
+            assert_eq!(flows_to(destination.ip()), [expected]);
+        }
+
+        let pinged = IpAddr::from([127, 0, 0, 2]);
+        let socket = socket2::Socket::new(socket2::Domain::IPV4, socket2::Type::RAW, Some(socket2::Protocol::ICMPV4));
+        let echo_request = [8, 0, 0xf7, 0xfe, 0, 1, 0, 0];
+        socket.unwrap().send_to(&echo_request, &SocketAddr::new(pinged, 0).into()).unwrap();
+        let seen = Vec::from_iter(flows_to(pinged).iter().map(|flow| (flow.protocol, flow.destination.port())));
+        assert_eq!(seen, [(1, 0)]);
     }
 }

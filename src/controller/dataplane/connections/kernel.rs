@@ -194,7 +194,7 @@ async fn forget_closed_connections(plan: &Plan, addresses: &BTreeSet<IpAddr>) {
     let mut services = plan.received.clone();
     services.retain(|service| addresses.contains(&service.ip()));
     let deletion = spawn_blocking(move || {
-        if let Err(error) = conntrack::delete_closed(|flow| services.contains(&flow.destination)) {
+        if let Err(error) = conntrack::delete_closed(|destination| services.contains(&destination)) {
             let impact = "connections that reuse the port of a closed one are not kept";
             tracing::warn!(event = "closed_connections_remain", "failed to {error}; {impact}");
         }
